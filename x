@@ -10,11 +10,13 @@ usage() {
       --keep                  keep the data of the previous run
       --all-languages         also add the shop's JavaScript and Python handlers
       --sprag PROGRAM         use an installed sprag instead of building the host
-./x test                      Run the core tests: Rust and JavaScript handlers, both engines, kills and compatibility
+./x test                      Run the core tests: the state machine, handlers and workflows on both engines, compatibility
 ./x test extended             Run the rest of what CI runs, which is these parts:
       builds                  `sprag new`, `sprag build`, `sprag dev` and the tutorial, with the real compilers
-      crates                  unit tests, storage, the runtime, Python and C handlers, and operators' commands
-      services                Rust tests with RabbitMQ, Service Bus, several hosts, the database fakes and the samples
+      unit                    `cargo test`, and the unit tests that need PostgreSQL
+      crates                  storage, Service Bus, the runtime, Python and C handlers, and operators' commands
+      services                Rust tests with RabbitMQ, other servers, several hosts and the samples
+      short-soak              one short part of the soak, chosen from the commit
       kafka                   a build with the `kafka` feature, against Apache Kafka and its Java client
       guests                  tests of the handler SDKs, the templates and the shop sample
       libraries               Drizzle and SQLAlchemy in handlers, compared with their real drivers
@@ -26,16 +28,18 @@ usage() {
       oidc                    tokens from an OpenID Connect provider
       ingress                 incoming webhooks, signed by the providers' libraries
       deploy                  the systemd unit, the Kubernetes manifests, the wheel and the npm package
+      site                    the links of the manual's site
       lint                    formatting, linters, type checks, and the licences and sources of dependencies
-./x test PART...              Run only those parts; `rust` is `core builds crates services`
+./x test PART...              Run only those parts; `rust` is `core builds unit crates services`
 ./x test FILTER...            Run the Rust tests whose names match, of any tier; options go to cargo nextest
 ./x check                     The same as ./x test lint
-./x soak                      Run the checks that are too long for CI, which are these parts of at most 20 minutes:
+./x soak                      Run the checks that are too long for CI, which are these parts:
 TEXT
   list_soak_parts
   cat <<'TEXT'
 ./x soak PART... [FILTER...]  Run only those parts; a filter or option goes to cargo nextest
 ./x soak FILTER...            Run the matching long forms of Rust tests
+./x soak --short NUMBER       Run the short part that a CI run has named
 ./x soak --list               List the parts
 ./x bench                     Run the benchmarks that the documents quote, and save the results in .work/bench.json
       --only PART             run one part instead; docs/internals/benchmarks.md lists them
@@ -48,7 +52,7 @@ TEXT
 ./x package [--profile NAME]  Write the wheel, the npm package, the tarball, the .deb, the SDKs, the clients and their
                               references to dist/ (default profile: dist)
       --release               also check advisories and OpenSSL's support, and test the packages
-./x docs                      Write the references of the SDKs and the clients to target/references
+./x docs                      Write the manual's site, and the references of the SDKs and the clients
 ./x screenshots               Regenerate docs/screenshots
 ./x setup                     Build sprag and the handlers that the tests use
 
@@ -77,6 +81,7 @@ source tests/scripts/test.sh
 source tests/scripts/filter.sh
 source tests/scripts/cross.sh
 source tests/scripts/soak.sh
+source tests/scripts/short-soak.sh
 source tests/scripts/bench.sh
 source tests/scripts/package.sh
 source tests/scripts/demo.sh

@@ -49,9 +49,9 @@ load_released_workflows() {
 build_core_handlers() {
   guests/test/build
   "$sprag" build guests/conformance/{rust,javascript} --out guests/out
+  "$sprag" build guests/workflows/{rust,javascript} --out guests/out
   "$sprag" invoke guests/out/conformance-javascript.wasm --config guests/conformance/invoke.toml \
     --type Conformance --body '{}'
-  load_released_workflows javascript
 }
 
 build_test_handlers() {
@@ -90,6 +90,7 @@ build_sample_handlers() {
   "$sprag" check --config samples/bank/sprag.toml
   # The workflow suite reuses the interpreters of the samples.
   "$sprag" build guests/workflows --out guests/out
+  load_released_workflows javascript
 }
 
 build_all() {

@@ -51,8 +51,8 @@ soak_arm() {
   # A test would not wait this long for its host.
   "$SPRAG_BINARY" invoke guests/out/conformance-javascript.wasm --config guests/conformance/invoke.toml \
     --type Conformance --body '{}'
-  local repair='test(/^walk::a_failing_event_blocks/)'
-  nextest soak --test process --test-threads 1 -E "test(/^platforms::|^retried_sends::on_the_embedded/) + $repair"
+  local repair='test(/::walk::a_failing_event_blocks/)'
+  nextest soak --test process --test-threads 1 -E "test(/::platforms::|^retried_sends::on_the_embedded/) + $repair"
   # Some Arm kernels have 39-bit addresses, which is too few for the instance pool.
   QEMU_RESERVED_VA=512G nextest soak --test process -E "$repair"
 }

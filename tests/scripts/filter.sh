@@ -8,7 +8,7 @@ list_tests() { cargo nextest list --message-format oneline "$@"; }
 find_builds() {
   local argument names=()
   if [[ $1 == -* ]]; then
-    echo --workspace
+    printf '%s\n' --workspace "--workspace ${test_programs[*]}"
     return
   fi
   for argument; do [[ $argument == -* ]] || names+=("$argument"); done

@@ -1,5 +1,8 @@
 # Finds missing tools, lists them, and installs them without starting or enabling a service.
 
+nextest=cargo-nextest@0.9.132
+cargo_deny=cargo-deny@0.19.0
+
 have() { command -v "$1" >/dev/null 2>&1; }
 
 have_rust_target() { [ -d "$(rustc --print target-libdir --target "$1" 2>/dev/null)" ]; }
@@ -65,6 +68,7 @@ find_missing() {
       python3 -c 'import ensurepip, venv' 2>/dev/null || packages+=(python3 python3-venv)
       [ -x "$work/zig/ziglang/zig" ] || programs+=(zig)
       ;;
+    mdbook) have mdbook || programs+=(mdbook@0.5.2) ;;
     cargo-*) have "${1%@*}" || programs+=("$1") ;;
     collector) [ -n "${SPRAG_COLLECTOR:-}" ] || [ -x "$work/collector/rotel/rotel-agent" ] || programs+=(collector) ;;
     # Without a NuGet source, only this SDK can build for .NET 8.
@@ -175,7 +179,7 @@ install_dotnet() {
 
 # An OpenTelemetry collector for tests/tests/otlp.rs. The wheel contains the executable.
 install_collector() {
-  rm -rf "$work/collector"
+  rm -rf "$work/collector/"*
   tests/scripts/make-venv "$work/collector/venv" --no-deps --target "$work/collector" rotel==0.0.1a15 ||
     die "cannot install the OpenTelemetry collector: install rotel from PyPI and set SPRAG_COLLECTOR to its rotel-agent"
 }

@@ -16,7 +16,7 @@ build_release() {
   local changes
   changes=$(git status --porcelain)
   [ -z "$changes" ] || die "a release is built from a commit: commit or remove your changes"
-  install_tools compilers cargo-deny@0.19.0
+  install_tools compilers "$cargo_deny"
   try_step 'Check that OpenSSL is supported' python3 -B host/sprag/package/check_openssl.py
   try_step 'Check security advisories' cargo deny --locked check advisories
   exit_if_failed

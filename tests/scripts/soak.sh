@@ -1,20 +1,20 @@
-# `./x soak`: the checks that are too long for CI, in parts of at most 20 minutes on two cores.
+# `./x soak`: the checks that are too long for CI, in parts that can run separately.
 
 # The part NAME is the function soak_NAME. `planted-bugs` is last, because the next build has to undo its edits.
 soak_descriptions='
 simulation    thousands of seeds of the fault simulation
 model         20,000 seeds of generated workflows under faults, against the reference model
-engines       long forms of the tests of the worker, the engines, the runtime and the AMQP codec
-kills         hundreds of kills, reloads and database outages of the real process
+engines       long forms of the tests of the worker, the engines, the runtime and the other crates
+kills         long forms of the process tests: hundreds of kills, reloads and database outages
 cluster       several hosts under hundreds of faults, and idle hosts on Service Bus
 workflows     the workflow suite in each language, with duplicates and a crash at every point
 signals       workflows that are sent more signals than they may keep
 retention     steady traffic through twelve retention periods, on both engines
 upgrade       rolling upgrades, rollbacks and killed backfills, with a build of release 0.4.0
 back-ends     scenarios and conformance suites that CI runs on another back end
-variants      tests that CI runs on another engine, in another language or in another build of a handler
+variants      process tests that CI runs on another engine or in another language
 stress        large messages, hundreds of sessions, and series of faults
-compilers     Intl in many locales, Python extensions, further builds, and pnpm, Cargo and uv workspaces
+compilers     long forms of the builds: Intl in many locales, Python extensions, and pnpm, Cargo and uv workspaces
 samples       the demo in all languages, and the scenarios of the shop
 refund        the refund agent with the AI SDK, against a fake model and under kills
 rabbitmq      a RabbitMQ 4.2 cluster that loses a node
@@ -38,7 +38,7 @@ planted-bugs  bugs that the simulation must find'
 # SPRAG_SOAK multiplies the numbers of seeds, kills and faults. Only the commands that have a long form get it.
 soak_factor=${SPRAG_SOAK:-1}
 
-# The Rust parts, as nextest filters. Each excludes the earlier ones, so that no test runs twice.
+# The Rust parts, as nextest filters. Each excludes the earlier ones, and together they run every test once.
 soak_tests='none()'
 declare -A soak_filters=()
 add_soak_filter() {
@@ -46,48 +46,25 @@ add_soak_filter() {
   soak_tests+=" + ($2)"
 }
 
-add_soak_filter model 'binary(worker) & test(/^simulation::model_/)'
-add_soak_filter simulation 'binary(worker) & test(/^simulation::[a-z_]+$/)'
-add_soak_filter engines '
-  binary(worker) & test(/^(accounting|jobs|scale)::|::sessions_run_side_by_side|::batches_read_and_write/)
-  + binary(worker) & test(/::a_conflict_repeats_the_batch|::a_counter_that_all|::skipping_a_session_skips/)
-  + binary(worker) & test(/::a_small_tenant_does_not_wait_for_(busy|a_backlog)|::a_long_journal_survives/)
-  + binary(embedded) & test(/^counts::what_is_counted|^crash::killed_under/)
-  + binary(postgres) & test(/^engine::hosts::three_hosts_that_send/)
-  + binary(runtime) & test(/::resident_memory_is_flat|::output_limit_by_count/)
-  + binary(servicebus) & test(/^azure::a_retry_and_the_start_of_a_drain|::cut_again_and_again/)
-  + package(sprag-amqp) & test(/^fuzzing::random::/)'
-add_soak_filter kills '
-  binary(process) & test(/^bank::on_|^crash::whatever_is_killed|^crash_limit::on_service_bus_without_sessions/)
-  + binary(process) & test(/^outage::(a_server_that_goes_and_comes|a_password_that_is_wrong)|^reload::under_load/)
-  + binary(process) & test(/^repair::races_and_bulk_repair|^walk::a_kill_in_the_middle_of_a_group/)
-  + binary(process) & test(/^workflows::orders::(every_order|the_sample_passes)|^scenarios::the_shop_and_the_bank/)
-  + binary(process) & test(/^schedules::two_hosts_send_each_time_once|^azure::monitoring_and_listings/)'
-# These have leases of seconds, so only tests that mostly wait run beside them.
-add_soak_filter cluster '
-  binary(process) & test(/^failover::three_hosts|^hosts::(two_hosts_share_sessions|a_broker_that_is_silent)/)
-  + binary(process) & test(/^azure::an_idle_endpoint/)'
-add_soak_filter compilers "
-  binary(guests) & test(/^intl::(results_equal|the_sort_order)/)
-  + ($repeated_tests) & (binary(guests) + binary(process) & test(/^(demo|dev_loop|first_handler|repositories)::/))"
-add_soak_filter workflows 'binary(process) & test(/^workflows::suite::/)'
-add_soak_filter signals 'binary(process) & test(/^workflows::signals::/)'
-add_soak_filter variants "$variant_tests"
+compiling_tests="($(in_module builds) + binary(guests))"
+add_soak_filter model 'binary(worker) & test(/::simulation::model_/)'
+add_soak_filter simulation "binary(worker) & $(in_module simulation) & $core_tests"
+add_soak_filter compilers "$compiling_tests"
+add_soak_filter workflows "$(in_module workflows::suite)"
+add_soak_filter signals "$(in_module workflows::signals)"
+# These have leases of seconds, so no busy tests run beside them.
+add_soak_filter cluster "binary(process) & $(in_module 'services::(failover|hosts)')"
 add_soak_filter stress "$stress_tests"
-add_soak_filter back-ends "($repeated_tests) + ($long_tests)"
+add_soak_filter variants "binary(process) & $variant_tests"
+add_soak_filter back-ends "$variant_tests"
+add_soak_filter kills 'binary(process)'
+add_soak_filter engines 'all()'
 
 # conda-forge's build has no translated messages.
 postgresql_tests="(
-  package(sprag-postgres) + binary(worker) & test(/::postgres::/)
-  + binary(process) & test(/postgres|^(failover|hosts|live_check|migrations|outage|poolers|scenario_sql|upgrade)::/)
-  + binary(process) & test(/^compatibility::moving::/)
-) - ($build_tests) - test(/sql_server|a_server_that_speaks_german/)"
-
-# Part of `./x test services`: every long form belongs to a part, and the planted bugs still fit the source.
-check_soak() {
-  cargo nextest list --workspace --cargo-quiet --message-format json -E "$soak_tests" | tests/scripts/find-long-forms
-  tests/scripts/planted-bugs --check
-}
+  package(sprag-postgres) + binary(worker) & $(in_module postgres) + binary(process) & test(postgres)
+  + binary(process) & $(in_module 'failover|hosts|live_check|migrations|outage|poolers|scenario_sql|upgrade|moving')
+) - $compiling_tests - test(/sql_server|a_server_that_speaks_german/)"
 
 # run_long_forms FILTER [NEXTEST ARGUMENT...]
 run_long_forms() { SPRAG_SOAK=$soak_factor nextest soak -E "$@"; }
@@ -102,12 +79,14 @@ soak_model() {
 }
 
 soak_engines() {
-  prepare_needs postgresql handlers example
-  run_long_forms "${soak_filters[engines]}" "$@"
+  prepare_needs postgresql handlers example services
+  # A filter can match in only one of the two runs.
+  try_step 'Unit tests' run_long_forms 'all()' --no-tests pass "$@"
+  run_long_forms "${soak_filters[engines]}" "${test_programs[@]}" --no-tests pass "$@"
 }
 
 soak_kills() {
-  prepare_needs postgresql handlers samples
+  prepare_needs postgresql handlers samples services
   run_long_forms "${soak_filters[kills]}" --test process "$@"
 }
 
@@ -129,7 +108,7 @@ soak_signals() {
 
 soak_retention() {
   prepare_needs postgresql handlers samples
-  nextest soak --test process --run-ignored only --success-output final -E 'test(/^workflows::retention::/)' "$@"
+  nextest soak --test process --run-ignored only --success-output final -E "$(in_module workflows::retention)" "$@"
 }
 
 # The commit of release 0.4.0. A shallow clone lacks it.
@@ -153,28 +132,29 @@ prepare_released_binary() {
 soak_upgrade() {
   prepare_needs postgresql handlers released
   prepare_released_binary dev
-  nextest soak --test process --run-ignored only -E 'test(/^compatibility::rolling::|by_the_released_binary/)' "$@"
+  nextest soak --test process --run-ignored only -E 'test(/::compatibility::rolling::|by_the_released_binary/)' "$@"
 }
 
 soak_back_ends() {
   prepare_needs postgresql handlers samples services released
-  run_long_forms "${soak_filters[back-ends]}" "$@"
+  run_long_forms "${soak_filters[back-ends]}" "${test_programs[@]}" "$@"
 }
 
 soak_variants() {
   prepare_needs postgresql handlers samples services released
-  run_long_forms "${soak_filters[variants]}" "$@"
+  run_long_forms "${soak_filters[variants]}" --test process "$@"
   [ $# -gt 0 ] || SPRAG_SOAK=$soak_factor SPRAG=$(realpath "$sprag") node guests/testing/component.test.mjs
 }
 
 soak_stress() {
   prepare_needs postgresql handlers samples services
-  run_long_forms "${soak_filters[stress]}" "$@"
+  run_long_forms "${soak_filters[stress]}" "${test_programs[@]}" "$@"
 }
 
 soak_compilers() {
-  prepare_needs handlers
-  NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-num-cpus} run_long_forms "${soak_filters[compilers]}" "$@"
+  prepare_needs postgresql handlers samples
+  NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-num-cpus} \
+    run_long_forms "${soak_filters[compilers]}" --test guests --test process "$@"
 }
 
 soak_samples() {
@@ -195,7 +175,7 @@ soak_rabbitmq() {
   install_rabbitmq_4
   prepare_needs postgresql handlers
   PATH="$work/rabbitmq/bin:$PATH" RABBITMQ_BIN="$work/rabbitmq/lib/rabbitmq/sbin" \
-    nextest soak --test process --run-ignored only -E 'test(/^rabbitmq::/)' "$@"
+    nextest soak --test process --run-ignored only -E "$(in_module services::rabbitmq)" "$@"
 }
 
 soak_kafka() {
@@ -203,6 +183,11 @@ soak_kafka() {
   step 'Build the workflow handler' "$sprag" build guests/workflows/rust --out guests/out
   SPRAG_SOAK=$soak_factor try_step 'Test with Apache Kafka' test_kafka -p 'soak_*.py'
   SPRAG_SEEDS=0..$((300 * soak_factor)) try_step 'Simulate cells' nextest soak --lib -E 'package(sprag-kafka)'
+}
+
+test_with_postgresql() {
+  nextest soak --lib --run-ignored all --no-tests pass -E 'package(sprag-postgres)' "$@" &&
+    nextest soak "${test_programs[@]}" -E "$postgresql_tests" "$@"
 }
 
 soak_postgresql() {
@@ -213,7 +198,7 @@ soak_postgresql() {
   directory=$(mktemp -d)
   chmod 755 "$directory"
   unset SPRAG_TEST_POSTGRES
-  PATH="$work/postgresql-18/bin:$PATH" TMPDIR="$directory" nextest soak -E "$postgresql_tests" "$@" || status=$?
+  PATH="$work/postgresql-18/bin:$PATH" TMPDIR="$directory" test_with_postgresql "$@" || status=$?
   # The shared server stops and removes its files when it has been idle for 20 s.
   rmdir --ignore-fail-on-non-empty "$directory"
   return "$status"
@@ -281,11 +266,8 @@ soak_planted_bugs() {
   tests/scripts/planted-bugs
 }
 
-# Without a part, nextest arguments select from the tests of all Rust parts.
-run_matching_long_forms() {
-  prepare_needs postgresql example handlers samples services released
-  run_long_forms "$soak_tests" "$@"
-}
+# Without a part, nextest arguments select from all Rust tests.
+run_matching_long_forms() { SPRAG_SOAK=$soak_factor NEXTEST_PROFILE=soak run_filtered_tests "$@"; }
 
 # run_soak_part FUNCTION ARGUMENT...: runs in the subshell of a step, and fails if a step of its own has failed.
 run_soak_part() {
@@ -304,6 +286,10 @@ run_soak() {
   local all_parts parts=() part failures
   if [ "$*" = --list ]; then
     list_soak_parts
+    return
+  fi
+  if [ "${1:-}" = --short ]; then
+    run_short_soak "${@:2}"
     return
   fi
   [[ $soak_factor =~ ^[1-9][0-9]*$ ]] || die "soak: SPRAG_SOAK must be a positive number, not '$soak_factor'"

@@ -1,17 +1,17 @@
 # `./x test`, `./x check` and `./x screenshots`.
 
 # These parts run their tests in parallel and have deadlines, so each runs alone.
-parallel_parts=(builds crates services azure)
+parallel_parts=(builds unit crates services short-soak azure)
 # These run one test at a time, so several run at once. The longest start first.
-serial_parts=(kafka libraries guests browser clients demo api ingress deploy oidc)
+serial_parts=(kafka libraries guests browser clients demo api ingress deploy oidc site)
 extended_parts=("${parallel_parts[@]}" "${serial_parts[@]}" lint)
 # With SPRAG_PREPARE_ONLY, these parts only install their packages, and `guests` also compiles its tests.
 parts_with_packages=(kafka browser clients api ingress deploy oidc)
 
 # What each part needs besides the compilers; see `find_missing`.
-nextest=cargo-nextest@0.9.132
 declare -A tools_of=(
   [core]="$nextest postgresql util-linux curl"
+  [unit]="$nextest postgresql util-linux"
   [crates]="$nextest postgresql util-linux curl"
   [services]="$nextest postgresql util-linux curl libfaketime rabbitmq pgbouncer tinyproxy collector groff systemd-analyze"
   [builds]="$nextest postgresql util-linux curl"
@@ -26,23 +26,45 @@ declare -A tools_of=(
   [oidc]=''
   [ingress]='curl openssl'
   [deploy]='systemd-analyze'
-  [lint]='clippy shellcheck dotnet cargo-deny@0.19.0'
+  [site]='mdbook'
+  [lint]="clippy shellcheck dotnet $cargo_deny"
 )
+tools_of[short-soak]=${tools_of[services]}
 
 # nextest PROFILE ARGUMENT...
 nextest() { cargo nextest run --workspace --profile "$@"; }
 
-test_core() { nextest default "${core_binaries[@]/#/--test=}" -E "$core_tests"; }
-test_crates() { nextest crates -E "$crate_tests"; }
-test_builds() { nextest builds -E "$build_tests"; }
+test_core() {
+  local status=0
+  cargo test --quiet "${core_library[@]}" || status=$?
+  nextest default "${core_programs[@]}" -E "$core_tests"
+  return "$status"
+}
+
+# `cargo test` must pass with only Rust, so the unit tests that need PostgreSQL are ignored, and run separately.
+test_unit() {
+  local status=0
+  SPRAG_TEST_POSTGRES=unavailable cargo test --quiet --no-fail-fast || status=$?
+  nextest unit --run-ignored only
+  return "$status"
+}
+
+test_crates() { nextest crates "${test_programs[@]}" -E "$crate_tests"; }
+test_builds() { nextest builds "${test_programs[@]}" -E "$build_tests"; }
 
 test_services() {
   local status=0
-  nextest services -E "$service_tests" || status=$?
+  nextest services "${test_programs[@]}" -E "$service_tests" || status=$?
   # All test binaries are compiled now.
-  cargo nextest list --workspace --cargo-quiet --message-format json | tests/scripts/find-targets --check
-  check_soak
+  list_all_tests --message-format json | tests/scripts/find-targets --check
+  tests/scripts/planted-bugs --check
   return "$status"
+}
+
+# list_all_tests NEXTEST_OPTION...: one list of unit tests, and one of integration tests.
+list_all_tests() {
+  cargo nextest list --workspace --cargo-quiet "$@"
+  cargo nextest list --workspace --cargo-quiet "${test_programs[@]}" "$@"
 }
 
 # Separate Cargo workspaces.
@@ -87,20 +109,29 @@ test_lint() {
   return "$status"
 }
 
-compile_tests() { cargo test --workspace --no-run --quiet "$@"; }
+compile_core_tests() {
+  cargo test --no-run --quiet --workspace "${core_programs[@]}"
+  cargo test --no-run --quiet "${core_library[@]}"
+}
+
+# The first command also compiles the examples that tests run.
+compile_tests() {
+  cargo test --no-run --quiet --workspace
+  cargo test --no-run --quiet --workspace "${test_programs[@]}"
+}
 
 # announce_build PART...: the sizes are those of a clean clone.
 announce_build() {
   log "${bold}The tests build${plain}"
   log "  the host, unless the demo has built it: about $host_disk in $target"
   if [ "$*" = core ]; then
-    log "  ${#core_binaries[@]} test programs: about 500 MB more"
+    log "  five test programs: about 500 MB more"
     log "  handlers in Rust and JavaScript, with a compiler from npm: about 700 MB in $work"
   else
     log "  test programs: up to 3 GB more"
     log "  handlers in four languages, with compilers and test tools from several registries: up to 3 GB in $work"
   fi
-  if [[ " $* " =~ \ (core|crates|services|builds)\  ]] && ! have cargo-nextest && ! have micromamba; then
+  if [[ " $* " =~ \ (core|unit|crates|services|builds|short-soak)\  ]] && ! have cargo-nextest && ! have micromamba; then
     log "  cargo-nextest, from source; with micromamba installed, it is downloaded instead"
   fi
 }
@@ -109,7 +140,7 @@ announce_build() {
 prepare() {
   local part tools=() wanted=" $* " rust_handlers
   for part; do read -ra tools <<<"${tools[*]} ${tools_of[$part]}"; done
-  if [ "$*" = lint ]; then
+  if [[ $* =~ ^(lint|site)$ ]]; then
     install_tools compilers "${tools[@]}"
     return
   fi
@@ -120,12 +151,12 @@ prepare() {
   rust_handlers=$!
   compile_sprag
   # Installing tools and building handlers mostly use one core, or wait for downloads.
-  if [[ $wanted =~ \ (crates|services|builds)\  ]]; then
+  if [[ $wanted =~ \ (unit|crates|services|builds|short-soak)\  ]]; then
     start_step --idle 'Compile the tests' compile_tests
   elif [[ $wanted == *' core '* ]]; then
-    start_step --idle 'Compile the tests' compile_tests "${core_binaries[@]/#/--test=}"
+    start_step --idle 'Compile the tests' compile_core_tests
   fi
-  [[ ! $wanted =~ \ (services|builds|azure|browser|clients)\  ]] ||
+  [[ ! $wanted =~ \ (services|builds|short-soak|azure|browser|clients)\  ]] ||
     start_step 'Build the sample handlers' build_sample_handlers
   install_tools "${tools[@]}"
   finish_step "$rust_handlers"
@@ -171,7 +202,7 @@ prepare_parts() {
 run_parts() {
   local part wanted=" $* " lint_options=()
   if [ $# -eq 1 ]; then
-    try_step "Test: $1" "test_$1"
+    try_step "Test: $1" "test_${1//-/_}"
     return
   fi
   [[ $wanted != *' core '* ]] || try_step 'Test: core' test_core
@@ -179,8 +210,10 @@ run_parts() {
   [[ $wanted != *' clients '* ]] || lint_options=(--no-dotnet-build)
   [[ $wanted != *' lint '* ]] || start_step --idle 'Test: lint' test_lint "${lint_options[@]}"
   [[ $wanted != *' builds '* ]] || try_step 'Test: builds' test_builds
+  [[ $wanted != *' unit '* ]] || try_step 'Test: unit' test_unit
   [[ $wanted != *' crates '* ]] || try_step 'Test: crates' test_crates
   [[ $wanted != *' services '* ]] || try_step 'Test: services' test_services
+  [[ $wanted != *' short-soak '* ]] || try_step 'Test: short-soak' test_short_soak
   # This part mostly waits, which lets the lint catch up.
   [[ $wanted != *' azure '* ]] || try_step 'Test: azure' test_azure
   prepare_parts "$@"
@@ -198,13 +231,13 @@ run_test() {
   while [ $# -gt 0 ]; do
     case $1 in
       extended) parts+=("${extended_parts[@]}") ;;
-      rust) parts+=(core builds crates services) ;;
+      rust) parts+=(core builds unit crates services) ;;
       *) [[ " ${!tools_of[*]} " == *" $1 "* ]] || break; parts+=("$1") ;;
     esac
     shift
   done
   if [ $# -gt 0 ]; then
-    [[ ${parts[*]} =~ ^(|core builds crates services)$ ]] || die "test: unknown part '$1'; see ./x help"
+    [[ ${parts[*]} =~ ^(|core builds unit crates services)$ ]] || die "test: unknown part '$1'; see ./x help"
     run_filtered_tests "$@"
     return
   fi

@@ -232,23 +232,6 @@ fn a_replay_stops_with_its_command_and_is_audited() {
     assert_eq!(after[0]["sequence_number"], all[replayed]["sequence_number"]);
 }
 
-#[test]
-fn searches_of_a_long_queue_report_their_limit() {
-    const COUNT: usize = 10_300;
-    let broker = BROKER.replace("standard", "premium") + "dead_letter_on_expiry = true";
-    let fixture = Fixture::new(&broker, "peek_rate = 1000000", r#"queue = "work""#);
-    fixture.fill("tally", COUNT, |n| json!({ "id": format!("m{n}"), "type": "Work", "ttl_ms": 1 }));
-    let last = format!("/api/dead-letters?entity=tally&after=0:{COUNT}");
-    until("all have expired", PATIENCE, || fixture.broker.items(&last).pop());
-    let host = fixture.client.run();
-    let drop_all = || fixture.client.sprag(&["dead-letters", "drop", "tally", "--all", "--reason", "test"]);
-    let first = drop_all().stderr;
-    assert!(first.contains("dropped 10000 of the dead letters") && first.contains("repeat it"), "{first}");
-    assert_eq!(drop_all().done().stderr.trim(), "dropped: 300");
-    let audit = host.items("/api/audit?verb=dead-letters-drop");
-    assert_eq!(Vec::from_iter(audit.iter().map(|entry| &entry["count"])), [300, 10_000]);
-}
-
 /// By default a minute has eight accepts and one poll for dead letters, which leaves seven calls for the poll.
 fn assert_idle_budget(key: &str) {
     let (dead_letters, interval, polls) = if is_soak() { (1_000, 60, 2) } else { (200, 1, 2) };
@@ -284,4 +267,25 @@ fn an_idle_endpoint_stays_within_its_budget() {
 #[test]
 fn an_idle_endpoint_stays_within_its_budget_without_the_manage_permission() {
     assert_idle_budget("user");
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn searches_of_a_long_queue_report_their_limit() {
+        const COUNT: usize = 10_300;
+        let broker = BROKER.replace("standard", "premium") + "dead_letter_on_expiry = true";
+        let fixture = Fixture::new(&broker, "peek_rate = 1000000", r#"queue = "work""#);
+        fixture.fill("tally", COUNT, |n| json!({ "id": format!("m{n}"), "type": "Work", "ttl_ms": 1 }));
+        let last = format!("/api/dead-letters?entity=tally&after=0:{COUNT}");
+        until("all have expired", PATIENCE, || fixture.broker.items(&last).pop());
+        let host = fixture.client.run();
+        let drop_all = || fixture.client.sprag(&["dead-letters", "drop", "tally", "--all", "--reason", "test"]);
+        let first = drop_all().stderr;
+        assert!(first.contains("dropped 10000 of the dead letters") && first.contains("repeat it"), "{first}");
+        assert_eq!(drop_all().done().stderr.trim(), "dropped: 300");
+        let audit = host.items("/api/audit?verb=dead-letters-drop");
+        assert_eq!(Vec::from_iter(audit.iter().map(|entry| &entry["count"])), [300, 10_000]);
+    }
 }

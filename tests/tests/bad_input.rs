@@ -241,83 +241,6 @@ impl Drop for Mounted<'_> {
     }
 }
 
-/// A60: the disk is full. What does not fit is refused and said; what was accepted is there after a restart.
-#[test]
-fn a_full_disk_refuses_sends_and_loses_nothing() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let _disk = Mounted::tmpfs(dir.path(), "24m").expect("a small file system can be mounted: run the tests as root");
-    let toml = CONFIG.replace("name = \"tally\"\n", "name = \"tally\"\n\n[[queue]]\nname = \"box\"\n");
-    let place = Place::at(dir.path(), &toml, &[("test-ledger", "ledger")]);
-    // Room that can be made again later.
-    let ballast = dir.path().join("ballast");
-    fs::write(&ballast, vec![1; 8 << 20]).expect("fits");
-    let host = place.run();
-    let body = "x".repeat(200 << 10);
-    let mut accepted = Vec::new();
-    let refusal = loop {
-        let id = format!("m{}", accepted.len());
-        let answer = host.api().send("box", &[json!({ "id": id, "body": body })]).expect("the host answers");
-        if answer.status != 200 {
-            break answer;
-        }
-        accepted.push(id);
-        assert!(accepted.len() < 200, "24 MiB hold no more than that");
-    };
-    assert!([503, 507].contains(&refusal.status), "{refusal:?}");
-    assert!(refusal.json["code"].as_str().is_some_and(|code| code.starts_with("SPR")), "{refusal:?}");
-    assert!(accepted.len() > 10, "{accepted:?}");
-    let by_verb = place.sprag(&["send", "box", "--id", "verb", "--body", &"y".repeat(100 << 10)]);
-    assert_ne!(by_verb.code, Some(0), "refused, not acknowledged: {by_verb:?}");
-    assert!(by_verb.stderr.contains("[SPR0"), "{by_verb:?}");
-    alive(&host);
-    assert_eq!(host.items("/api/endpoints").len(), 1, "it can still be asked");
-    let health = until("it takes nothing until it is started again", PATIENCE, || {
-        host.api().get("/readyz").ok().filter(|answer| answer.status == 503)
-    });
-    let checks = health.json["checks"].as_array().expect("checks");
-    let engine = checks.iter().find(|check| check["name"] == "engine").expect("the engine is looked at");
-    assert_eq!(engine["ok"], false, "{health:?}");
-    assert!(engine["reason"].as_str().is_some_and(|reason| reason.contains("started again")), "{health:?}");
-    fs::remove_file(&ballast).expect("removed");
-    drop(host);
-
-    let host = place.run();
-    let db = rusqlite::Connection::open_with_flags(place.database(), rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY)
-        .expect("opens");
-    let integrity: String = db.query_row("PRAGMA integrity_check", (), |row| row.get(0)).expect("readable");
-    assert_eq!(integrity, "ok");
-    let mut found = Vec::new();
-    let mut after = String::new();
-    loop {
-        let page = host.get(&format!("/api/peek?entity=box&limit=20{after}"));
-        found.extend(
-            page["items"]
-                .as_array()
-                .expect("a listing")
-                .iter()
-                .map(|it| it["message_id"].as_str().expect("an id").to_owned()),
-        );
-        let Some(next) = page["next"].as_str() else { break };
-        after = format!("&after={next}");
-    }
-    found.retain(|id| id != "verb" && *id != format!("m{}", accepted.len()));
-    assert_eq!(found, accepted, "every accepted message, in order");
-    host.send("work", &[json!({ "id": "again", "session": "s", "body": "ok" })]);
-    host.outcome("again", "completed");
-    assert_eq!(host.stop(), Some(0));
-}
-
-#[test]
-fn a_folder_that_cannot_be_written() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let disk = Mounted::tmpfs(dir.path(), "4m").expect("a small file system can be mounted: run the tests as root");
-    let place = Place::at(dir.path(), CONFIG, &[("test-ledger", "ledger")]);
-    disk.options("ro");
-    let ended = place.sprag(&["run"]);
-    refused(&ended, 1, "[SPR0403]");
-    assert!(ended.stderr.contains(".sprag") && ended.stderr.contains("ead-only"), "{ended:?}");
-}
-
 /// A09: a stop in the middle of a run lets it end and settles it.
 #[test]
 fn a_stop_waits_for_what_runs() {
@@ -430,4 +353,86 @@ fn a_store_in_memory_is_for_who_says_so() {
     assert!(host.log().contains("keeps its records"), "{}", host.log());
     assert_eq!(host.stop(), Some(0));
     assert_eq!(place.run().api().get("/api/events/m").expect("an answer").status, 404, "forgotten");
+}
+
+mod services {
+    use super::*;
+
+    /// A60: the disk is full. What does not fit is refused and said; what was accepted is there after a restart.
+    #[test]
+    fn a_full_disk_refuses_sends_and_loses_nothing() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let _disk =
+            Mounted::tmpfs(dir.path(), "24m").expect("a small file system can be mounted: run the tests as root");
+        let toml = CONFIG.replace("name = \"tally\"\n", "name = \"tally\"\n\n[[queue]]\nname = \"box\"\n");
+        let place = Place::at(dir.path(), &toml, &[("test-ledger", "ledger")]);
+        // Room that can be made again later.
+        let ballast = dir.path().join("ballast");
+        fs::write(&ballast, vec![1; 8 << 20]).expect("fits");
+        let host = place.run();
+        let body = "x".repeat(200 << 10);
+        let mut accepted = Vec::new();
+        let refusal = loop {
+            let id = format!("m{}", accepted.len());
+            let answer = host.api().send("box", &[json!({ "id": id, "body": body })]).expect("the host answers");
+            if answer.status != 200 {
+                break answer;
+            }
+            accepted.push(id);
+            assert!(accepted.len() < 200, "24 MiB hold no more than that");
+        };
+        assert!([503, 507].contains(&refusal.status), "{refusal:?}");
+        assert!(refusal.json["code"].as_str().is_some_and(|code| code.starts_with("SPR")), "{refusal:?}");
+        assert!(accepted.len() > 10, "{accepted:?}");
+        let by_verb = place.sprag(&["send", "box", "--id", "verb", "--body", &"y".repeat(100 << 10)]);
+        assert_ne!(by_verb.code, Some(0), "refused, not acknowledged: {by_verb:?}");
+        assert!(by_verb.stderr.contains("[SPR0"), "{by_verb:?}");
+        alive(&host);
+        assert_eq!(host.items("/api/endpoints").len(), 1, "it can still be asked");
+        let health = until("it takes nothing until it is started again", PATIENCE, || {
+            host.api().get("/readyz").ok().filter(|answer| answer.status == 503)
+        });
+        let checks = health.json["checks"].as_array().expect("checks");
+        let engine = checks.iter().find(|check| check["name"] == "engine").expect("the engine is looked at");
+        assert_eq!(engine["ok"], false, "{health:?}");
+        assert!(engine["reason"].as_str().is_some_and(|reason| reason.contains("started again")), "{health:?}");
+        fs::remove_file(&ballast).expect("removed");
+        drop(host);
+
+        let host = place.run();
+        let db = rusqlite::Connection::open_with_flags(place.database(), rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY)
+            .expect("opens");
+        let integrity: String = db.query_row("PRAGMA integrity_check", (), |row| row.get(0)).expect("readable");
+        assert_eq!(integrity, "ok");
+        let mut found = Vec::new();
+        let mut after = String::new();
+        loop {
+            let page = host.get(&format!("/api/peek?entity=box&limit=20{after}"));
+            found.extend(
+                page["items"]
+                    .as_array()
+                    .expect("a listing")
+                    .iter()
+                    .map(|it| it["message_id"].as_str().expect("an id").to_owned()),
+            );
+            let Some(next) = page["next"].as_str() else { break };
+            after = format!("&after={next}");
+        }
+        found.retain(|id| id != "verb" && *id != format!("m{}", accepted.len()));
+        assert_eq!(found, accepted, "every accepted message, in order");
+        host.send("work", &[json!({ "id": "again", "session": "s", "body": "ok" })]);
+        host.outcome("again", "completed");
+        assert_eq!(host.stop(), Some(0));
+    }
+
+    #[test]
+    fn a_folder_that_cannot_be_written() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let disk = Mounted::tmpfs(dir.path(), "4m").expect("a small file system can be mounted: run the tests as root");
+        let place = Place::at(dir.path(), CONFIG, &[("test-ledger", "ledger")]);
+        disk.options("ro");
+        let ended = place.sprag(&["run"]);
+        refused(&ended, 1, "[SPR0403]");
+        assert!(ended.stderr.contains(".sprag") && ended.stderr.contains("ead-only"), "{ended:?}");
+    }
 }

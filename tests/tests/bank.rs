@@ -209,45 +209,6 @@ fn on_a_server(runtime: &Runtime, kind: &str, url: &str, database: &Database) {
     assert_eq!(number("SELECT cents FROM statement WHERE id = $1", "s-1"), cents[0], "seed {seed}");
 }
 
-#[test]
-fn on_postgresql_every_transfer_is_booked_once() {
-    let runtime = runtime();
-    let database = runtime.block_on(migrated_database());
-    on_a_server(&runtime, "postgres", database.url(), &database);
-}
-
-#[test]
-fn on_sql_server_every_transfer_is_booked_once() {
-    let runtime = runtime();
-    let fake = runtime.block_on(Fake::start());
-    on_a_server(&runtime, "sqlserver", &fake.url(), fake.database());
-}
-
-/// P22, P37: a database that falls silent in the middle of runs' SQL, for longer than a run may take, fails no transfer and blocks no account.
-#[test]
-fn a_database_that_stands_still_fails_no_transfer() {
-    let runtime = runtime();
-    let database = runtime.block_on(migrated_database());
-    let (books, role) = runtime.block_on(async { (database.client().await, database.role().await) });
-    let (proxy, url) = Proxy::for_database(&runtime, database.url(), Slowness::default());
-    let place = place(&transfers_only(&on_database("postgres", &role)).replace(LONG_LIMITS, ""));
-    flow::set_url(&place, &url);
-    place.sprag(&["migrate"]).done();
-    flow::execute(&runtime, &books, "INSERT INTO account (name, cents) VALUES ('from', 10), ('to', 0)");
-    let host = place.run();
-    proxy.silence_at("UPDATE account");
-    let body = json!({ "from": "from", "to": "to", "cents": 1 });
-    host.send("transfers", &["first", "second"].map(|id| event(id, "TransferRequested", "from", &body)));
-    until("the run is released", PATIENCE, || host.log().contains("released for redelivery").then_some(()));
-    proxy.silence(false);
-    for id in ["first", "second"] {
-        assert_eq!(host.outcome(id, "completed")["attempts"], 1, "{id}");
-    }
-    let cents = |name| flow::number(&runtime, &books, &format!("SELECT cents FROM account WHERE name = '{name}'"));
-    assert_eq!([cents("from"), cents("to")], [8, 2]);
-    assert_eq!(host.stop(), Some(0));
-}
-
 /// A transfer of which only the first half could be booked fails, and no half of it took effect.
 #[test]
 fn half_a_transfer_is_none() {
@@ -266,4 +227,51 @@ fn half_a_transfer_is_none() {
     let sum: i64 = books.query_row("SELECT sum(cents) FROM account", [], |row| row.get(0)).expect("accounts");
     let bob: i64 = books.query_row("SELECT cents FROM account WHERE name = 'bob'", [], |row| row.get(0)).expect("bob");
     assert_eq!((sum, bob), (1_000_000, 10_000 + 418_200 - 1_200));
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn on_postgresql_every_transfer_is_booked_once() {
+        let runtime = runtime();
+        let database = runtime.block_on(migrated_database());
+        on_a_server(&runtime, "postgres", database.url(), &database);
+    }
+
+    #[test]
+    fn on_sql_server_every_transfer_is_booked_once() {
+        let runtime = runtime();
+        let fake = runtime.block_on(Fake::start());
+        on_a_server(&runtime, "sqlserver", &fake.url(), fake.database());
+    }
+}
+
+mod stress {
+    use super::*;
+
+    /// P22, P37: a database that falls silent in the middle of runs' SQL, for longer than a run may take, fails no transfer and blocks no account.
+    #[test]
+    fn a_database_that_stands_still_fails_no_transfer() {
+        let runtime = runtime();
+        let database = runtime.block_on(migrated_database());
+        let (books, role) = runtime.block_on(async { (database.client().await, database.role().await) });
+        let (proxy, url) = Proxy::for_database(&runtime, database.url(), Slowness::default());
+        let place = place(&transfers_only(&on_database("postgres", &role)).replace(LONG_LIMITS, ""));
+        flow::set_url(&place, &url);
+        place.sprag(&["migrate"]).done();
+        flow::execute(&runtime, &books, "INSERT INTO account (name, cents) VALUES ('from', 10), ('to', 0)");
+        let host = place.run();
+        proxy.silence_at("UPDATE account");
+        let body = json!({ "from": "from", "to": "to", "cents": 1 });
+        host.send("transfers", &["first", "second"].map(|id| event(id, "TransferRequested", "from", &body)));
+        until("the run is released", PATIENCE, || host.log().contains("released for redelivery").then_some(()));
+        proxy.silence(false);
+        for id in ["first", "second"] {
+            assert_eq!(host.outcome(id, "completed")["attempts"], 1, "{id}");
+        }
+        let cents = |name| flow::number(&runtime, &books, &format!("SELECT cents FROM account WHERE name = '{name}'"));
+        assert_eq!([cents("from"), cents("to")], [8, 2]);
+        assert_eq!(host.stop(), Some(0));
+    }
 }

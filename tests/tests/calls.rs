@@ -382,46 +382,6 @@ fn calls_on_the_embedded_engine() {
     });
 }
 
-#[test]
-fn calls_through_two_hosts_on_postgresql() {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    let gate = Gate::closed();
-    let places = [(); 2].map(|()| project(&gate, Some(database.url())));
-    let hosts = places.each_ref().map(Place::run);
-    let [a, b] = [0, 1].map(|n| Client::new(&places[n], &hosts[n]));
-    check_replies(&hosts[0], &b);
-    check_routing(&a);
-    check_failures(&hosts[1], &a);
-    check_resubmitted_dead_letter(&hosts[1], &a);
-    // The remaining calls are answered although the hosts lose their notification connections.
-    let disconnect = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
-                      WHERE datname = current_database() AND query ~ '^(NOTIFY|SELECT pg_notify)'";
-    flow::execute(&runtime, &runtime.block_on(database.client()), disconnect);
-    check_backlog(&hosts[0], [&a, &b], &gate);
-    let [first, second] = hosts;
-    assert_eq!(second.stop(), Some(0));
-    identity::check(&places[0], &first, &a);
-    let permanent = "SELECT count(*) FROM sprag_state WHERE expires_at IS NULL AND value LIKE '%retrying%' \
-                     AND endpoint = 'orders'";
-    let permanent = flow::number(&runtime, &runtime.block_on(database.client()), permanent);
-    assert_eq!(permanent, 1, "a call that a transient result has parked keeps its record");
-}
-
-#[test]
-fn calls_with_a_store_apart_from_the_broker() {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    let gate = Gate::closed();
-    let config = CONFIG.replace("GRANT", &gate.grant()).replace("source =", "store = 'db', source =") + STORE;
-    let place = Place::new(&config, HANDLERS);
-    flow::set_url(&place, database.url());
-    let host = place.run();
-    let client = Client::new(&place, &host);
-    check_failures(&host, &client);
-    check_backlog(&host, [&client; 2], &gate);
-}
-
 fn read_status(mut connection: &TcpStream) -> String {
     connection.set_nonblocking(false).unwrap();
     connection.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -485,13 +445,6 @@ fn waiting_calls_and_bodies_are_limited_on_the_embedded_engine() {
 }
 
 #[test]
-fn waiting_calls_and_bodies_are_limited_on_postgresql() {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    waiting_calls_and_bodies_are_limited(&format!("host.engine = 'db'\n{STORE}"), database.url());
-}
-
-#[test]
 fn the_response_to_a_head_request_is_not_saved() {
     let config = "queue = [{ name = 'q' }]\nendpoint = [{ name = 'q', source.queue = 'q' }]\n\
                   host.console = '127.0.0.1:0'\nembedded = { listen = 'off', administration = 'off' }";
@@ -531,4 +484,59 @@ fn scenarios_check_replies() {
         ended.stdout.contains("wrong.toml:3: wrong reply") && ended.stdout.contains("1 passed, 1 failed"),
         "{ended:?}"
     );
+}
+
+mod services {
+    use super::*;
+
+    #[test]
+    fn calls_through_two_hosts_on_postgresql() {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        let gate = Gate::closed();
+        let places = [(); 2].map(|()| project(&gate, Some(database.url())));
+        let hosts = places.each_ref().map(Place::run);
+        let [a, b] = [0, 1].map(|n| Client::new(&places[n], &hosts[n]));
+        check_replies(&hosts[0], &b);
+        check_routing(&a);
+        check_failures(&hosts[1], &a);
+        check_resubmitted_dead_letter(&hosts[1], &a);
+        // The remaining calls are answered although the hosts lose their notification connections.
+        let disconnect = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+                          WHERE datname = current_database() AND query ~ '^(NOTIFY|SELECT pg_notify)'";
+        flow::execute(&runtime, &runtime.block_on(database.client()), disconnect);
+        check_backlog(&hosts[0], [&a, &b], &gate);
+        let [first, second] = hosts;
+        assert_eq!(second.stop(), Some(0));
+        identity::check(&places[0], &first, &a);
+        let permanent = "SELECT count(*) FROM sprag_state WHERE expires_at IS NULL AND value LIKE '%retrying%' \
+                         AND endpoint = 'orders'";
+        let permanent = flow::number(&runtime, &runtime.block_on(database.client()), permanent);
+        assert_eq!(permanent, 1, "a call that a transient result has parked keeps its record");
+    }
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn calls_with_a_store_apart_from_the_broker() {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        let gate = Gate::closed();
+        let config = CONFIG.replace("GRANT", &gate.grant()).replace("source =", "store = 'db', source =") + STORE;
+        let place = Place::new(&config, HANDLERS);
+        flow::set_url(&place, database.url());
+        let host = place.run();
+        let client = Client::new(&place, &host);
+        check_failures(&host, &client);
+        check_backlog(&host, [&client; 2], &gate);
+    }
+
+    #[test]
+    fn waiting_calls_and_bodies_are_limited_on_postgresql() {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        waiting_calls_and_bodies_are_limited(&format!("host.engine = 'db'\n{STORE}"), database.url());
+    }
 }

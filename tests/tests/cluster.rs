@@ -233,20 +233,6 @@ fn moving_from_the_embedded_engine_strands_nothing_and_keeps_tokens() {
     assert_eq!(status(&a, &token), 401, "the old token file is not imported again");
 }
 
-/// Each upload takes longer than the engine lets a transaction be idle.
-#[test]
-fn a_large_message_is_stored_and_recorded_over_a_slow_link() {
-    let (runtime, database, [place, _]) = cluster();
-    let slowness = Slowness { bytes_per_second: 80_000, ..Slowness::default() };
-    let (_proxy, url) = Proxy::for_database(&runtime, database.url(), slowness);
-    flow::set_url(&place, &url);
-    let host = place.run();
-    // The handler cannot parse this body, so the commit stores it with the failure.
-    host.api().send("work", &[event("large", &"x".repeat(240_000))]).unwrap().ok();
-    host.outcome("large", "failed");
-    assert!(!host.log().contains("unresponsive"), "{}", host.log());
-}
-
 #[test]
 fn all_poison_messages_are_retried_with_one_command() {
     let (runtime, database, [place, _]) = cluster();
@@ -287,4 +273,22 @@ fn a_host_leaves_a_session_to_the_host_that_claims_its_next_type() {
     execute(&runtime, &database, "DELETE FROM sprag_state WHERE endpoint LIKE '%event-types'");
     old.send("work", &[message(98, 0, kinds[0])]);
     old.outcome("98-0", "unsupported");
+}
+
+mod stress {
+    use super::*;
+
+    /// Each upload takes longer than the engine lets a transaction be idle.
+    #[test]
+    fn a_large_message_is_stored_and_recorded_over_a_slow_link() {
+        let (runtime, database, [place, _]) = cluster();
+        let slowness = Slowness { bytes_per_second: 80_000, ..Slowness::default() };
+        let (_proxy, url) = Proxy::for_database(&runtime, database.url(), slowness);
+        flow::set_url(&place, &url);
+        let host = place.run();
+        // The handler cannot parse this body, so the commit stores it with the failure.
+        host.api().send("work", &[event("large", &"x".repeat(240_000))]).unwrap().ok();
+        host.outcome("large", "failed");
+        assert!(!host.log().contains("unresponsive"), "{}", host.log());
+    }
 }

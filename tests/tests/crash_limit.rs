@@ -179,19 +179,6 @@ fn in_a_service_bus_session() {
 }
 
 #[test]
-fn in_a_drain_on_service_bus() {
-    let fixture = Fixture::with_sessions();
-    fixture.send(&["bad", "a", "poison", "b"]);
-    let (crashes, host, _disk) = fixture.crash_until_failed(Some(&|host| {
-        host.outcome("b", "deferred");
-        host.api().post("/api/events/bad/skip", "skip", &json!({ "reason": "test" })).unwrap().ok();
-    }));
-    assert_eq!(crashes, 3);
-    host.outcome("a", "completed");
-    host.outcome("b", "deferred");
-}
-
-#[test]
 fn kills_during_different_messages_fail_none_of_them() {
     let fixture = Fixture::with_sessions();
     let ids = ["a", "b", "c", "d"];
@@ -231,20 +218,37 @@ fn without_sessions(endpoint: &str) {
 }
 
 #[test]
-fn on_service_bus_without_sessions() {
-    without_sessions("inbox = { mode = 'lease' }\nsingle_host = true");
-    if sprag_tests::random::is_soak() {
-        without_sessions("inbox = { mode = 'lease' }");
-        without_sessions("inbox = {}");
-    }
-}
-
-#[test]
 fn on_the_postgresql_engine() {
     for queue in ["requires_session = true", "requires_session = false"] {
         let host = format!("engine = 'main'\n[[queue]]\nname = 'work'\nlock_duration = '5m'\n{queue}");
         let fixture = Fixture::new(&host, "source = { queue = 'work' }\ninbox = {}", None);
         let send = |host: &Host| host.send("work", &fixture.messages(&["poison"]));
         assert_eq!(fixture.crash_until_failed(Some(&send)).0, 3, "{queue}");
+    }
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn in_a_drain_on_service_bus() {
+        let fixture = Fixture::with_sessions();
+        fixture.send(&["bad", "a", "poison", "b"]);
+        let (crashes, host, _disk) = fixture.crash_until_failed(Some(&|host| {
+            host.outcome("b", "deferred");
+            host.api().post("/api/events/bad/skip", "skip", &json!({ "reason": "test" })).unwrap().ok();
+        }));
+        assert_eq!(crashes, 3);
+        host.outcome("a", "completed");
+        host.outcome("b", "deferred");
+    }
+
+    #[test]
+    fn on_service_bus_without_sessions() {
+        without_sessions("inbox = { mode = 'lease' }\nsingle_host = true");
+        if sprag_tests::random::is_soak() {
+            without_sessions("inbox = { mode = 'lease' }");
+            without_sessions("inbox = {}");
+        }
     }
 }

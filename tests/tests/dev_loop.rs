@@ -75,44 +75,6 @@ fn quoted_hint(output: &Ended) -> &str {
 }
 
 #[test]
-fn first_steps_and_hints_work_when_pasted() {
-    let directory = tempfile::tempdir().unwrap();
-    let parent = Place::of(directory.path());
-    let help = paste(&parent, "sprag --help", 0).stdout;
-    let section = help.split_once("First steps:\n").unwrap().1.split_once("\n\n").unwrap().0;
-    let steps: Vec<_> = section.lines().filter_map(|line| line.strip_prefix("  ")).collect();
-    let [new, cd, dev, send, events] = steps[..] else { panic!("{steps:?}") };
-    let created = paste(&parent, new, 0).stderr;
-    let next: Vec<_> = created.lines().filter_map(|line| line.strip_prefix("  ")).collect();
-    let destination = |cd: &str| paste(&parent, &format!("{cd}; pwd"), 0).stdout;
-    assert_eq!((destination(next[0]), &next[1..]), (destination(cd), &[dev][..]));
-    let project = Place::of(Path::new(destination(cd).trim()));
-    assert_eq!(quoted_hint(&paste(&project, events, 75)), dev);
-
-    let host = start(&project, dev);
-    for command in [&suggested_send(&host), send, events] {
-        assert!(paste(&project, command, 0).stdout.contains("completed"), "{command}");
-    }
-    let failed = paste(&project, &format!("{} --id \"it's 1\"", send.replace("world", "")), 1);
-    let parked = paste(&project, &format!("{send} --id second"), 75);
-    assert!(paste(&project, quoted_hint(&parked), 0).stdout.contains("c1"));
-
-    let file = project.path().join("src/lib.rs");
-    let source = fs::read_to_string(&file).unwrap();
-    save(&host, &file, &format!("{source} typo"), "not built");
-    paste(&project, &suggested_send(&host), 0);
-    save(&host, &file, &source.replace("name.is_empty()", "name.len() > 99"), "reloaded");
-    paste(&project, quoted_hint(&failed), 0);
-    host.outcome("second", "completed");
-    assert_eq!(host.stop(), Some(0));
-
-    assert_eq!(paste(&project, "sprag check", 0).stderr, "");
-    let mut host = start(&project, "sprag run");
-    host.ready();
-    assert!(!host.log().contains("WARN"), "{}", host.log());
-}
-
-#[test]
 fn configuration_changes_are_applied_or_reported() {
     let place = Place::new("", &GUEST);
     let file = place.path().join("sprag.toml");
@@ -303,4 +265,46 @@ fn check_warns_about_settings_without_effect() {
     }
     fs::write(place.path().join("sprag.toml"), format!("{WORK}[handler.greet]")).unwrap();
     assert!(!paste(&place, "sprag check", 0).stderr.contains('['));
+}
+
+mod builds {
+    use super::*;
+
+    #[test]
+    fn first_steps_and_hints_work_when_pasted() {
+        let directory = tempfile::tempdir().unwrap();
+        let parent = Place::of(directory.path());
+        let help = paste(&parent, "sprag --help", 0).stdout;
+        let section = help.split_once("First steps:\n").unwrap().1.split_once("\n\n").unwrap().0;
+        let steps: Vec<_> = section.lines().filter_map(|line| line.strip_prefix("  ")).collect();
+        let [new, cd, dev, send, events] = steps[..] else { panic!("{steps:?}") };
+        let created = paste(&parent, new, 0).stderr;
+        let next: Vec<_> = created.lines().filter_map(|line| line.strip_prefix("  ")).collect();
+        let destination = |cd: &str| paste(&parent, &format!("{cd}; pwd"), 0).stdout;
+        assert_eq!((destination(next[0]), &next[1..]), (destination(cd), &[dev][..]));
+        let project = Place::of(Path::new(destination(cd).trim()));
+        assert_eq!(quoted_hint(&paste(&project, events, 75)), dev);
+
+        let host = start(&project, dev);
+        for command in [&suggested_send(&host), send, events] {
+            assert!(paste(&project, command, 0).stdout.contains("completed"), "{command}");
+        }
+        let failed = paste(&project, &format!("{} --id \"it's 1\"", send.replace("world", "")), 1);
+        let parked = paste(&project, &format!("{send} --id second"), 75);
+        assert!(paste(&project, quoted_hint(&parked), 0).stdout.contains("c1"));
+
+        let file = project.path().join("src/lib.rs");
+        let source = fs::read_to_string(&file).unwrap();
+        save(&host, &file, &format!("{source} typo"), "not built");
+        paste(&project, &suggested_send(&host), 0);
+        save(&host, &file, &source.replace("name.is_empty()", "name.len() > 99"), "reloaded");
+        paste(&project, quoted_hint(&failed), 0);
+        host.outcome("second", "completed");
+        assert_eq!(host.stop(), Some(0));
+
+        assert_eq!(paste(&project, "sprag check", 0).stderr, "");
+        let mut host = start(&project, "sprag run");
+        host.ready();
+        assert!(!host.log().contains("WARN"), "{}", host.log());
+    }
 }

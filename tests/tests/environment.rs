@@ -67,33 +67,6 @@ fn variables_reach_top_level_code_and_can_change() {
     secrets_are_neither_logged_nor_stored(&place, host);
 }
 
-#[test]
-fn slow_commands_and_other_hosts() {
-    let directory = tempfile::tempdir().unwrap();
-    let place = build(directory.path());
-    commands_load_the_handler_with_its_variables(&place);
-    top_level_entropy_is_drawn_for_each_message(&place);
-    stored_versions_get_new_values(&place);
-
-    write(&place, "key", FIRST_KEY);
-    let mut portable = place.spawn_with(&["run"], [("SPRAG_PORTABLE", "1")]);
-    portable.ready();
-    messages_start_from_the_loaded_memory(&portable);
-    portable.stop();
-
-    let run = place.command(&["run"]);
-    let mut limited = Command::new("sh");
-    limited.args(["-c", "ulimit -v 4000000 && exec \"$0\" run"]).arg(run.get_program()).current_dir(place.path());
-    limited.envs(run.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    let mut limited = place.start(limited);
-    // The engine is compiled again, with bounds checks.
-    until("the host is ready", 10 * PATIENCE, || {
-        (limited.found() && limited.api().get("/readyz").ok()?.status == 200).then_some(())
-    });
-    assert!(limited.log().contains("without the instance pool"));
-    messages_start_from_the_loaded_memory(&limited);
-}
-
 fn build(parent: &Path) -> Place {
     Place::of(parent).sprag(&["new", "work", "--lang", "javascript", "--with", "state,config,http"]).done();
     let place = Place::of(&parent.join("work"));
@@ -264,4 +237,35 @@ fn stored_versions_get_new_values(place: &Place) {
         (read(&host, &sessions.next()?.to_string())["settings"]["key"] == "KEY-OF-VERSION-2").then_some(())
     });
     host.stop();
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn commands_and_other_hosts() {
+        let directory = tempfile::tempdir().unwrap();
+        let place = build(directory.path());
+        commands_load_the_handler_with_its_variables(&place);
+        top_level_entropy_is_drawn_for_each_message(&place);
+        stored_versions_get_new_values(&place);
+
+        write(&place, "key", FIRST_KEY);
+        let mut portable = place.spawn_with(&["run"], [("SPRAG_PORTABLE", "1")]);
+        portable.ready();
+        messages_start_from_the_loaded_memory(&portable);
+        portable.stop();
+
+        let run = place.command(&["run"]);
+        let mut limited = Command::new("sh");
+        limited.args(["-c", "ulimit -v 4000000 && exec \"$0\" run"]).arg(run.get_program()).current_dir(place.path());
+        limited.envs(run.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        let mut limited = place.start(limited);
+        // The engine is compiled again, with bounds checks.
+        until("the host is ready", 10 * PATIENCE, || {
+            (limited.found() && limited.api().get("/readyz").ok()?.status == 200).then_some(())
+        });
+        assert!(limited.log().contains("without the instance pool"));
+        messages_start_from_the_loaded_memory(&limited);
+    }
 }

@@ -82,57 +82,61 @@ impl Fault {
     }
 }
 
-#[test]
-fn three_hosts_apply_each_message_once_and_in_order_under_faults() {
-    let faults = sprag_testkit::soak_rounds(REQUIRED.len(), 200);
-    let faults = env::var("SPRAG_FAULTS").map_or(faults, |text| text.parse().expect("SPRAG_FAULTS is a number"));
-    let mut random = Random::new(random::seed());
-    let started = Instant::now();
-    let mut cluster = Cluster::start();
-    let load = Load::start(&cluster, random.word());
-    load.catch_up(&cluster);
+mod stress {
+    use super::*;
 
-    for turn in 0..faults {
-        let fault = REQUIRED.get(turn).copied().unwrap_or_else(|| Fault::random(&mut random));
-        let victim = turn % HOSTS;
-        let applied = load.wait_for_progress(&cluster);
-        pass(Duration::from_millis(random.below(100)));
-        eprintln!("{:.1?}: {applied} applied; fault {}: {fault:?}, host {victim}", started.elapsed(), turn + 1);
-        match fault {
-            Fault::Brief(fault) => {
-                cluster.fail(victim, fault);
-                if matches!(fault, HostFault::Freeze | HostFault::Partition) {
-                    pass(Duration::from_millis(random.below(1_500)));
+    #[test]
+    fn three_hosts_apply_each_message_once_and_in_order_under_faults() {
+        let faults = sprag_testkit::soak_rounds(REQUIRED.len(), 200);
+        let faults = env::var("SPRAG_FAULTS").map_or(faults, |text| text.parse().expect("SPRAG_FAULTS is a number"));
+        let mut random = Random::new(random::seed());
+        let started = Instant::now();
+        let mut cluster = Cluster::start();
+        let load = Load::start(&cluster, random.word());
+        load.catch_up(&cluster);
+
+        for turn in 0..faults {
+            let fault = REQUIRED.get(turn).copied().unwrap_or_else(|| Fault::random(&mut random));
+            let victim = turn % HOSTS;
+            let applied = load.wait_for_progress(&cluster);
+            pass(Duration::from_millis(random.below(100)));
+            eprintln!("{:.1?}: {applied} applied; fault {}: {fault:?}, host {victim}", started.elapsed(), turn + 1);
+            match fault {
+                Fault::Brief(fault) => {
+                    cluster.fail(victim, fault);
+                    if matches!(fault, HostFault::Freeze | HostFault::Partition) {
+                        pass(Duration::from_millis(random.below(1_500)));
+                    }
+                    cluster.recover(victim);
                 }
-                cluster.recover(victim);
-            }
-            Fault::Lasting(fault) => {
-                let took = takeover::force(&mut cluster, victim, fault, turn);
-                eprintln!("  the session moved after {took:.2?}");
-                if matches!(fault, HostFault::Partition) && !random::is_soak() {
-                    cluster.wait_for_log("ended the transaction of an unresponsive host");
-                    // The victim cannot see that the test has expired its long leases, and would keep its consumers.
-                    cluster.fail(victim, HostFault::Kill);
+                Fault::Lasting(fault) => {
+                    let took = takeover::force(&mut cluster, victim, fault, turn);
+                    eprintln!("  the session moved after {took:.2?}");
+                    if matches!(fault, HostFault::Partition) && !random::is_soak() {
+                        cluster.wait_for_log("ended the transaction of an unresponsive host");
+                        // The victim cannot see that the test has expired its long leases, and would keep its consumers.
+                        cluster.fail(victim, HostFault::Kill);
+                    }
+                    load.catch_up(&cluster);
+                    cluster.recover(victim);
                 }
-                load.catch_up(&cluster);
-                cluster.recover(victim);
-            }
-            Fault::Postgres { crash } => {
-                cluster.restart_postgres(crash);
-                load.catch_up(&cluster);
-            }
-            Fault::Promotion => {
-                cluster.promote_standby();
-                load.catch_up(&cluster);
-                cluster.database.end_silence();
-            }
-            Fault::RabbitMq { crash } => {
-                cluster.restart_rabbitmq(crash);
-                load.catch_up(&cluster);
+                Fault::Postgres { crash } => {
+                    cluster.restart_postgres(crash);
+                    load.catch_up(&cluster);
+                }
+                Fault::Promotion => {
+                    cluster.promote_standby();
+                    load.catch_up(&cluster);
+                    cluster.database.end_silence();
+                }
+                Fault::RabbitMq { crash } => {
+                    cluster.restart_rabbitmq(crash);
+                    load.catch_up(&cluster);
+                }
             }
         }
-    }
 
-    load.finish_and_verify(&cluster);
-    cluster.stop();
+        load.finish_and_verify(&cluster);
+        cluster.stop();
+    }
 }

@@ -49,97 +49,6 @@ fn digest(host: &Host) -> Value {
     host.items("/api/handlers")[0]["digest"].clone()
 }
 
-#[test]
-fn a_rust_handler_is_built_called_and_repaired() {
-    let dir = tempfile::tempdir().expect("a folder");
-    typed(
-        dir.path(),
-        "mkdir -p hello/handlers; cd hello; sprag new greet --lang rust; sprag build greet --out handlers",
-    );
-
-    // Somebody else has the port; that is no reason not to run handlers, and A81 wants it seen.
-    let _taken = TcpListener::bind("127.0.0.1:5672");
-    let place = Place::of(&dir.path().join("hello"));
-    let tools = tools().display().to_string();
-    let mut host = place.spawn_with(&["dev"], PORTS.into_iter().chain([("SPRAG_TOOLS", tools.as_str())]));
-    host.ready();
-    let health = host.get("/readyz");
-    let amqp = health["checks"].as_array().expect("checks").iter().find(|check| check["name"] == "amqp");
-    let amqp = amqp.unwrap_or_else(|| panic!("{health}"));
-    assert_eq!((&amqp["ok"], &amqp["needed"]), (&Value::Bool(false), &Value::Bool(false)), "{amqp}");
-
-    let greet = r#"
-        sprag send hello --type Greeting --session anna --body '{"name":"Anna"}'
-        TOKEN=$(sprag token create web --role app --entity hello)
-        curl -H "Authorization: Bearer $TOKEN" --json '{"name":"Anna"}' \
-          'http://127.0.0.1:8080/api/call/hello?type=Greeting&session=anna'
-    "#;
-    let output = typed(place.path(), &at_host(greet, &host)).stdout;
-    assert!(output.ends_with(r#"{"greeted":"Anna"}"#), "{output}");
-    until("she is greeted", PATIENCE, || {
-        (host.items("/api/events?outcome=completed").first()?["session"] == "anna").then_some(())
-    });
-    let events = typed(place.path(), "sprag events");
-    assert!(events.stdout.contains("Greeting") && events.stdout.contains("anna"), "{events:?}");
-
-    let send = |id: &str, name: &str| {
-        let body = format!("{{\"name\":\"{name}\"}}");
-        place.sprag(&["send", "hello", "--type", "Greeting", "--session", "ben", "--id", id, "--body", &body]).done();
-    };
-    send("b1", "");
-    host.outcome("b1", "failed");
-    send("b2", "Ben");
-    host.outcome("b2", "deferred");
-    for (verb, shown) in
-        [(&["events", "--outcome", "failed"][..], "b1"), (&["sessions", "--blocked"], "ben"), (&["parked"], "b2")]
-    {
-        let said = place.sprag(verb).done();
-        assert!(said.stdout.contains(shown), "{verb:?}: {said:?}");
-    }
-    let source = place.path().join("greet/src/lib.rs");
-    let text = fs::read_to_string(&source).expect("the handler");
-    let mended = text.replace("greeting.name.is_empty()", "greeting.name.len() > 1_000");
-    assert_ne!(text, mended);
-    let before = digest(&host);
-    fs::write(&source, mended).expect("written");
-    typed(place.path(), "sprag build greet --out handlers");
-    until("the host has taken it", PATIENCE, || (digest(&host) != before).then_some(()));
-    place.sprag(&["resubmit", "b1"]).done();
-    host.outcome("b1", "completed");
-    host.outcome("b2", "completed");
-
-    let link = place.sprag(&["console"]).done().stdout;
-    let ticket = serde_json::json!({ "ticket": link.trim().split("#ticket=").nth(1).expect("a ticket") });
-    let redeem = |key: &str| host.api().post("/api/session", key, &ticket).expect("the host answers").status;
-    assert_eq!((redeem("first"), redeem("second")), (200, 401), "good for one browser, once: {link}");
-    assert_eq!(host.stop(), Some(0));
-}
-
-/// Sources lie below `src`, as in `samples/shop`; one that cannot be read keeps nobody from the others.
-#[test]
-fn dev_builds_what_changes() {
-    let dir = tempfile::tempdir().expect("a folder");
-    fs::create_dir_all(dir.path().join("src/broken")).expect("a folder");
-    fs::write(dir.path().join("src/broken/package.json"), "{").expect("written");
-    typed(dir.path(), "sprag new greet --lang rust --dir src");
-    let place = Place::of(dir.path());
-    let tools = tools().display().to_string();
-    let mut host = place
-        .spawn_with(&["dev", "--build", "--amqp", "off"], PORTS.into_iter().chain([("SPRAG_TOOLS", tools.as_str())]));
-    until("the host is there", PATIENCE, || host.found().then_some(()));
-    until("it is built and loaded", BUILD, || (digest_of(&host)? != Value::Null).then_some(()));
-    let log = host.log();
-    assert!(log.contains("not built") && log.contains("src/broken/package.json"), "{log}");
-
-    let before = digest_of(&host);
-    let source = dir.path().join("src/greet/src/lib.rs");
-    let text = fs::read_to_string(&source).expect("the handler");
-    fs::write(&source, text.replace("Hello", "Good morning")).expect("written");
-    until("it is built and loaded again", BUILD, || (digest_of(&host) != before).then_some(()));
-    assert_eq!(host.log().matches("not built").count(), 1, "what is wrong is said once\n{}", host.log());
-    assert_eq!(host.stop(), Some(0));
-}
-
 /// All that a handler may import, a compiler's error as it is shown while one saves, and the next version.
 #[test]
 fn a_handler_in_c() {
@@ -207,4 +116,103 @@ fn a_stop_ends_the_compiler() {
         Ok(status) => status.contains(") Z ").then_some(()),
         Err(_) => Some(()),
     });
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn a_rust_handler_is_built_called_and_repaired() {
+        let dir = tempfile::tempdir().expect("a folder");
+        typed(
+            dir.path(),
+            "mkdir -p hello/handlers; cd hello; sprag new greet --lang rust; sprag build greet --out handlers",
+        );
+
+        // Somebody else has the port; that is no reason not to run handlers, and A81 wants it seen.
+        let _taken = TcpListener::bind("127.0.0.1:5672");
+        let place = Place::of(&dir.path().join("hello"));
+        let tools = tools().display().to_string();
+        let mut host = place.spawn_with(&["dev"], PORTS.into_iter().chain([("SPRAG_TOOLS", tools.as_str())]));
+        host.ready();
+        let health = host.get("/readyz");
+        let amqp = health["checks"].as_array().expect("checks").iter().find(|check| check["name"] == "amqp");
+        let amqp = amqp.unwrap_or_else(|| panic!("{health}"));
+        assert_eq!((&amqp["ok"], &amqp["needed"]), (&Value::Bool(false), &Value::Bool(false)), "{amqp}");
+
+        let greet = r#"
+        sprag send hello --type Greeting --session anna --body '{"name":"Anna"}'
+        TOKEN=$(sprag token create web --role app --entity hello)
+        curl -H "Authorization: Bearer $TOKEN" --json '{"name":"Anna"}' \
+          'http://127.0.0.1:8080/api/call/hello?type=Greeting&session=anna'
+    "#;
+        let output = typed(place.path(), &at_host(greet, &host)).stdout;
+        assert!(output.ends_with(r#"{"greeted":"Anna"}"#), "{output}");
+        until("she is greeted", PATIENCE, || {
+            (host.items("/api/events?outcome=completed").first()?["session"] == "anna").then_some(())
+        });
+        let events = typed(place.path(), "sprag events");
+        assert!(events.stdout.contains("Greeting") && events.stdout.contains("anna"), "{events:?}");
+
+        let send = |id: &str, name: &str| {
+            let body = format!("{{\"name\":\"{name}\"}}");
+            place
+                .sprag(&["send", "hello", "--type", "Greeting", "--session", "ben", "--id", id, "--body", &body])
+                .done();
+        };
+        send("b1", "");
+        host.outcome("b1", "failed");
+        send("b2", "Ben");
+        host.outcome("b2", "deferred");
+        for (verb, shown) in
+            [(&["events", "--outcome", "failed"][..], "b1"), (&["sessions", "--blocked"], "ben"), (&["parked"], "b2")]
+        {
+            let said = place.sprag(verb).done();
+            assert!(said.stdout.contains(shown), "{verb:?}: {said:?}");
+        }
+        let source = place.path().join("greet/src/lib.rs");
+        let text = fs::read_to_string(&source).expect("the handler");
+        let mended = text.replace("greeting.name.is_empty()", "greeting.name.len() > 1_000");
+        assert_ne!(text, mended);
+        let before = digest(&host);
+        fs::write(&source, mended).expect("written");
+        typed(place.path(), "sprag build greet --out handlers");
+        until("the host has taken it", PATIENCE, || (digest(&host) != before).then_some(()));
+        place.sprag(&["resubmit", "b1"]).done();
+        host.outcome("b1", "completed");
+        host.outcome("b2", "completed");
+
+        let link = place.sprag(&["console"]).done().stdout;
+        let ticket = serde_json::json!({ "ticket": link.trim().split("#ticket=").nth(1).expect("a ticket") });
+        let redeem = |key: &str| host.api().post("/api/session", key, &ticket).expect("the host answers").status;
+        assert_eq!((redeem("first"), redeem("second")), (200, 401), "good for one browser, once: {link}");
+        assert_eq!(host.stop(), Some(0));
+    }
+
+    /// Sources lie below `src`, as in `samples/shop`; one that cannot be read keeps nobody from the others.
+    #[test]
+    fn dev_builds_what_changes() {
+        let dir = tempfile::tempdir().expect("a folder");
+        fs::create_dir_all(dir.path().join("src/broken")).expect("a folder");
+        fs::write(dir.path().join("src/broken/package.json"), "{").expect("written");
+        typed(dir.path(), "sprag new greet --lang rust --dir src");
+        let place = Place::of(dir.path());
+        let tools = tools().display().to_string();
+        let mut host = place.spawn_with(
+            &["dev", "--build", "--amqp", "off"],
+            PORTS.into_iter().chain([("SPRAG_TOOLS", tools.as_str())]),
+        );
+        until("the host is there", PATIENCE, || host.found().then_some(()));
+        until("it is built and loaded", BUILD, || (digest_of(&host)? != Value::Null).then_some(()));
+        let log = host.log();
+        assert!(log.contains("not built") && log.contains("src/broken/package.json"), "{log}");
+
+        let before = digest_of(&host);
+        let source = dir.path().join("src/greet/src/lib.rs");
+        let text = fs::read_to_string(&source).expect("the handler");
+        fs::write(&source, text.replace("Hello", "Good morning")).expect("written");
+        until("it is built and loaded again", BUILD, || (digest_of(&host) != before).then_some(()));
+        assert_eq!(host.log().matches("not built").count(), 1, "what is wrong is said once\n{}", host.log());
+        assert_eq!(host.stop(), Some(0));
+    }
 }

@@ -284,95 +284,6 @@ fn a_host_cut_off_from_service_bus_leaves_its_outbox_rows_to_the_other() {
     await_rows("true", 0);
 }
 
-/// Spec 8, A27, P5, P33: whoever is killed or frozen, the order of each session is kept, nothing is lost, and what is recorded does not run again.
-#[test]
-fn two_hosts_share_sessions_and_are_killed_in_turn() {
-    let turns = sprag_testkit::soak_rounds(3, 100);
-    let lock = if random::is_soak() { SHORT_LOCK } else { LONG_LOCK };
-    let mut random = Random::new(random::seed());
-    let world = World::new(lock);
-    let shared = Shared::default();
-    let began = Instant::now();
-    let (sent, inbox) = std::thread::scope(|scope| {
-        let seeds: Vec<Random> = (0..SESSIONS).map(|_| Random::new(random.word())).collect();
-        let (shared, world) = (&shared, &world);
-        let closing = Closing(shared);
-        let senders: Vec<_> = seeds
-            .into_iter()
-            .enumerate()
-            .map(|(session, random)| scope.spawn(move || send(shared, world, session, random)))
-            .collect();
-        let operator = scope.spawn(move || operate(shared));
-        scope.spawn(move || {
-            while !shared.closed.load(SeqCst) {
-                world.observe_inbox();
-                pass(Duration::from_millis(100));
-            }
-        });
-        let mut hosts = [Some(world.run(0)), Some(world.run(1))];
-        for turn in 0..turns {
-            if waiting(&world.broker) < MAX_BACKLOG {
-                shared.quota.fetch_add(if random::is_soak() { 8 } else { 3 }, SeqCst);
-            }
-            let (victim, other) = (turn % 2, 1 - turn % 2);
-            *shared.api.write() = hosts[other].as_ref().map(Host::api);
-            pass(Duration::from_millis(100 + random.below(500)));
-            let host = hosts[victim].take().expect("it runs");
-            if turn % 5 == 2 {
-                // Frozen until its locks are gone: what it does when it goes on must not count (P5).
-                host.signal(libc::SIGSTOP).expect("it is there");
-                if lock == SHORT_LOCK {
-                    pass(lock);
-                } else {
-                    world.proxies[victim].sever();
-                }
-                pass(Duration::from_millis(500 + random.below(500)));
-                host.signal(libc::SIGCONT).expect("it is there");
-                world.proxies[victim].silence(false);
-                hosts[victim] = Some(host);
-            } else {
-                host.kill();
-                hosts[victim] = Some(world.run(victim));
-            }
-        }
-        eprintln!("{turns} turns in {:.0?}", began.elapsed());
-        shared.enough.store(true, SeqCst);
-        let sent: Vec<Vec<Sent>> =
-            senders.into_iter().map(|sender| sender.join().expect("the sender did not panic")).collect();
-        let host = hosts[0].as_ref().expect("it runs");
-        *shared.api.write() = Some(host.api());
-        // The hosts are asked only when the broker is empty. The outbox may then refill it between two counts.
-        let left = || match waiting(&world.broker) {
-            0 => open(host) + parked(host) + waiting(&world.broker),
-            count => count,
-        };
-        let expire = || world.execute(flow::EXPIRE_CLAIMS);
-        until_none_is_left_expiring("events to be settled", left, expire, || {
-            format!(
-                "{:?} {:?} {:?}\n{}",
-                world.broker.get("/api/peek?entity=work&limit=10"),
-                host.items("/api/sessions"),
-                host.items("/api/events?outcome=failed"),
-                host.log(),
-            )
-        });
-        drop(closing);
-        operator.join().expect("the operator did not panic");
-        let inbox = recorded(host);
-        for host in hosts.into_iter().flatten() {
-            assert_eq!(host.stop(), Some(0), "with nothing to do, a host stops at once");
-        }
-        (sent, inbox)
-    });
-    let books = books(&world, inbox);
-    for (session, events) in sent.iter().enumerate() {
-        books.check_session(session, events);
-    }
-    let count = sent.iter().map(Vec::len).sum();
-    books.check_whole(count);
-    eprintln!("{count} events, {} runs, {:.0?} in all", books.runs, began.elapsed());
-}
-
 /// Sends the events of one session, and some of them once more.
 fn send(shared: &Shared, world: &World, session: usize, mut random: Random) -> Vec<Sent> {
     let mut sent: Vec<Sent> = Vec::new();
@@ -504,35 +415,6 @@ fn a_check_changes_nothing() {
     assert!(!world.clients[0].sprag(&["check"]).done().stderr.contains("SPR0504"));
 }
 
-/// A12: a way to the broker on which nothing comes through any more, and nothing is closed. The host notices and says so, and goes on by itself when the way does.
-#[test]
-fn a_broker_that_is_silent_for_a_while() {
-    let world = World::new(LONG_LOCK);
-    let proxy = &world.proxies[0];
-    world.configure(0, "idle_timeout = \"4m\"", "idle_timeout = \"2s\"");
-    let mut host = world.run(0);
-    let send = |id: &str| world.send(0, &[Sent { id: id.into(), body: "ok".into() }]);
-    send("before");
-    host.outcome("before", "completed");
-    for round in 0..if random::is_soak() { 5 } else { 1 } {
-        proxy.silence(true);
-        until("it is noticed", PATIENCE, || {
-            let answer = host.api().get("/readyz").ok()?;
-            let check = answer.json["checks"].as_array()?.iter().find(|check| check["name"] == "source work")?;
-            (answer.status == 503 && check["ok"] == false).then_some(())
-        });
-        send(&format!("during-{round}"));
-        proxy.silence(false);
-        until("it is well again", PATIENCE, || (host.api().get("/readyz").ok()?.status == 200).then_some(()));
-        send(&format!("after-{round}"));
-        for when in ["during", "after"] {
-            host.outcome(&format!("{when}-{round}"), "completed");
-        }
-    }
-    assert!(host.ended().is_none(), "it is the same process");
-    assert_eq!(host.stop(), Some(0));
-}
-
 /// A27: the session of a killed host moves without waiting for its lock, and that of a frozen host when its lock expires.
 #[test]
 fn a_session_moves_to_the_other_host() {
@@ -618,6 +500,132 @@ fn a_pause_at_one_host_is_one_at_both() {
         hosts[0].outcome(id, "completed");
     }
     for host in hosts {
+        assert_eq!(host.stop(), Some(0));
+    }
+}
+
+mod variants {
+    use super::*;
+
+    /// Spec 8, A27, P5, P33: whoever is killed or frozen, the order of each session is kept, nothing is lost, and what is recorded does not run again.
+    #[test]
+    fn two_hosts_share_sessions_and_are_killed_in_turn() {
+        let turns = sprag_testkit::soak_rounds(3, 100);
+        let lock = if random::is_soak() { SHORT_LOCK } else { LONG_LOCK };
+        let mut random = Random::new(random::seed());
+        let world = World::new(lock);
+        let shared = Shared::default();
+        let began = Instant::now();
+        let (sent, inbox) = std::thread::scope(|scope| {
+            let seeds: Vec<Random> = (0..SESSIONS).map(|_| Random::new(random.word())).collect();
+            let (shared, world) = (&shared, &world);
+            let closing = Closing(shared);
+            let senders: Vec<_> = seeds
+                .into_iter()
+                .enumerate()
+                .map(|(session, random)| scope.spawn(move || send(shared, world, session, random)))
+                .collect();
+            let operator = scope.spawn(move || operate(shared));
+            scope.spawn(move || {
+                while !shared.closed.load(SeqCst) {
+                    world.observe_inbox();
+                    pass(Duration::from_millis(100));
+                }
+            });
+            let mut hosts = [Some(world.run(0)), Some(world.run(1))];
+            for turn in 0..turns {
+                if waiting(&world.broker) < MAX_BACKLOG {
+                    shared.quota.fetch_add(if random::is_soak() { 8 } else { 3 }, SeqCst);
+                }
+                let (victim, other) = (turn % 2, 1 - turn % 2);
+                *shared.api.write() = hosts[other].as_ref().map(Host::api);
+                pass(Duration::from_millis(100 + random.below(500)));
+                let host = hosts[victim].take().expect("it runs");
+                if turn % 5 == 2 {
+                    // Frozen until its locks are gone: what it does when it goes on must not count (P5).
+                    host.signal(libc::SIGSTOP).expect("it is there");
+                    if lock == SHORT_LOCK {
+                        pass(lock);
+                    } else {
+                        world.proxies[victim].sever();
+                    }
+                    pass(Duration::from_millis(500 + random.below(500)));
+                    host.signal(libc::SIGCONT).expect("it is there");
+                    world.proxies[victim].silence(false);
+                    hosts[victim] = Some(host);
+                } else {
+                    host.kill();
+                    hosts[victim] = Some(world.run(victim));
+                }
+            }
+            eprintln!("{turns} turns in {:.0?}", began.elapsed());
+            shared.enough.store(true, SeqCst);
+            let sent: Vec<Vec<Sent>> =
+                senders.into_iter().map(|sender| sender.join().expect("the sender did not panic")).collect();
+            let host = hosts[0].as_ref().expect("it runs");
+            *shared.api.write() = Some(host.api());
+            // The hosts are asked only when the broker is empty. The outbox may then refill it between two counts.
+            let left = || match waiting(&world.broker) {
+                0 => open(host) + parked(host) + waiting(&world.broker),
+                count => count,
+            };
+            let expire = || world.execute(flow::EXPIRE_CLAIMS);
+            until_none_is_left_expiring("events to be settled", left, expire, || {
+                format!(
+                    "{:?} {:?} {:?}\n{}",
+                    world.broker.get("/api/peek?entity=work&limit=10"),
+                    host.items("/api/sessions"),
+                    host.items("/api/events?outcome=failed"),
+                    host.log(),
+                )
+            });
+            drop(closing);
+            operator.join().expect("the operator did not panic");
+            let inbox = recorded(host);
+            for host in hosts.into_iter().flatten() {
+                assert_eq!(host.stop(), Some(0), "with nothing to do, a host stops at once");
+            }
+            (sent, inbox)
+        });
+        let books = books(&world, inbox);
+        for (session, events) in sent.iter().enumerate() {
+            books.check_session(session, events);
+        }
+        let count = sent.iter().map(Vec::len).sum();
+        books.check_whole(count);
+        eprintln!("{count} events, {} runs, {:.0?} in all", books.runs, began.elapsed());
+    }
+}
+
+mod stress {
+    use super::*;
+
+    /// A12: a way to the broker on which nothing comes through any more, and nothing is closed. The host notices and says so, and goes on by itself when the way does.
+    #[test]
+    fn a_broker_that_is_silent_for_a_while() {
+        let world = World::new(LONG_LOCK);
+        let proxy = &world.proxies[0];
+        world.configure(0, "idle_timeout = \"4m\"", "idle_timeout = \"2s\"");
+        let mut host = world.run(0);
+        let send = |id: &str| world.send(0, &[Sent { id: id.into(), body: "ok".into() }]);
+        send("before");
+        host.outcome("before", "completed");
+        for round in 0..if random::is_soak() { 5 } else { 1 } {
+            proxy.silence(true);
+            until("it is noticed", PATIENCE, || {
+                let answer = host.api().get("/readyz").ok()?;
+                let check = answer.json["checks"].as_array()?.iter().find(|check| check["name"] == "source work")?;
+                (answer.status == 503 && check["ok"] == false).then_some(())
+            });
+            send(&format!("during-{round}"));
+            proxy.silence(false);
+            until("it is well again", PATIENCE, || (host.api().get("/readyz").ok()?.status == 200).then_some(()));
+            send(&format!("after-{round}"));
+            for when in ["during", "after"] {
+                host.outcome(&format!("{when}-{round}"), "completed");
+            }
+        }
+        assert!(host.ended().is_none(), "it is the same process");
         assert_eq!(host.stop(), Some(0));
     }
 }

@@ -322,13 +322,6 @@ fn on_the_embedded_engine() {
 }
 
 #[test]
-fn on_the_postgresql_engine() {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    webhooks_take_effect_once(POSTGRES, database.url());
-}
-
-#[test]
 fn only_a_form_with_one_json_field_has_a_payload() {
     let payload = |body: &'static str, properties: &[&str]| {
         let mut message = Message { body: Body::Data(body.into()), ..Message::default() };
@@ -340,5 +333,16 @@ fn only_a_form_with_one_json_field_has_a_payload() {
     assert_eq!(payload(form, &[ingress::PROPERTY, property::HOP_COUNT]), None, "a handler published it");
     for body in ["payload=text", "payload=1&more=2", r#"{"title": "&payload={}&"}"#] {
         assert_eq!(payload(body, &[ingress::PROPERTY]), None, "{body}");
+    }
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn on_the_postgresql_engine() {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        webhooks_take_effect_once(POSTGRES, database.url());
     }
 }

@@ -1,77 +1,90 @@
 //! One binary for all of them: each would be linked, and much of it compiled, once more. `tests/tests/tidy.rs` checks that every file is here.
 
 mod applications;
-mod azure;
 mod backup;
 mod bad_input;
-mod bank;
 mod bounded_searches;
-mod calls;
-mod clock_skew;
-mod cluster;
-mod compatibility;
 mod console;
-mod crash;
-mod crash_limit;
-mod demo;
-mod deploy;
-mod deploys;
 mod dev_loop;
 mod entities;
-mod entra;
-mod environment;
 mod exchange;
-mod failover;
 mod features;
-mod first_handler;
 mod flows;
 mod forget;
 mod forwarding;
 mod git_ignore;
-mod hosts;
 mod http;
 mod inboxes;
 mod ingress;
-mod interop;
 mod limits;
-mod live_check;
 mod masked_errors;
 mod migrations;
-mod nimbus;
-mod otlp;
-mod outage;
-mod outbox;
 mod pause;
-mod payment_inbox;
-mod platforms;
-mod poolers;
-mod postgres_tls;
-mod proxies;
-mod publishing;
 mod query;
-mod rabbitmq;
-mod reload;
-mod repair;
 mod replay;
-mod repositories;
 mod reserved_ids;
 mod retried_sends;
 mod saved_input;
 mod scenario_sql;
-mod scenarios;
 mod schedules;
 mod session_detail;
 mod short_form;
 mod stalls;
 mod state;
 mod storage;
-mod strange_state;
 mod telemetry;
 mod tidy;
 mod tokens;
-mod topology;
 mod upgrade;
-mod versions;
-mod walk;
-mod webhooks;
-mod workflows;
+
+// These modules are tiers, which CONTRIBUTING.md explains. The files above belong to `crates`.
+#[path = "."]
+mod core {
+    pub(crate) mod calls;
+    pub(crate) mod compatibility;
+    pub(crate) mod crash;
+    pub(crate) mod platforms;
+    pub(crate) mod reload;
+    pub(crate) mod walk;
+}
+
+#[path = "."]
+mod builds {
+    pub(crate) mod demo;
+    pub(crate) mod environment;
+    pub(crate) mod first_handler;
+    pub(crate) mod repositories;
+}
+
+#[path = "."]
+mod services {
+    pub(crate) mod azure;
+    pub(crate) mod bank;
+    pub(crate) mod clock_skew;
+    pub(crate) mod cluster;
+    pub(crate) mod crash_limit;
+    pub(crate) mod deploy;
+    pub(crate) mod deploys;
+    pub(crate) mod entra;
+    pub(crate) mod failover;
+    pub(crate) mod hosts;
+    pub(crate) mod interop;
+    pub(crate) mod live_check;
+    pub(crate) mod nimbus;
+    pub(crate) mod otlp;
+    pub(crate) mod outage;
+    pub(crate) mod outbox;
+    pub(crate) mod payment_inbox;
+    pub(crate) mod poolers;
+    pub(crate) mod postgres_tls;
+    pub(crate) mod proxies;
+    pub(crate) mod publishing;
+    pub(crate) mod rabbitmq;
+    pub(crate) mod repair;
+    pub(crate) mod scenarios;
+    pub(crate) mod strange_state;
+    pub(crate) mod topology;
+    pub(crate) mod versions;
+    pub(crate) mod webhooks;
+    pub(crate) mod workflows;
+}

@@ -148,27 +148,6 @@ fn import_and_export(place: &Place, host: &Host, file: &Value) -> Value {
 }
 
 #[test]
-fn imports_are_limited_only_by_max_message_size() {
-    let place = place(EMBEDDED, &Gate::closed());
-    let host = place.run();
-    let (list, long) = (Vec::from_iter((0..100_000).map(|number| number % 100)), "x".repeat(1_200_000));
-    let map = Vec::from_iter((0..34_000).map(|number| json!([format!("k{number}"), number])));
-    for (session, pointer, parts) in [
-        ("1", "/body_value", json!({ "body_value": { "type": "list", "value": list } })),
-        ("2", "/body_value", json!({ "body_value": { "type": "map", "value": map } })),
-        ("3", "/headers/h", json!({ "headers": { "h": long } })),
-        ("4", "/correlation_id", json!({ "correlation_id": long })),
-    ] {
-        let mut file = export_with(&parts);
-        file["message"]["session"] = session.into();
-        let exported = import_and_export(&place, &host, &file);
-        assert!(exported["message"].pointer(pointer) == parts.pointer(pointer), "{pointer} has changed");
-        let request = json!({ "file": file, "to": "small" });
-        assert_refused(&host, "/api/import", &request, "`max_message_size` of small is 65536");
-    }
-}
-
-#[test]
 fn a_message_at_max_message_size_can_be_exported_and_imported_repeatedly() {
     let place = place(EMBEDDED, &Gate::closed());
     let host = place.run();
@@ -191,45 +170,6 @@ fn a_message_at_max_message_size_can_be_exported_and_imported_repeatedly() {
 }
 
 #[test]
-fn large_messages_wait_for_the_memory_budget_and_small_ones_pass() {
-    on_both_engines(|host, gate| {
-        let hold = json!({ "steps": [{ "op": "http", "method": "GET", "url": gate.held_url(), "headers": {} }] });
-        for (round, queue) in [(1, "large"), (2, "plain")] {
-            // Two of these fit in the endpoint's 32 MiB.
-            for id in [1, 2, 3].map(|number| format!("{queue}-{number}")) {
-                host.send(queue, &[message(&id, &id, &hold, 11 * MIB)]);
-            }
-            host.wait_for_metric("sprag_runs_total", round * 3 - 1);
-            host.send(queue, &[message(queue, "marker", &json!({ "steps": [] }), 0)]);
-            host.outcome(queue, "completed");
-            assert_eq!(host.metric("sprag_runs_total"), round as f64 * 3.0);
-        }
-        gate.open();
-        for id in ["large-1", "large-2", "large-3", "plain-1", "plain-2", "plain-3"] {
-            assert_eq!(host.outcome(id, "completed")["attempts"], 1);
-        }
-    });
-}
-
-#[test]
-fn listings_of_large_parked_messages_are_complete() {
-    on_both_engines(|host, _| {
-        let ids = ["a", "b", "c", "d", "e"];
-        host.send("large", &[message("blocker", "s", &fail(), 0)]);
-        for id in ids {
-            host.send("large", &[message(id, "s", &json!({ "steps": [] }), if id == "b" { 1 } else { 2 * MIB })]);
-        }
-        host.outcome("e", "deferred");
-        let listed = |items: Vec<Value>| Vec::from_iter(items.iter().map(|item| item["message_id"].clone()));
-        assert_eq!(listed(host.items("/api/parked")), ids);
-        assert_eq!(listed(host.items("/api/parked?session=s")), ids);
-        assert_eq!(listed(host.all_items("/api/parked?session=s&limit=2")), ids);
-        host.api().post("/api/events/blocker/skip", "skip", &json!({ "reason": "test" })).expect("a response").ok();
-        host.outcome("e", "completed");
-    });
-}
-
-#[test]
 fn metrics_escape_control_characters_in_event_types() {
     let place = place(EMBEDDED, &Gate::closed());
     let host = place.run();
@@ -241,4 +181,68 @@ fn metrics_escape_control_characters_in_event_types() {
     assert!(!text.contains(|it: char| it.is_control() && it != '\n'), "{text:?}");
     assert!(text.contains(r#"event_type="a\\u{1b}[31m\\r\\u{202e}\"""#), "{text}");
     assert!(text.contains(r#"event_type="other""#), "{text}");
+}
+
+mod stress {
+    use super::*;
+
+    #[test]
+    fn imports_are_limited_only_by_max_message_size() {
+        let place = place(EMBEDDED, &Gate::closed());
+        let host = place.run();
+        let (list, long) = (Vec::from_iter((0..100_000).map(|number| number % 100)), "x".repeat(1_200_000));
+        let map = Vec::from_iter((0..34_000).map(|number| json!([format!("k{number}"), number])));
+        for (session, pointer, parts) in [
+            ("1", "/body_value", json!({ "body_value": { "type": "list", "value": list } })),
+            ("2", "/body_value", json!({ "body_value": { "type": "map", "value": map } })),
+            ("3", "/headers/h", json!({ "headers": { "h": long } })),
+            ("4", "/correlation_id", json!({ "correlation_id": long })),
+        ] {
+            let mut file = export_with(&parts);
+            file["message"]["session"] = session.into();
+            let exported = import_and_export(&place, &host, &file);
+            assert!(exported["message"].pointer(pointer) == parts.pointer(pointer), "{pointer} has changed");
+            let request = json!({ "file": file, "to": "small" });
+            assert_refused(&host, "/api/import", &request, "`max_message_size` of small is 65536");
+        }
+    }
+
+    #[test]
+    fn large_messages_wait_for_the_memory_budget_and_small_ones_pass() {
+        on_both_engines(|host, gate| {
+            let hold = json!({ "steps": [{ "op": "http", "method": "GET", "url": gate.held_url(), "headers": {} }] });
+            for (round, queue) in [(1, "large"), (2, "plain")] {
+                // Two of these fit in the endpoint's 32 MiB.
+                for id in [1, 2, 3].map(|number| format!("{queue}-{number}")) {
+                    host.send(queue, &[message(&id, &id, &hold, 11 * MIB)]);
+                }
+                host.wait_for_metric("sprag_runs_total", round * 3 - 1);
+                host.send(queue, &[message(queue, "marker", &json!({ "steps": [] }), 0)]);
+                host.outcome(queue, "completed");
+                assert_eq!(host.metric("sprag_runs_total"), round as f64 * 3.0);
+            }
+            gate.open();
+            for id in ["large-1", "large-2", "large-3", "plain-1", "plain-2", "plain-3"] {
+                assert_eq!(host.outcome(id, "completed")["attempts"], 1);
+            }
+        });
+    }
+
+    #[test]
+    fn listings_of_large_parked_messages_are_complete() {
+        on_both_engines(|host, _| {
+            let ids = ["a", "b", "c", "d", "e"];
+            host.send("large", &[message("blocker", "s", &fail(), 0)]);
+            for id in ids {
+                host.send("large", &[message(id, "s", &json!({ "steps": [] }), if id == "b" { 1 } else { 2 * MIB })]);
+            }
+            host.outcome("e", "deferred");
+            let listed = |items: Vec<Value>| Vec::from_iter(items.iter().map(|item| item["message_id"].clone()));
+            assert_eq!(listed(host.items("/api/parked")), ids);
+            assert_eq!(listed(host.items("/api/parked?session=s")), ids);
+            assert_eq!(listed(host.all_items("/api/parked?session=s&limit=2")), ids);
+            host.api().post("/api/events/blocker/skip", "skip", &json!({ "reason": "test" })).expect("a response").ok();
+            host.outcome("e", "completed");
+        });
+    }
 }

@@ -20,7 +20,7 @@ use sprag_tests::{
 };
 use tokio::runtime::{Builder, Runtime};
 
-use crate::nimbus::system::Namespace;
+use crate::services::nimbus::system::Namespace;
 
 const STEPS: [&str; 9] = ["setup", "send", "failure", "retry", "parking", "resubmit", "drain", "duplicate", "cleanup"];
 
@@ -146,24 +146,28 @@ fn ctrl_c_removes_what_it_created() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn fakes_of_sql_server_and_cosmos_are_left_clean() {
-    const CONFIG: &str = "queue = [{ name = 'q', requires_session = true }]\n\
-        endpoint = [{ name = 'e', source = { queue = 'q' }, store = 'sql', inbox = { store = 'docs' } }]\n\
-        store.sql = { kind = 'sqlserver', url = 'file:sql' }\n\
-        store.docs = { kind = 'cosmos', url = 'file:docs', allow_relaxed_consistency = true }";
-    let (sql, fake) = (tds::Fake::start().await, cosmos().await);
-    let options = Options { allow_relaxed_consistency: true, ..Options::new(fake.options().account) };
-    let prefix = format!("AccountEndpoint={};AccountKey=", options.target());
-    let inbox = CosmosInbox::open(options).await.unwrap();
-    inbox.record(&"e".into(), &["first".into()]).await.unwrap();
-    let place = Place::new(CONFIG, &[("test-noop", "noop")]);
-    fs::write(place.path().join("sql"), sql.url()).unwrap();
-    fs::write(place.path().join("docs"), format!("{prefix}{COSMOS_KEY}")).unwrap();
+mod variants {
+    use super::*;
 
-    assert_eq!(check(&place), (Some(0), STEPS.map(|step| format!("ok {step}")).into()));
-    let records = inbox.list(&Default::default(), &Page { after: None, limit: 10 }).await.unwrap().items;
-    assert_eq!(records.iter().map(|record| record.endpoint.as_str()).collect::<Vec<_>>(), ["e"]);
-    let schemas = "SELECT 1 FROM pg_namespace WHERE nspname LIKE 'sprag%' OR nspname = 'nimbus'";
-    assert_eq!(sql.database().client().await.query(schemas, &[]).await.unwrap().len(), 0);
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn fakes_of_sql_server_and_cosmos_are_left_clean() {
+        const CONFIG: &str = "queue = [{ name = 'q', requires_session = true }]\n\
+            endpoint = [{ name = 'e', source = { queue = 'q' }, store = 'sql', inbox = { store = 'docs' } }]\n\
+            store.sql = { kind = 'sqlserver', url = 'file:sql' }\n\
+            store.docs = { kind = 'cosmos', url = 'file:docs', allow_relaxed_consistency = true }";
+        let (sql, fake) = (tds::Fake::start().await, cosmos().await);
+        let options = Options { allow_relaxed_consistency: true, ..Options::new(fake.options().account) };
+        let prefix = format!("AccountEndpoint={};AccountKey=", options.target());
+        let inbox = CosmosInbox::open(options).await.unwrap();
+        inbox.record(&"e".into(), &["first".into()]).await.unwrap();
+        let place = Place::new(CONFIG, &[("test-noop", "noop")]);
+        fs::write(place.path().join("sql"), sql.url()).unwrap();
+        fs::write(place.path().join("docs"), format!("{prefix}{COSMOS_KEY}")).unwrap();
+
+        assert_eq!(check(&place), (Some(0), STEPS.map(|step| format!("ok {step}")).into()));
+        let records = inbox.list(&Default::default(), &Page { after: None, limit: 10 }).await.unwrap().items;
+        assert_eq!(records.iter().map(|record| record.endpoint.as_str()).collect::<Vec<_>>(), ["e"]);
+        let schemas = "SELECT 1 FROM pg_namespace WHERE nspname LIKE 'sprag%' OR nspname = 'nimbus'";
+        assert_eq!(sql.database().client().await.query(schemas, &[]).await.unwrap().len(), 0);
+    }
 }

@@ -108,9 +108,13 @@ fn on_the_embedded_engine() {
     errors_are_masked(EMBEDDED, "");
 }
 
-#[test]
-fn on_the_postgresql_engine() {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    errors_are_masked(POSTGRES, database.url());
+mod variants {
+    use super::*;
+
+    #[test]
+    fn on_the_postgresql_engine() {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        errors_are_masked(POSTGRES, database.url());
+    }
 }

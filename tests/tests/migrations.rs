@@ -172,46 +172,6 @@ fn the_fake_sql_server_applies_each_file_once_or_not_at_all() {
 }
 
 #[test]
-fn the_fake_sql_server_gives_way_resumes_and_understands_other_tools() {
-    let runtime = Runtime::new().unwrap();
-    let fake = runtime.block_on(Fake::start());
-    let (place, role) = on_server(&runtime, "sqlserver", &fake.url(), fake.database());
-    let client = runtime.block_on(fake.database().client());
-    let execute = |sql: &str| runtime.block_on(client.batch_execute(sql)).unwrap();
-    let count = || runtime.block_on(client.query_one("SELECT count(*) FROM shop.item", &[])).unwrap().get::<_, i64>(0);
-    let insert = "INSERT INTO [shop].[item] (n) VALUES (1)";
-    write(&place, "1_create.sql", "CREATE SCHEMA [shop]\n go -- next\nCREATE TABLE [shop].[item] (n bigint NOT NULL)");
-    write(&place, "2_dbmate.sql", &format!("-- migrate:up\n{insert}\n-- migrate:down\nDELETE FROM [shop].[item]"));
-    let prisma = format!(
-        "BEGIN TRY\n\nBEGIN TRAN;\n\n{insert};\n\nCOMMIT TRAN;\n\nEND TRY\nBEGIN CATCH\n\nIF @@TRANCOUNT > 0\nBEGIN\n    \
-         ROLLBACK TRAN;\nEND;\nTHROW\n\nEND CATCH\n"
-    );
-    write(&place, "3_prisma/migration.sql", &prisma);
-    let warnings = place.sprag(&["check"]).done().stderr;
-    assert!(warnings.contains("3 migrations are pending") && !warnings.contains("sprag.outbox"), "{warnings}");
-    place.sprag(&["migrate"]).done();
-    assert_eq!(count(), 2);
-    assert_rejected(&place, "4_a.sql", &format!("{insert}\n-- Down\nDELETE FROM [shop].[item]"), "down section");
-
-    write(&place, "4_steps.sql", &format!("-- no-transaction\n{insert}\nGO\nNONSENSE"));
-    assert!(place.sprag(&["migrate"]).stderr.contains("earlier statements stay applied"));
-    write(&place, "4_steps.sql", &format!("-- no-transaction\n{insert}\nGO\n{insert}"));
-    place.sprag(&["migrate"]).done();
-    assert_eq!(count(), 4);
-
-    write(&place, "5_blocked.sql", insert);
-    execute("BEGIN; LOCK TABLE shop.item");
-    let mut process = place.spawn(&["migrate", "--lock-wait", "1h"]);
-    until("the blocker is named", PATIENCE, || process.log().contains("is held by session").then_some(()));
-    execute("COMMIT");
-    assert!(process.wait(PATIENCE).success(), "{}", process.log());
-    assert_eq!(count(), 5);
-
-    execute(&format!("COMMENT ON ROLE {role} IS 'shop'; CREATE SCHEMA dbo; CREATE TABLE dbo.item (n bigint)"));
-    assert_rejected(&place, "6_a.sql", "DELETE FROM item", "dbo.item in a migration, but shop.item in a handler");
-}
-
-#[test]
 fn splits_at_go_and_rejects_transaction_statements() {
     let directory = tempfile::tempdir().unwrap();
     let batches = |sql: &str| {
@@ -256,4 +216,53 @@ fn a_statement_that_ends_its_transaction_is_not_a_timeout() {
     let event = host.outcome("m", "dead-lettered").to_string();
     assert!(event.contains("\"sql-aborted\"") && event.contains("NOT NULL"), "{event}");
     assert_eq!(host.stop(), Some(0));
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn the_fake_sql_server_gives_way_resumes_and_understands_other_tools() {
+        let runtime = Runtime::new().unwrap();
+        let fake = runtime.block_on(Fake::start());
+        let (place, role) = on_server(&runtime, "sqlserver", &fake.url(), fake.database());
+        let client = runtime.block_on(fake.database().client());
+        let execute = |sql: &str| runtime.block_on(client.batch_execute(sql)).unwrap();
+        let count =
+            || runtime.block_on(client.query_one("SELECT count(*) FROM shop.item", &[])).unwrap().get::<_, i64>(0);
+        let insert = "INSERT INTO [shop].[item] (n) VALUES (1)";
+        write(
+            &place,
+            "1_create.sql",
+            "CREATE SCHEMA [shop]\n go -- next\nCREATE TABLE [shop].[item] (n bigint NOT NULL)",
+        );
+        write(&place, "2_dbmate.sql", &format!("-- migrate:up\n{insert}\n-- migrate:down\nDELETE FROM [shop].[item]"));
+        let prisma = format!(
+            "BEGIN TRY\n\nBEGIN TRAN;\n\n{insert};\n\nCOMMIT TRAN;\n\nEND TRY\nBEGIN CATCH\n\nIF @@TRANCOUNT > 0\nBEGIN\n    \
+             ROLLBACK TRAN;\nEND;\nTHROW\n\nEND CATCH\n"
+        );
+        write(&place, "3_prisma/migration.sql", &prisma);
+        let warnings = place.sprag(&["check"]).done().stderr;
+        assert!(warnings.contains("3 migrations are pending") && !warnings.contains("sprag.outbox"), "{warnings}");
+        place.sprag(&["migrate"]).done();
+        assert_eq!(count(), 2);
+        assert_rejected(&place, "4_a.sql", &format!("{insert}\n-- Down\nDELETE FROM [shop].[item]"), "down section");
+
+        write(&place, "4_steps.sql", &format!("-- no-transaction\n{insert}\nGO\nNONSENSE"));
+        assert!(place.sprag(&["migrate"]).stderr.contains("earlier statements stay applied"));
+        write(&place, "4_steps.sql", &format!("-- no-transaction\n{insert}\nGO\n{insert}"));
+        place.sprag(&["migrate"]).done();
+        assert_eq!(count(), 4);
+
+        write(&place, "5_blocked.sql", insert);
+        execute("BEGIN; LOCK TABLE shop.item");
+        let mut process = place.spawn(&["migrate", "--lock-wait", "1h"]);
+        until("the blocker is named", PATIENCE, || process.log().contains("is held by session").then_some(()));
+        execute("COMMIT");
+        assert!(process.wait(PATIENCE).success(), "{}", process.log());
+        assert_eq!(count(), 5);
+
+        execute(&format!("COMMENT ON ROLE {role} IS 'shop'; CREATE SCHEMA dbo; CREATE TABLE dbo.item (n bigint)"));
+        assert_rejected(&place, "6_a.sql", "DELETE FROM item", "dbo.item in a migration, but shop.item in a handler");
+    }
 }

@@ -198,80 +198,6 @@ fn a_password_that_is_wrong_for_a_while() {
     assert_eq!(host.stop(), Some(0));
 }
 
-/// Two hosts that want more connections than the server has: they wait for one another, and no message notices.
-#[test]
-fn more_connections_wanted_than_there_are() {
-    const CONNECTIONS: usize = 8;
-    let runtime = runtime();
-    let setup = Setup { settings: vec![("max_connections".into(), CONNECTIONS.to_string())], ..Setup::default() };
-    let server = Server::start(setup);
-    let databases = ["one", "two"];
-    let admin = runtime.block_on(server.client("postgres"));
-    for name in databases {
-        runtime.block_on(admin.batch_execute(&format!("CREATE DATABASE {name}"))).expect("it can be made");
-    }
-    let config = CONFIG.replace("pool = 6", "pool = 16").replace("concurrency = 8", "concurrency = 32");
-    let places = databases.map(|name| place(&config, &server.url(name)));
-    let clients = databases.map(|name| runtime.block_on(server.client(name)));
-    let hosts = [places[0].run(), places[1].run()];
-    let loads = [Load::default(), Load::default()];
-    let full = || server.log().matches("too many clients").count();
-    std::thread::scope(|scope| {
-        let _endings = loads.each_ref().map(Ending);
-        let apis = hosts.each_ref().map(Host::api);
-        for (load, api) in loads.iter().zip(apis) {
-            scope.spawn(move || load.run(&api));
-        }
-        until("the server has no connection left", PATIENCE, || (full() > 0).then_some(()));
-        for client in &clients {
-            progress(&runtime, client, 24);
-        }
-    });
-    for ((host, client), load) in hosts.iter().zip(&clients).zip(&loads) {
-        settle(host);
-        flow::check(&runtime, client, host, load.rounds());
-        assert_eq!(failures(host), 0, "waiting is no failure\n{}", host.log());
-    }
-    for host in hosts {
-        assert_eq!(host.stop(), Some(0));
-    }
-}
-
-/// A31: connections that stop in the middle of an answer are given up and not used again; everything behind a slow line is done once.
-#[test]
-fn a_line_that_is_slow_and_breaks_off_in_the_middle_of_answers() {
-    let runtime = runtime();
-    let database = runtime.block_on(migrated_database());
-    let slowness = Slowness { delay: Duration::from_millis(4), bytes_per_second: 4 << 20 };
-    let (proxy, url) = Proxy::for_database(&runtime, database.url(), slowness);
-    let place = place(CONFIG, &url);
-    let host = place.run();
-    let client = runtime.block_on(database.client());
-    let load = Load::default();
-    std::thread::scope(|scope| {
-        let _ending = Ending(&load);
-        let (api, sending) = (host.api(), &load);
-        scope.spawn(move || sending.run(&api));
-        progress(&runtime, &client, 24);
-        let accepted = proxy.accepted();
-        proxy.freeze();
-        until("connections are stuck in an answer", PATIENCE, || (proxy.stuck() > 0).then_some(()));
-        until("calls are given up, and their connections with them", PATIENCE, || {
-            (proxy.given_up() > 0 && proxy.given_up() == proxy.stuck()).then_some(())
-        });
-        progress(&runtime, &client, 24);
-        assert!(proxy.accepted() > accepted, "new ones took their place");
-    });
-    settle_after_outage(&runtime, &client, &host);
-    flow::check(&runtime, &client, &host, load.rounds());
-    // Other connections may have worked meanwhile.
-    assert!(
-        failures(&host) > 0 || host.log().contains("store error for one message"),
-        "calls that were given up are told"
-    );
-    assert_eq!(host.stop(), Some(0));
-}
-
 /// A53: a purge that always fails is told at its own pace, disturbs nothing, and does its work once it can.
 #[test]
 fn a_purge_that_always_fails() {
@@ -347,4 +273,82 @@ fn a_retry_that_waits_holds_nothing() {
     until("the retry is scheduled", PATIENCE, || host.items("/api/scheduled").pop());
     until("no connection holds anything", PATIENCE, || (flow::number(&runtime, &client, held) == 0).then_some(()));
     assert_eq!(host.stop(), Some(0));
+}
+
+mod stress {
+    use super::*;
+
+    /// Two hosts that want more connections than the server has: they wait for one another, and no message notices.
+    #[test]
+    fn more_connections_wanted_than_there_are() {
+        const CONNECTIONS: usize = 8;
+        let runtime = runtime();
+        let setup = Setup { settings: vec![("max_connections".into(), CONNECTIONS.to_string())], ..Setup::default() };
+        let server = Server::start(setup);
+        let databases = ["one", "two"];
+        let admin = runtime.block_on(server.client("postgres"));
+        for name in databases {
+            runtime.block_on(admin.batch_execute(&format!("CREATE DATABASE {name}"))).expect("it can be made");
+        }
+        let config = CONFIG.replace("pool = 6", "pool = 16").replace("concurrency = 8", "concurrency = 32");
+        let places = databases.map(|name| place(&config, &server.url(name)));
+        let clients = databases.map(|name| runtime.block_on(server.client(name)));
+        let hosts = [places[0].run(), places[1].run()];
+        let loads = [Load::default(), Load::default()];
+        let full = || server.log().matches("too many clients").count();
+        std::thread::scope(|scope| {
+            let _endings = loads.each_ref().map(Ending);
+            let apis = hosts.each_ref().map(Host::api);
+            for (load, api) in loads.iter().zip(apis) {
+                scope.spawn(move || load.run(&api));
+            }
+            until("the server has no connection left", PATIENCE, || (full() > 0).then_some(()));
+            for client in &clients {
+                progress(&runtime, client, 24);
+            }
+        });
+        for ((host, client), load) in hosts.iter().zip(&clients).zip(&loads) {
+            settle(host);
+            flow::check(&runtime, client, host, load.rounds());
+            assert_eq!(failures(host), 0, "waiting is no failure\n{}", host.log());
+        }
+        for host in hosts {
+            assert_eq!(host.stop(), Some(0));
+        }
+    }
+
+    /// A31: connections that stop in the middle of an answer are given up and not used again; everything behind a slow line is done once.
+    #[test]
+    fn a_line_that_is_slow_and_breaks_off_in_the_middle_of_answers() {
+        let runtime = runtime();
+        let database = runtime.block_on(migrated_database());
+        let slowness = Slowness { delay: Duration::from_millis(4), bytes_per_second: 4 << 20 };
+        let (proxy, url) = Proxy::for_database(&runtime, database.url(), slowness);
+        let place = place(CONFIG, &url);
+        let host = place.run();
+        let client = runtime.block_on(database.client());
+        let load = Load::default();
+        std::thread::scope(|scope| {
+            let _ending = Ending(&load);
+            let (api, sending) = (host.api(), &load);
+            scope.spawn(move || sending.run(&api));
+            progress(&runtime, &client, 24);
+            let accepted = proxy.accepted();
+            proxy.freeze();
+            until("connections are stuck in an answer", PATIENCE, || (proxy.stuck() > 0).then_some(()));
+            until("calls are given up, and their connections with them", PATIENCE, || {
+                (proxy.given_up() > 0 && proxy.given_up() == proxy.stuck()).then_some(())
+            });
+            progress(&runtime, &client, 24);
+            assert!(proxy.accepted() > accepted, "new ones took their place");
+        });
+        settle_after_outage(&runtime, &client, &host);
+        flow::check(&runtime, &client, &host, load.rounds());
+        // Other connections may have worked meanwhile.
+        assert!(
+            failures(&host) > 0 || host.log().contains("store error for one message"),
+            "calls that were given up are told"
+        );
+        assert_eq!(host.stop(), Some(0));
+    }
 }

@@ -86,11 +86,15 @@ fn check_main_job(is_portable: bool) {
 }
 
 #[test]
-fn the_main_job_runs_on_linux() {
-    check_main_job(false);
-}
-
-#[test]
 fn the_main_job_runs_on_the_portable_fallback() {
     check_main_job(true);
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn the_main_job_runs_on_linux() {
+        check_main_job(false);
+    }
 }

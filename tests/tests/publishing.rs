@@ -190,34 +190,6 @@ fn hosts_that_share_only_a_fake_sql_server_fire_a_schedule_once() {
 }
 
 #[test]
-fn joining_or_leaving_a_group_strands_no_webhook() {
-    let runtime = flow::runtime();
-    let server = runtime.block_on(Fake::start_migrated());
-    let broker = Broker::start();
-    let config = |settings: &str| {
-        format!(
-            "{EMBEDDED}\nendpoint = [{{ {DIRECT}, {settings} }}]\ningress = [{{ {WEBHOOK}, entity = 'bus:missing' }}]"
-        )
-    };
-    let fresh = |settings: &str| project(&broker, &config(settings), "sqlserver", &server.url());
-    let assert_is_refused = |place: &Place| {
-        let mut host = place.spawn(&["run"]);
-        assert!(!host.wait(PATIENCE).success());
-        assert!(host.log().contains("schedules or webhooks are unsent"), "{}", host.log());
-    };
-    for (before, after) in [("single_host = true", "store = 'main'"), ("store = 'main'", "single_host = true")] {
-        let place = fresh(before);
-        let host = place.run();
-        post_webhook(&place, &host, "1");
-        host.stop();
-        broker.configure(&place, &format!("{COMMON}{}", config(after)), "sqlserver", &server.url());
-        assert_is_refused(&place);
-    }
-    assert_is_refused(&fresh("single_host = true"));
-    assert_eq!(fresh("store = 'main', single_host = true").run().items("/api/outbox").len(), 1);
-}
-
-#[test]
 fn a_schedule_keeps_its_position_when_its_cursor_moves_to_the_group() {
     let runtime = flow::runtime();
     let server = runtime.block_on(Fake::start_migrated());
@@ -339,4 +311,36 @@ fn scenarios_replace_all_brokers_with_one() {
     let scenario = "[[step]]\nadvance = '1d'\nexpect.published = [{ to = 'invoices' }, { to = 'receipts' }]";
     fs::write(place.path().join("daily.toml"), scenario).unwrap();
     place.sprag(&["test", "daily.toml"]).done();
+}
+
+mod stress {
+    use super::*;
+
+    #[test]
+    fn joining_or_leaving_a_group_strands_no_webhook() {
+        let runtime = flow::runtime();
+        let server = runtime.block_on(Fake::start_migrated());
+        let broker = Broker::start();
+        let config = |settings: &str| {
+            format!(
+                "{EMBEDDED}\nendpoint = [{{ {DIRECT}, {settings} }}]\ningress = [{{ {WEBHOOK}, entity = 'bus:missing' }}]"
+            )
+        };
+        let fresh = |settings: &str| project(&broker, &config(settings), "sqlserver", &server.url());
+        let assert_is_refused = |place: &Place| {
+            let mut host = place.spawn(&["run"]);
+            assert!(!host.wait(PATIENCE).success());
+            assert!(host.log().contains("schedules or webhooks are unsent"), "{}", host.log());
+        };
+        for (before, after) in [("single_host = true", "store = 'main'"), ("store = 'main'", "single_host = true")] {
+            let place = fresh(before);
+            let host = place.run();
+            post_webhook(&place, &host, "1");
+            host.stop();
+            broker.configure(&place, &format!("{COMMON}{}", config(after)), "sqlserver", &server.url());
+            assert_is_refused(&place);
+        }
+        assert_is_refused(&fresh("single_host = true"));
+        assert_eq!(fresh("store = 'main', single_host = true").run().items("/api/outbox").len(), 1);
+    }
 }

@@ -15,7 +15,7 @@ use sprag_tests::{
     proxy::{Proxy, Slowness},
 };
 
-use crate::workflows::timeouts;
+use crate::services::workflows::timeouts;
 
 const EMBEDDED: &str = "[embedded]\nlisten = 'off'\nadministration = 'off'";
 const POSTGRES: &str = "engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'";
@@ -297,122 +297,10 @@ fn the_embedded_engine_consumes_and_publishes_over_tls() {
     timeouts::check_quorum_queue_on_the_embedded_engine(&server);
 }
 
-#[test]
-fn order_survives_a_frozen_connector_on_postgresql() {
-    const QUEUES: &[&str] = &["work", "quorum-single", "classic", "classic-single"];
-    let server = RabbitMq::start(Setup::default());
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    let [first, second] = ["heartbeat = '1s'", ""].map(|broker| {
-        let place = project(POSTGRES, &server.url(), broker, QUEUES);
-        flow::set_url(&place, database.url());
-        place
-    });
-    server.pika(&format!(
-        "for q in {QUEUES:?}: channel.queue_declare(q, durable=True, arguments={{\
-         'x-queue-type': 'classic' if 'classic' in q else 'quorum', 'x-single-active-consumer': 'single' in q}})"
-    ));
-    apply_topology(&server, &first);
-    let frozen = first.run();
-    for queue in QUEUES {
-        await_health(&frozen, &format!("connector {queue}"), None);
-    }
-    frozen.signal(libc::SIGSTOP).unwrap();
-    // The first host loses its leases before RabbitMQ disconnects it.
-    flow::execute(&runtime, &runtime.block_on(database.client()), flow::EXPIRE_LEASES);
-    let mut host = second.spawn(&["run"]);
-    send_numbers(&server, QUEUES, 0..24);
-    host.ready();
-    expect_numbers(&server, QUEUES, 0..24);
-    frozen.signal(libc::SIGCONT).unwrap();
-    send_numbers(&server, QUEUES, 24..32);
-    expect_numbers(&server, QUEUES, 24..32);
-    assert_eq!(frozen.stop(), Some(0));
-
-    backlog_limit_pauses_consuming(&server, &second, &host);
-    unreadable_messages_become_dead_letters(&server, &second, &host);
-    an_alarm_blocks_only_publishing(&server, &second, &host);
-    assert_eq!(host.stop(), Some(0));
-    timeouts::check_classic_queue_on_postgresql(&server);
-}
-
 /// The server's URL with other ports on loopback.
 fn url_with_ports(server: &RabbitMq, ports: &[u16]) -> String {
     let hosts: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     server.url().replace(&format!("127.0.0.1:{}", server.port()), &hosts.join(","))
-}
-
-#[test]
-fn a_host_without_the_broker_leaves_publishing_to_the_others() {
-    let (server, runtime) = (RabbitMq::start(Setup::default()), flow::runtime());
-    let database = runtime.block_on(migrated_database());
-    let client = runtime.block_on(database.client());
-    let start_proxy = || Proxy::start(&runtime, ([127, 0, 0, 1], server.port()).into(), Slowness::default());
-    let (line, silent) = (start_proxy(), start_proxy());
-    silent.silence(true);
-    // A bound socket that does not listen refuses connections.
-    let closed = tokio::net::TcpSocket::new_v4().unwrap();
-    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let [line_port, silent_port, closed_port] =
-        [line.address(), silent.address(), closed.local_addr().unwrap()].map(|address| address.port());
-    // The second broker's exchange `direct` delivers to the queue of that name.
-    let host_with = |main: &[u16], keys: &str| {
-        let place = project(POSTGRES, &url_with_ports(&server, main), keys, &["work"]);
-        let file = place.path().join("sprag.toml");
-        let section = "[rabbitmq.second]\nurl = 'file:second.txt'\nexchanges = [{ name = 'direct', exchange = '' }]";
-        // The queue has to move from the killed host without its lease expiring.
-        let config = fs::read_to_string(&file).unwrap().replace("session_from", "lock_duration = '5m', session_from");
-        fs::write(&file, config + section).unwrap();
-        fs::write(place.path().join("second.txt"), server.url()).unwrap();
-        flow::set_url(&place, database.url());
-        place
-    };
-    let publish = |host: &Host, id: &str, session: &str, body: &str| {
-        host.send("work.inbound", &[json!({ "id": id, "type": "probe", "session": session, "body": body })]);
-    };
-    let publish_numbers = |host: &Host, numbers: Range<usize>| {
-        for n in numbers {
-            publish(host, &format!("work-{n}"), &format!("work-{}", n % 2), &format!("publish-id work-{n}"));
-        }
-    };
-    let await_free_rows = |count: i64| {
-        let free = "SELECT count(*) FROM sprag_outbox WHERE tries = 0 AND claimed_until = 0 \
-                    AND again_at <= extract(epoch FROM clock_timestamp()) * 1000";
-        until("no row is claimed or delayed", PATIENCE, || {
-            (flow::number(&runtime, &client, free) == count).then_some(())
-        });
-    };
-
-    let partitioned = host_with(&[closed_port, line_port], "heartbeat = '1s'");
-    apply_topology(&server, &partitioned);
-    server.pika("channel.queue_declare('direct', durable=True)");
-    let partitioned = partitioned.run();
-    await_health(&partitioned, "rabbitmq main", None);
-    line.silence(true);
-    publish_numbers(&partitioned, 0..4);
-    await_outbox_error(&partitioned, "out", "connect");
-    publish_numbers(&partitioned, 4..8);
-    publish(&partitioned, "marker", "work-0", "publish-done direct");
-    until("the other broker gets its message", PATIENCE, || (counts(&server, "direct").0 == 1).then_some(()));
-    await_free_rows(8);
-
-    let refused = host_with(&[closed_port], "");
-    let refused = refused.run();
-    await_outbox_error(&refused, "out", "refused");
-    await_free_rows(8);
-
-    let healthy = host_with(&[silent_port, server.port()], "heartbeat = '5m'");
-    let healthy = healthy.run();
-    publish_numbers(&refused, 8..12);
-    expect_numbers(&server, &["work"], 0..12);
-
-    // Reconnecting starts with the address that worked.
-    await_health(&healthy, "connector work", None);
-    partitioned.kill();
-    let attempts = silent.accepted();
-    server.ctl(&["close_all_connections", "test"]);
-    round_trip(&server, 12..16);
-    assert_eq!(silent.accepted(), attempts);
 }
 
 #[test]
@@ -518,4 +406,126 @@ fn an_ordered_source_resumes_while_its_node_stays_dead() {
     let successor = places[1].run();
     expect_numbers(&first, &["work"], 24..48);
     assert_eq!(successor.stop(), Some(0));
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn a_host_without_the_broker_leaves_publishing_to_the_others() {
+        let (server, runtime) = (RabbitMq::start(Setup::default()), flow::runtime());
+        let database = runtime.block_on(migrated_database());
+        let client = runtime.block_on(database.client());
+        let start_proxy = || Proxy::start(&runtime, ([127, 0, 0, 1], server.port()).into(), Slowness::default());
+        let (line, silent) = (start_proxy(), start_proxy());
+        silent.silence(true);
+        // A bound socket that does not listen refuses connections.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let [line_port, silent_port, closed_port] =
+            [line.address(), silent.address(), closed.local_addr().unwrap()].map(|address| address.port());
+        // The second broker's exchange `direct` delivers to the queue of that name.
+        let host_with = |main: &[u16], keys: &str| {
+            let place = project(POSTGRES, &url_with_ports(&server, main), keys, &["work"]);
+            let file = place.path().join("sprag.toml");
+            let section =
+                "[rabbitmq.second]\nurl = 'file:second.txt'\nexchanges = [{ name = 'direct', exchange = '' }]";
+            // The queue has to move from the killed host without its lease expiring.
+            let config =
+                fs::read_to_string(&file).unwrap().replace("session_from", "lock_duration = '5m', session_from");
+            fs::write(&file, config + section).unwrap();
+            fs::write(place.path().join("second.txt"), server.url()).unwrap();
+            flow::set_url(&place, database.url());
+            place
+        };
+        let publish = |host: &Host, id: &str, session: &str, body: &str| {
+            host.send("work.inbound", &[json!({ "id": id, "type": "probe", "session": session, "body": body })]);
+        };
+        let publish_numbers = |host: &Host, numbers: Range<usize>| {
+            for n in numbers {
+                publish(host, &format!("work-{n}"), &format!("work-{}", n % 2), &format!("publish-id work-{n}"));
+            }
+        };
+        let await_free_rows = |count: i64| {
+            let free = "SELECT count(*) FROM sprag_outbox WHERE tries = 0 AND claimed_until = 0 \
+                        AND again_at <= extract(epoch FROM clock_timestamp()) * 1000";
+            until("no row is claimed or delayed", PATIENCE, || {
+                (flow::number(&runtime, &client, free) == count).then_some(())
+            });
+        };
+
+        let partitioned = host_with(&[closed_port, line_port], "heartbeat = '1s'");
+        apply_topology(&server, &partitioned);
+        server.pika("channel.queue_declare('direct', durable=True)");
+        let partitioned = partitioned.run();
+        await_health(&partitioned, "rabbitmq main", None);
+        line.silence(true);
+        publish_numbers(&partitioned, 0..4);
+        await_outbox_error(&partitioned, "out", "connect");
+        publish_numbers(&partitioned, 4..8);
+        publish(&partitioned, "marker", "work-0", "publish-done direct");
+        until("the other broker gets its message", PATIENCE, || (counts(&server, "direct").0 == 1).then_some(()));
+        await_free_rows(8);
+
+        let refused = host_with(&[closed_port], "");
+        let refused = refused.run();
+        await_outbox_error(&refused, "out", "refused");
+        await_free_rows(8);
+
+        let healthy = host_with(&[silent_port, server.port()], "heartbeat = '5m'");
+        let healthy = healthy.run();
+        publish_numbers(&refused, 8..12);
+        expect_numbers(&server, &["work"], 0..12);
+
+        // Reconnecting starts with the address that worked.
+        await_health(&healthy, "connector work", None);
+        partitioned.kill();
+        let attempts = silent.accepted();
+        server.ctl(&["close_all_connections", "test"]);
+        round_trip(&server, 12..16);
+        assert_eq!(silent.accepted(), attempts);
+    }
+}
+
+mod stress {
+    use super::*;
+
+    #[test]
+    fn order_survives_a_frozen_connector_on_postgresql() {
+        const QUEUES: &[&str] = &["work", "quorum-single", "classic", "classic-single"];
+        let server = RabbitMq::start(Setup::default());
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        let [first, second] = ["heartbeat = '1s'", ""].map(|broker| {
+            let place = project(POSTGRES, &server.url(), broker, QUEUES);
+            flow::set_url(&place, database.url());
+            place
+        });
+        server.pika(&format!(
+            "for q in {QUEUES:?}: channel.queue_declare(q, durable=True, arguments={{\
+             'x-queue-type': 'classic' if 'classic' in q else 'quorum', 'x-single-active-consumer': 'single' in q}})"
+        ));
+        apply_topology(&server, &first);
+        let frozen = first.run();
+        for queue in QUEUES {
+            await_health(&frozen, &format!("connector {queue}"), None);
+        }
+        frozen.signal(libc::SIGSTOP).unwrap();
+        // The first host loses its leases before RabbitMQ disconnects it.
+        flow::execute(&runtime, &runtime.block_on(database.client()), flow::EXPIRE_LEASES);
+        let mut host = second.spawn(&["run"]);
+        send_numbers(&server, QUEUES, 0..24);
+        host.ready();
+        expect_numbers(&server, QUEUES, 0..24);
+        frozen.signal(libc::SIGCONT).unwrap();
+        send_numbers(&server, QUEUES, 24..32);
+        expect_numbers(&server, QUEUES, 24..32);
+        assert_eq!(frozen.stop(), Some(0));
+
+        backlog_limit_pauses_consuming(&server, &second, &host);
+        unreadable_messages_become_dead_letters(&server, &second, &host);
+        an_alarm_blocks_only_publishing(&server, &second, &host);
+        assert_eq!(host.stop(), Some(0));
+        timeouts::check_classic_queue_on_postgresql(&server);
+    }
 }

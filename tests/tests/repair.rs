@@ -135,18 +135,6 @@ fn races_and_bulk_repair_on_the_embedded_store() {
     repair_scenario(None);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn races_and_bulk_repair_on_postgres() {
-    let database = migrated_database().await;
-    repair_scenario(Some(("postgres", database.url())));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn races_and_bulk_repair_on_the_sql_server_fake() {
-    let fake = Fake::start().await;
-    repair_scenario(Some(("sqlserver", &fake.url())));
-}
-
 #[test]
 fn a_parked_event_shows_its_own_message() {
     let place = Place::new(CONFIG, &[("test-ledger", "main")]);
@@ -230,4 +218,20 @@ fn a_full_engine_is_reported_and_can_be_freed() {
     host.outcome("after", "failed");
     send("m0").ok();
     assert_eq!(host.outcome("m0", "skipped")["duplicates"], 1, "a purged event does not run again");
+}
+
+mod variants {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn races_and_bulk_repair_on_postgres() {
+        let database = migrated_database().await;
+        repair_scenario(Some(("postgres", database.url())));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn races_and_bulk_repair_on_the_sql_server_fake() {
+        let fake = Fake::start().await;
+        repair_scenario(Some(("sqlserver", &fake.url())));
+    }
 }

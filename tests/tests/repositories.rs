@@ -102,27 +102,6 @@ fn javascript(workspace: &[(&str, &str)], range: &str) -> Repository {
 }
 
 #[test]
-fn an_npm_workspace_is_tested_and_reloaded_from_its_root() {
-    let repository = javascript(&[("package.json", r#"{"workspaces": ["packages/*", "apps/*"]}"#)], "*");
-    let host = start(&repository.place, "sprag dev apps");
-    let log = || host.log();
-    let file = repository.place.path().join(SHARED);
-    until("both handlers", BUILD, || (log().matches("; try: ").count() == 2).then_some(()));
-    save(&host, &file, "export const = ;", "orders.wasm is out of date");
-    save(&host, &file, &messages("Second"), "reloaded      orders");
-    assert_eq!(log().matches("audit: compiling").count(), 1, "{}", log());
-    assert_eq!(host.stop(), Some(0));
-
-    repository.write(SHARED, &messages("First"));
-    let skipped = repository.run(&format!("{TEST} --no-build"), 1).stderr;
-    assert!(skipped.contains("orders.wasm is out of date") && !skipped.contains("audit"), "{skipped}");
-    repository.run(OWN_COPY, 0);
-    let moved = repository.run(&format!("mv services .services; {TEST}; mv .services services"), 0).stderr;
-    assert!(moved.contains("services/audit, which no longer holds a handler"), "{moved}");
-    assert_eq!(repository.run("npm test", 0).stdout.matches("pass 2").count(), 2);
-}
-
-#[test]
 fn components_from_elsewhere_are_rebuilt_or_reported() {
     let repository = Repository::new(&[]);
     repository.run("sprag new orders --lang c; mkdir app; mv orders/sprag.toml app", 0);
@@ -159,23 +138,8 @@ const PYTHON_FAILURE: &str = "from sprag import failed\ndef no_name(): return fa
 const USE_PYTHON_PACKAGE: &str =
     r#"sed -i 's/"Greeted"/messages.REPLY/; s/failed("no-name".*/messages.no_name()/; 2i import messages'"#;
 
-#[test]
-fn an_editable_python_package_is_bundled() {
-    let repository = Repository::new(&[
-        CONFIGURATION,
-        ("shared/pyproject.toml", PYTHON_PACKAGE),
-        ("shared/messages.py", &format!("{PYTHON_FAILURE}import six\nREPLY = six.__version__")),
-    ]);
-    repository.expect_reply("1.16.0");
-    let script =
-        "sprag new orders --lang python --with state,config,http; echo '-e ../shared' >>orders/requirements.txt";
-    repository.run(&format!("{script}\n{USE_PYTHON_PACKAGE} orders/handler.py\n{TEST}"), 0);
-    repository.write("shared/added.py", "");
-    assert!(repository.run(&format!("{TEST} --no-build"), 0).stderr.contains("orders.wasm is out of date"));
-}
-
 /// Only in the soak, because these download packages or compile dependencies.
-mod slow {
+mod variants {
     use super::*;
 
     #[test]
@@ -267,5 +231,41 @@ mod slow {
         repository.expect_reply("24.2.0-1.16.0");
         let tested = repository.run(TEST, 0).stderr;
         assert!(!tested.contains("warning"), "{tested}");
+    }
+
+    #[test]
+    fn an_npm_workspace_is_tested_and_reloaded_from_its_root() {
+        let repository = javascript(&[("package.json", r#"{"workspaces": ["packages/*", "apps/*"]}"#)], "*");
+        let host = start(&repository.place, "sprag dev apps");
+        let log = || host.log();
+        let file = repository.place.path().join(SHARED);
+        until("both handlers", BUILD, || (log().matches("; try: ").count() == 2).then_some(()));
+        save(&host, &file, "export const = ;", "orders.wasm is out of date");
+        save(&host, &file, &messages("Second"), "reloaded      orders");
+        assert_eq!(log().matches("audit: compiling").count(), 1, "{}", log());
+        assert_eq!(host.stop(), Some(0));
+
+        repository.write(SHARED, &messages("First"));
+        let skipped = repository.run(&format!("{TEST} --no-build"), 1).stderr;
+        assert!(skipped.contains("orders.wasm is out of date") && !skipped.contains("audit"), "{skipped}");
+        repository.run(OWN_COPY, 0);
+        let moved = repository.run(&format!("mv services .services; {TEST}; mv .services services"), 0).stderr;
+        assert!(moved.contains("services/audit, which no longer holds a handler"), "{moved}");
+        assert_eq!(repository.run("npm test", 0).stdout.matches("pass 2").count(), 2);
+    }
+
+    #[test]
+    fn an_editable_python_package_is_bundled() {
+        let repository = Repository::new(&[
+            CONFIGURATION,
+            ("shared/pyproject.toml", PYTHON_PACKAGE),
+            ("shared/messages.py", &format!("{PYTHON_FAILURE}import six\nREPLY = six.__version__")),
+        ]);
+        repository.expect_reply("1.16.0");
+        let script =
+            "sprag new orders --lang python --with state,config,http; echo '-e ../shared' >>orders/requirements.txt";
+        repository.run(&format!("{script}\n{USE_PYTHON_PACKAGE} orders/handler.py\n{TEST}"), 0);
+        repository.write("shared/added.py", "");
+        assert!(repository.run(&format!("{TEST} --no-build"), 0).stderr.contains("orders.wasm is out of date"));
     }
 }

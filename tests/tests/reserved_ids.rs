@@ -156,12 +156,16 @@ fn on_the_embedded_engine() {
     webhooks_and_schedules_keep_their_ids(EMBEDDED, None);
 }
 
-#[test]
-fn on_the_postgresql_engine() {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    let (_place, host) = webhooks_and_schedules_keep_their_ids(POSTGRES, Some(&database));
-    let sql = r#"SELECT sprag_send('front', '{}'::jsonb, type => 'push', id => 'git:sql', properties => '{"SpragIngress": "git"}')"#;
-    flow::execute(&runtime, &runtime.block_on(database.client()), sql);
-    assert_both_run(&host, "sql");
+mod variants {
+    use super::*;
+
+    #[test]
+    fn on_the_postgresql_engine() {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        let (_place, host) = webhooks_and_schedules_keep_their_ids(POSTGRES, Some(&database));
+        let sql = r#"SELECT sprag_send('front', '{}'::jsonb, type => 'push', id => 'git:sql', properties => '{"SpragIngress": "git"}')"#;
+        flow::execute(&runtime, &runtime.block_on(database.client()), sql);
+        assert_both_run(&host, "sql");
+    }
 }

@@ -66,14 +66,6 @@ fn a_random_idempotency_key_is_caught_reproducibly() {
     sample("payment", &["--no-faults"]).done();
 }
 
-/// Only the soak adds duplicates and crashes to the shop.
-#[test]
-fn the_shop_and_the_bank_pass_their_scenarios() {
-    let options: &[&str] = if is_soak() { &[] } else { &["--no-faults"] };
-    assert!(sample("shop", options).done().stdout.ends_with("4 passed, 0 failed\n"));
-    assert!(sample("bank", &[]).done().stdout.ends_with("2 passed, 0 failed\n"));
-}
-
 #[test]
 fn retries_backoffs_and_expiry_follow_virtual_time_to_the_millisecond() {
     let around_an_hour = |before: &str, after: &str| {
@@ -204,4 +196,16 @@ fn routing_keys_are_set_and_checked() {
     ];
     let (ended, _place) = run(config, &[scenario.concat()]);
     assert!(ended.done().stdout.ends_with("1 passed, 0 failed\n"));
+}
+
+mod builds {
+    use super::*;
+
+    /// Only the soak adds duplicates and crashes to the shop.
+    #[test]
+    fn the_shop_and_the_bank_pass_their_scenarios() {
+        let options: &[&str] = if is_soak() { &[] } else { &["--no-faults"] };
+        assert!(sample("shop", options).done().stdout.ends_with("4 passed, 0 failed\n"));
+        assert!(sample("bank", &[]).done().stdout.ends_with("2 passed, 0 failed\n"));
+    }
 }

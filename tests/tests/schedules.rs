@@ -250,18 +250,6 @@ fn on_the_embedded_engine() {
 }
 
 #[test]
-fn on_the_postgres_engine() {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    runtime.block_on(async {
-        store(&PostgresStore::open(Options::new(database.url())).await.unwrap(), past_cursors()).await
-    });
-    let place = Place::new("", &[("test-probe", "probe")]);
-    flow::set_url(&place, database.url());
-    run_with_past_cursors(&place, POSTGRES);
-}
-
-#[test]
 fn two_hosts_send_each_time_once_under_kills() {
     let runtime = flow::runtime();
     let database = runtime.block_on(migrated_database());
@@ -359,4 +347,20 @@ fn check_describes_each_schedule_with_its_next_times() {
 
     let refused = Place::new(&config("0 0 10 ? * 2"), &[]).sprag(&["check"]);
     assert!(refused.code == Some(78) && refused.stderr.contains(r#""0 0 10 * * mon" if 1 is Sunday"#), "{refused:?}");
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn on_the_postgres_engine() {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        runtime.block_on(async {
+            store(&PostgresStore::open(Options::new(database.url())).await.unwrap(), past_cursors()).await
+        });
+        let place = Place::new("", &[("test-probe", "probe")]);
+        flow::set_url(&place, database.url());
+        run_with_past_cursors(&place, POSTGRES);
+    }
 }

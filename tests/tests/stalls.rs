@@ -140,18 +140,6 @@ fn on_the_embedded_engine() {
 }
 
 #[test]
-fn on_the_postgres_engine() {
-    let (runtime, gate) = (flow::runtime(), Gate::closed());
-    let database = runtime.block_on(migrated_database());
-    let place = project(POSTGRES, ENDPOINTS, &gate);
-    flow::set_url(&place, database.url());
-    let host = place.run();
-    a_pause_is_named_as_the_cause(&place, &host);
-    stuck_sessions_are_named(&place, &host, &gate);
-    messages_without_sessions_and_the_outbox_are_covered(&host);
-}
-
-#[test]
 fn locked_sessions_and_failing_upkeep_on_postgres() {
     let (runtime, gate) = (flow::runtime(), Gate::closed());
     let database = runtime.block_on(migrated_database());
@@ -193,67 +181,87 @@ fn locked_sessions_and_failing_upkeep_on_postgres() {
     await_recovery(&host, json!({}));
 }
 
-/// The broker is a second host, which emulates Service Bus.
-#[test]
-fn on_remote_service_bus() {
-    let broker_config = "[host]\nconsole = '127.0.0.1:0'\n[embedded]\nlisten = '127.0.0.1:0'\n\
-        administration = '127.0.0.1:0'\nemulate = 'standard'\nkeys = [{ name = 'admin', key = 'file:key.txt' }]";
-    let broker_place = Place::new(broker_config, &[]);
-    fs::write(broker_place.path().join("key.txt"), "the key of both hosts").unwrap();
-    let _broker = broker_place.run();
-    let ports: Value =
-        serde_json::from_slice(&fs::read(broker_place.path().join(".sprag/host.json")).unwrap()).unwrap();
-    let namespace = format!(
-        "control_key = 'file:connection.txt'\n{EMBEDDED}\n[servicebus.bus]\nconnection = 'file:connection.txt'\n\
-         administration_port = {}",
-        ports["administration"].as_str().unwrap().rsplit(':').next().unwrap()
-    );
-    let endpoint = "[[endpoint]]\nname = 'work'\nsingle_host = true\ninbox = {}\n\
-        source = { transport = 'bus', queue = 'work', requires_session = true }";
-    let gate = Gate::closed();
-    let place = project(&namespace, endpoint, &gate);
-    let connection = format!(
-        "Endpoint=sb://{};SharedAccessKeyName=admin;SharedAccessKey=the key of both hosts;UseDevelopmentEmulator=true",
-        ports["amqp"].as_str().unwrap()
-    );
-    fs::write(place.path().join("connection.txt"), connection).unwrap();
-    place.sprag(&["topology", "apply"]).done();
-    let host = place.run();
-    a_pause_is_named_as_the_cause(&place, &host);
-    stuck_sessions_are_named(&place, &host, &gate);
+mod services {
+    use super::*;
+
+    /// The broker is a second host, which emulates Service Bus.
+    #[test]
+    fn on_remote_service_bus() {
+        let broker_config = "[host]\nconsole = '127.0.0.1:0'\n[embedded]\nlisten = '127.0.0.1:0'\n\
+            administration = '127.0.0.1:0'\nemulate = 'standard'\nkeys = [{ name = 'admin', key = 'file:key.txt' }]";
+        let broker_place = Place::new(broker_config, &[]);
+        fs::write(broker_place.path().join("key.txt"), "the key of both hosts").unwrap();
+        let _broker = broker_place.run();
+        let ports: Value =
+            serde_json::from_slice(&fs::read(broker_place.path().join(".sprag/host.json")).unwrap()).unwrap();
+        let namespace = format!(
+            "control_key = 'file:connection.txt'\n{EMBEDDED}\n[servicebus.bus]\nconnection = 'file:connection.txt'\n\
+             administration_port = {}",
+            ports["administration"].as_str().unwrap().rsplit(':').next().unwrap()
+        );
+        let endpoint = "[[endpoint]]\nname = 'work'\nsingle_host = true\ninbox = {}\n\
+            source = { transport = 'bus', queue = 'work', requires_session = true }";
+        let gate = Gate::closed();
+        let place = project(&namespace, endpoint, &gate);
+        let connection = format!(
+            "Endpoint=sb://{};SharedAccessKeyName=admin;SharedAccessKey=the key of both hosts;UseDevelopmentEmulator=true",
+            ports["amqp"].as_str().unwrap()
+        );
+        fs::write(place.path().join("connection.txt"), connection).unwrap();
+        place.sprag(&["topology", "apply"]).done();
+        let host = place.run();
+        a_pause_is_named_as_the_cause(&place, &host);
+        stuck_sessions_are_named(&place, &host, &gate);
+    }
 }
 
-#[test]
-fn on_remote_rabbitmq_that_delivers_to_another_consumer() {
-    use std::{
-        io::{BufRead as _, BufReader},
-        process::Stdio,
-    };
+mod variants {
+    use super::*;
 
-    let (server, gate) = (RabbitMq::start(Setup::default()), Gate::closed());
-    server.pika(
-        "channel.queue_declare('in', durable=True, arguments={'x-single-active-consumer': True})\n\
-         for id in 'ab': channel.basic_publish('', 'in', '{\"steps\": []}', \
-         pika.BasicProperties(message_id=id, type='Conformance'))",
-    );
-    // It takes one message and holds it until its standard input ends.
-    let code = "import os, pika, sys\n\
-        channel = pika.BlockingConnection(pika.URLParameters(os.environ['RABBITMQ_URL'])).channel()\n\
-        channel.basic_qos(prefetch_count=1)\nmessages = channel.consume('in')\nnext(messages)\n\
-        print(flush=True)\nsys.stdin.read()";
-    let mut other = server.python();
-    other.args(["-c", code]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut other = other.spawn().unwrap();
-    assert_eq!(BufReader::new(other.stdout.take().unwrap()).lines().next().unwrap().unwrap(), "");
+    #[test]
+    fn on_the_postgres_engine() {
+        let (runtime, gate) = (flow::runtime(), Gate::closed());
+        let database = runtime.block_on(migrated_database());
+        let place = project(POSTGRES, ENDPOINTS, &gate);
+        flow::set_url(&place, database.url());
+        let host = place.run();
+        a_pause_is_named_as_the_cause(&place, &host);
+        stuck_sessions_are_named(&place, &host, &gate);
+        messages_without_sessions_and_the_outbox_are_covered(&host);
+    }
 
-    let endpoint = "[rabbitmq.main]\nurl = 'file:url.txt'\n\
-        [[endpoint]]\nname = 'work'\ninbox = {}\nsource = { transport = 'main', queue = 'in' }";
-    let place = project(EMBEDDED, endpoint, &gate);
-    fs::write(place.path().join("url.txt"), server.url()).unwrap();
-    let host = place.run();
-    let problem = || reason(&host.get("/readyz"), "connector work");
-    until("the connector reports it", PATIENCE, || problem().contains("delivers none").then_some(()));
-    assert!(other.wait().unwrap().success());
-    host.outcome("b", "completed");
-    until("the connector recovers", PATIENCE, || problem().is_empty().then_some(()));
+    #[test]
+    fn on_remote_rabbitmq_that_delivers_to_another_consumer() {
+        use std::{
+            io::{BufRead as _, BufReader},
+            process::Stdio,
+        };
+
+        let (server, gate) = (RabbitMq::start(Setup::default()), Gate::closed());
+        server.pika(
+            "channel.queue_declare('in', durable=True, arguments={'x-single-active-consumer': True})\n\
+             for id in 'ab': channel.basic_publish('', 'in', '{\"steps\": []}', \
+             pika.BasicProperties(message_id=id, type='Conformance'))",
+        );
+        // It takes one message and holds it until its standard input ends.
+        let code = "import os, pika, sys\n\
+            channel = pika.BlockingConnection(pika.URLParameters(os.environ['RABBITMQ_URL'])).channel()\n\
+            channel.basic_qos(prefetch_count=1)\nmessages = channel.consume('in')\nnext(messages)\n\
+            print(flush=True)\nsys.stdin.read()";
+        let mut other = server.python();
+        other.args(["-c", code]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut other = other.spawn().unwrap();
+        assert_eq!(BufReader::new(other.stdout.take().unwrap()).lines().next().unwrap().unwrap(), "");
+
+        let endpoint = "[rabbitmq.main]\nurl = 'file:url.txt'\n\
+            [[endpoint]]\nname = 'work'\ninbox = {}\nsource = { transport = 'main', queue = 'in' }";
+        let place = project(EMBEDDED, endpoint, &gate);
+        fs::write(place.path().join("url.txt"), server.url()).unwrap();
+        let host = place.run();
+        let problem = || reason(&host.get("/readyz"), "connector work");
+        until("the connector reports it", PATIENCE, || problem().contains("delivers none").then_some(()));
+        assert!(other.wait().unwrap().success());
+        host.outcome("b", "completed");
+        until("the connector recovers", PATIENCE, || problem().is_empty().then_some(()));
+    }
 }

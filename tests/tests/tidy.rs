@@ -172,7 +172,7 @@ fn every_file_of_tests_is_compiled() {
             if !ends_with(&file, &["rs"]) || name == "it" || manifest.contains(&format!("name = \"{name}\"")) {
                 continue;
             }
-            assert!(text.contains(&format!("\nmod {name};")), "{} does not name {}", named(&path), named(&file));
+            assert!(text.contains(&format!("mod {name};")), "{} does not name {}", named(&path), named(&file));
             checked += 1;
         }
     }

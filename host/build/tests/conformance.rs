@@ -32,16 +32,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 #[test]
-fn the_handler_in_rust_behaves_as_described() {
-    conforms("rust");
-}
-
-#[test]
-fn the_handler_in_javascript_behaves_as_described() {
-    conforms("javascript");
-}
-
-#[test]
 fn the_handler_in_python_behaves_as_described() {
     conforms("python");
 }
@@ -652,5 +642,19 @@ impl StateReader for Out {
         _: u32,
     ) -> Result<Vec<(String, Bytes, Version)>, Unavailable> {
         Err(Unavailable("no connection".to_owned()))
+    }
+}
+
+mod core {
+    use super::*;
+
+    #[test]
+    fn the_handler_in_rust_behaves_as_described() {
+        conforms("rust");
+    }
+
+    #[test]
+    fn the_handler_in_javascript_behaves_as_described() {
+        conforms("javascript");
     }
 }

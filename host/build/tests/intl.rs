@@ -129,19 +129,23 @@ fn the_sort_order_equals_that_of_node() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-#[test]
-fn only_a_handler_that_uses_intl_gets_its_tables() {
-    let parent = tempfile::tempdir().unwrap();
-    let project = create_project(parent.path());
-    let has_tables = |component: &[u8]| component.windows(15).any(|bytes| bytes == b"minimumGrouping");
-    assert!(!has_tables(&build_with_locales(&project, &[]).unwrap().0));
+mod variants {
+    use super::*;
 
-    let source = project.join("handler.js");
-    let probe = "try { new Intl.NumberFormat().formatRange(1, 2); } catch {}";
-    fs::write(&source, fs::read_to_string(&source).unwrap() + probe).unwrap();
-    let (component, steps) = build_with_locales(&project, &[]).unwrap();
-    assert!(has_tables(&component));
-    assert!(steps.contains("warning: top-level code: Intl.NumberFormat.formatRange is not supported"), "{steps}");
-    let error = build_with_locales(&project, &["de_DE"]).unwrap_err().to_string();
-    assert!(error.contains("sprag.locales") && error.contains("de_DE"), "{error}");
+    #[test]
+    fn only_a_handler_that_uses_intl_gets_its_tables() {
+        let parent = tempfile::tempdir().unwrap();
+        let project = create_project(parent.path());
+        let has_tables = |component: &[u8]| component.windows(15).any(|bytes| bytes == b"minimumGrouping");
+        assert!(!has_tables(&build_with_locales(&project, &[]).unwrap().0));
+
+        let source = project.join("handler.js");
+        let probe = "try { new Intl.NumberFormat().formatRange(1, 2); } catch {}";
+        fs::write(&source, fs::read_to_string(&source).unwrap() + probe).unwrap();
+        let (component, steps) = build_with_locales(&project, &[]).unwrap();
+        assert!(has_tables(&component));
+        assert!(steps.contains("warning: top-level code: Intl.NumberFormat.formatRange is not supported"), "{steps}");
+        let error = build_with_locales(&project, &["de_DE"]).unwrap_err().to_string();
+        assert!(error.contains("sprag.locales") && error.contains("de_DE"), "{error}");
+    }
 }

@@ -75,32 +75,12 @@ fn interfaces(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| format!("sprag:handler/{name}@0.1.5")).collect()
 }
 
-/// A Rust component imports what it calls: the template logs, and the SDK's world names more than that.
-#[test]
-fn rust() {
-    assert_eq!(new_builds("greeter-plain", Language::Rust, &[]), interfaces(&["envelope", "log", "outgoing", "types"]));
-    let with = new_builds("greeter-with", Language::Rust, &[Import::State, Import::Config, Import::Http]);
-    assert_eq!(with, interfaces(&["config", "envelope", "log", "outgoing", "state", "types"]));
-}
-
 /// The imports of the bank sample's handlers. Each further set would prepare and compile another interpreter.
 fn sample_imports(language: Language) -> &'static [Import] {
     match language {
         Language::JavaScript | Language::Python => &[Import::Sql, Import::Config],
         Language::Rust | Language::C => &[],
     }
-}
-
-#[test]
-fn a_new_rust_project_keeps_the_sdks_dependency_versions() {
-    let parent = tempfile::tempdir().unwrap();
-    let folder = new(parent.path(), "locked", Language::Rust, &[]).unwrap();
-    build_one(&folder).unwrap();
-    let lock = fs::read_to_string(folder.join("Cargo.lock")).unwrap();
-    let sdk_lock = include_str!("../../../guests/rust/Cargo.lock");
-    let checksums: Vec<_> = lock.lines().filter(|line| line.starts_with("checksum")).collect();
-    assert!(lock.contains("name = \"locked\"") && !checksums.is_empty(), "{lock}");
-    assert!(checksums.iter().all(|line| sdk_lock.contains(line)), "{lock}");
 }
 
 #[test]
@@ -138,27 +118,6 @@ fn an_edited_script_reuses_the_interpreters_native_code() {
     }
 }
 
-#[test]
-fn mistakes_in_script_projects_are_explained() {
-    let poetry = "[tool.poetry.dependencies]\npython = '^3.11'\nattrs = '^25'";
-    for (language, file, text, expected) in [
-        (Language::JavaScript, "handler.js", "export const other = 1;", "must export describe and handle"),
-        (Language::JavaScript, "handler.js", "throw new Error('too early');", "too early"),
-        (Language::JavaScript, "handler.js", "import './sprag/state.js';", "add `import sprag:handler/state@0.1.5;`"),
-        (Language::JavaScript, "handler.js", "import './sprag/http.js';", "add `import wasi:http/outgoing-handler@"),
-        (Language::Python, "handler.py", "from sprag import state", "add `import sprag:handler/state@0.1.5;`"),
-        (Language::Python, "handler.py", "from sprag import http", "add `import wasi:http/outgoing-handler@"),
-        (Language::Python, "handler.py", "from sprag import config\nconfig.get('a')", "cannot call the host"),
-        (Language::Python, "pyproject.toml", poetry, "cannot install attrs from [tool.poetry.dependencies]"),
-    ] {
-        let parent = tempfile::tempdir().unwrap();
-        let folder = new(parent.path(), "mistaken", language, sample_imports(language)).unwrap();
-        fs::write(folder.join(file), text).unwrap();
-        let error = build_one(&folder).unwrap_err().to_string();
-        assert!(error.contains(expected), "{error}");
-    }
-}
-
 /// A component in C imports what it calls, too; what its C library imports, the adapter for WASI has.
 #[test]
 fn c() {
@@ -169,26 +128,6 @@ fn c() {
 
 fn append(file: &Path, text: &str) {
     fs::write(file, fs::read_to_string(file).unwrap() + text).unwrap();
-}
-
-#[test]
-fn a_changed_file_outside_the_project_causes_a_rebuild() {
-    let parent = tempfile::tempdir().unwrap();
-    let shared = parent.path().join("shared code");
-    for (language, source, include) in [
-        (Language::Rust, "src/lib.rs", r#"include!("../../shared code");"#),
-        (Language::C, "handler.c", r#"#include "../shared code""#),
-    ] {
-        let folder = new(parent.path(), &format!("sharing-{language}"), language, &[]).unwrap();
-        fs::write(&shared, "").unwrap();
-        append(&folder.join(source), include);
-        let is_unchanged = || build_one(&folder).unwrap().0.unchanged;
-        assert_eq!([is_unchanged(), is_unchanged()], [false, true]);
-        invalidate(&Project::find(&folder).unwrap()[0], None, &toolbox()).unwrap();
-        assert!(!is_unchanged());
-        append(&shared, "broken");
-        assert!(build_one(&folder).unwrap_err().to_string().contains("shared code:1"));
-    }
 }
 
 #[test]
@@ -210,33 +149,6 @@ fn typescript_dependencies_are_installed_and_count_as_inputs() {
 }
 
 #[test]
-fn one_build_names_all_python_packages_that_need_native_code() {
-    let parent = tempfile::tempdir().unwrap();
-    let folder = new(parent.path(), "native", Language::Python, sample_imports(Language::Python)).unwrap();
-    for (name, source) in [
-        ("first", "from ._core import run"),
-        ("second", "raise ImportError('libsecond was not found')"),
-        ("listed", "from ._core import run"),
-        ("optional", "try:\n    from ._core import run\nexcept ImportError:\n    run = print"),
-    ] {
-        let package = folder.join(".venv/lib/python3.11/site-packages").join(name);
-        fs::create_dir_all(&package).unwrap();
-        fs::write(package.join("__init__.py"), source).unwrap();
-        let metadata = package.with_file_name(format!("{name}-1.0.dist-info"));
-        fs::create_dir(&metadata).unwrap();
-        fs::write(metadata.join("RECORD"), format!("{name}/__init__.py,,")).unwrap();
-        fs::write(package.join("_core.cpython-311-x86_64-linux-gnu.so"), "").unwrap();
-    }
-    fs::write(folder.join("pyproject.toml"), "[tool.sprag]\nunavailable-packages = ['listed']").unwrap();
-    let setup = "def setup():\n    import first, second\nos.environ['KEY']\nsetup()";
-    append(&folder.join("handler.py"), &format!("import os, optional, listed\n{setup}"));
-    let error = build_one(&folder).unwrap_err().to_string();
-    assert!(error.contains("first: it needs native code (first._core)"), "{error}");
-    assert!(error.contains("second: ImportError: libsecond was not found"), "{error}");
-    assert!(error.contains(r#"unavailable-packages = ["first", "listed", "second"]"#), "{error}");
-}
-
-#[test]
 fn updating_the_sdk_replaces_its_files_and_keeps_the_authors() {
     let parent = tempfile::tempdir().unwrap();
     let folder = new(parent.path(), "old", Language::Python, &[Import::State, Import::Http]).unwrap();
@@ -252,30 +164,6 @@ fn updating_the_sdk_replaces_its_files_and_keeps_the_authors() {
         update_sdk(&Project::find(&folder).unwrap()[0]).unwrap();
         assert_eq!(contents(), current);
     }
-}
-
-/// Two packages of one name share Cargo's result files; each must get its own component.
-#[test]
-fn two_rust_handlers_of_one_name_do_not_get_each_others_component() {
-    let parent = tempfile::tempdir().unwrap();
-    let make = |place: &str, event_type: &str| {
-        let folder = new(&parent.path().join(place), "twin", Language::Rust, &[]).unwrap();
-        let source = folder.join("src/lib.rs");
-        fs::write(&source, fs::read_to_string(&source).unwrap().replace("\"Greeting\"", &format!("\"{event_type}\"")))
-            .unwrap();
-        folder
-    };
-    let (a, b) = (make("a", "EventThatOnlyTheFirstTakes"), make("b", "EventThatOnlyTheSecondTakes"));
-    let content = |folder: &Path| {
-        let bytes = fs::read(build_one(folder).unwrap().0.file).unwrap();
-        let has = |text: &str| bytes.windows(text.len()).any(|window| window == text.as_bytes());
-        (has("EventThatOnlyTheFirstTakes"), has("EventThatOnlyTheSecondTakes"))
-    };
-    assert_eq!(content(&a), (true, false));
-    assert_eq!(content(&b), (false, true));
-    assert!(build_one(&a).unwrap().0.unchanged);
-    fs::write(a.join("src/more.rs"), "").unwrap();
-    assert_eq!(content(&a), (true, false), "Cargo has nothing to compile for it, and the file there is the other's");
 }
 
 #[test]
@@ -302,15 +190,6 @@ fn an_error_in_the_source_is_shown_with_its_place_and_the_old_component_stays() 
     }
 }
 
-#[test]
-fn a_rust_library_that_exports_no_handler_is_refused() {
-    let parent = tempfile::tempdir().unwrap();
-    let folder = new(parent.path(), "nothing", Language::Rust, &[]).unwrap();
-    fs::write(folder.join("src/lib.rs"), "//! Nothing.\n").unwrap();
-    let error = build_one(&folder).unwrap_err().to_string();
-    assert!(error.starts_with("nothing is not a valid handler: "), "{error}");
-}
-
 /// What [`build_elsewhere`] runs.
 #[test]
 #[ignore = "subprocess entry point of build_elsewhere"]
@@ -325,7 +204,7 @@ fn elsewhere_child() {
 /// Builds in a process of its own, with this `PATH` and these tools. Answers its steps, or the first line of the error.
 fn build_elsewhere(folder: &Path, path: &str, tools: &Path) -> String {
     let child = Command::new(env::current_exe().unwrap())
-        .args(["--ignored", "--exact", "new_and_build::elsewhere_child", "--nocapture"])
+        .args(["--ignored", "--exact", "builds::new_and_build::elsewhere_child", "--nocapture"])
         .env("SPRAG_BUILD_ELSEWHERE", folder)
         .env("SPRAG_TOOLS", tools)
         .env("PATH", path)
@@ -374,4 +253,149 @@ fn a_clang_of_ones_own_is_taken() {
     let path = format!("{}:{}", parent.path().display(), env::var("PATH").unwrap());
     let said = build_elsewhere(&folder, &path, &parent.path().join("tools"));
     assert_eq!(said, r#"built: ["own: compiling C"]"#);
+}
+
+mod variants {
+    use super::*;
+
+    /// A Rust component imports what it calls: the template logs, and the SDK's world names more than that.
+    #[test]
+    fn rust() {
+        assert_eq!(
+            new_builds("greeter-plain", Language::Rust, &[]),
+            interfaces(&["envelope", "log", "outgoing", "types"])
+        );
+        let with = new_builds("greeter-with", Language::Rust, &[Import::State, Import::Config, Import::Http]);
+        assert_eq!(with, interfaces(&["config", "envelope", "log", "outgoing", "state", "types"]));
+    }
+
+    #[test]
+    fn a_new_rust_project_keeps_the_sdks_dependency_versions() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = new(parent.path(), "locked", Language::Rust, &[]).unwrap();
+        build_one(&folder).unwrap();
+        let lock = fs::read_to_string(folder.join("Cargo.lock")).unwrap();
+        let sdk_lock = include_str!("../../../guests/rust/Cargo.lock");
+        let checksums: Vec<_> = lock.lines().filter(|line| line.starts_with("checksum")).collect();
+        assert!(lock.contains("name = \"locked\"") && !checksums.is_empty(), "{lock}");
+        assert!(checksums.iter().all(|line| sdk_lock.contains(line)), "{lock}");
+    }
+
+    #[test]
+    fn mistakes_in_script_projects_are_explained() {
+        let poetry = "[tool.poetry.dependencies]\npython = '^3.11'\nattrs = '^25'";
+        for (language, file, text, expected) in [
+            (Language::JavaScript, "handler.js", "export const other = 1;", "must export describe and handle"),
+            (Language::JavaScript, "handler.js", "throw new Error('too early');", "too early"),
+            (
+                Language::JavaScript,
+                "handler.js",
+                "import './sprag/state.js';",
+                "add `import sprag:handler/state@0.1.5;`",
+            ),
+            (
+                Language::JavaScript,
+                "handler.js",
+                "import './sprag/http.js';",
+                "add `import wasi:http/outgoing-handler@",
+            ),
+            (Language::Python, "handler.py", "from sprag import state", "add `import sprag:handler/state@0.1.5;`"),
+            (Language::Python, "handler.py", "from sprag import http", "add `import wasi:http/outgoing-handler@"),
+            (Language::Python, "handler.py", "from sprag import config\nconfig.get('a')", "cannot call the host"),
+            (Language::Python, "pyproject.toml", poetry, "cannot install attrs from [tool.poetry.dependencies]"),
+        ] {
+            let parent = tempfile::tempdir().unwrap();
+            let folder = new(parent.path(), "mistaken", language, sample_imports(language)).unwrap();
+            fs::write(folder.join(file), text).unwrap();
+            let error = build_one(&folder).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_changed_file_outside_the_project_causes_a_rebuild() {
+        let parent = tempfile::tempdir().unwrap();
+        let shared = parent.path().join("shared code");
+        for (language, source, include) in [
+            (Language::Rust, "src/lib.rs", r#"include!("../../shared code");"#),
+            (Language::C, "handler.c", r#"#include "../shared code""#),
+        ] {
+            let folder = new(parent.path(), &format!("sharing-{language}"), language, &[]).unwrap();
+            fs::write(&shared, "").unwrap();
+            append(&folder.join(source), include);
+            let is_unchanged = || build_one(&folder).unwrap().0.unchanged;
+            assert_eq!([is_unchanged(), is_unchanged()], [false, true]);
+            invalidate(&Project::find(&folder).unwrap()[0], None, &toolbox()).unwrap();
+            assert!(!is_unchanged());
+            append(&shared, "broken");
+            assert!(build_one(&folder).unwrap_err().to_string().contains("shared code:1"));
+        }
+    }
+
+    #[test]
+    fn one_build_names_all_python_packages_that_need_native_code() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = new(parent.path(), "native", Language::Python, sample_imports(Language::Python)).unwrap();
+        for (name, source) in [
+            ("first", "from ._core import run"),
+            ("second", "raise ImportError('libsecond was not found')"),
+            ("listed", "from ._core import run"),
+            ("optional", "try:\n    from ._core import run\nexcept ImportError:\n    run = print"),
+        ] {
+            let package = folder.join(".venv/lib/python3.11/site-packages").join(name);
+            fs::create_dir_all(&package).unwrap();
+            fs::write(package.join("__init__.py"), source).unwrap();
+            let metadata = package.with_file_name(format!("{name}-1.0.dist-info"));
+            fs::create_dir(&metadata).unwrap();
+            fs::write(metadata.join("RECORD"), format!("{name}/__init__.py,,")).unwrap();
+            fs::write(package.join("_core.cpython-311-x86_64-linux-gnu.so"), "").unwrap();
+        }
+        fs::write(folder.join("pyproject.toml"), "[tool.sprag]\nunavailable-packages = ['listed']").unwrap();
+        let setup = "def setup():\n    import first, second\nos.environ['KEY']\nsetup()";
+        append(&folder.join("handler.py"), &format!("import os, optional, listed\n{setup}"));
+        let error = build_one(&folder).unwrap_err().to_string();
+        assert!(error.contains("first: it needs native code (first._core)"), "{error}");
+        assert!(error.contains("second: ImportError: libsecond was not found"), "{error}");
+        assert!(error.contains(r#"unavailable-packages = ["first", "listed", "second"]"#), "{error}");
+    }
+
+    /// Two packages of one name share Cargo's result files; each must get its own component.
+    #[test]
+    fn two_rust_handlers_of_one_name_do_not_get_each_others_component() {
+        let parent = tempfile::tempdir().unwrap();
+        let make = |place: &str, event_type: &str| {
+            let folder = new(&parent.path().join(place), "twin", Language::Rust, &[]).unwrap();
+            let source = folder.join("src/lib.rs");
+            fs::write(
+                &source,
+                fs::read_to_string(&source).unwrap().replace("\"Greeting\"", &format!("\"{event_type}\"")),
+            )
+            .unwrap();
+            folder
+        };
+        let (a, b) = (make("a", "EventThatOnlyTheFirstTakes"), make("b", "EventThatOnlyTheSecondTakes"));
+        let content = |folder: &Path| {
+            let bytes = fs::read(build_one(folder).unwrap().0.file).unwrap();
+            let has = |text: &str| bytes.windows(text.len()).any(|window| window == text.as_bytes());
+            (has("EventThatOnlyTheFirstTakes"), has("EventThatOnlyTheSecondTakes"))
+        };
+        assert_eq!(content(&a), (true, false));
+        assert_eq!(content(&b), (false, true));
+        assert!(build_one(&a).unwrap().0.unchanged);
+        fs::write(a.join("src/more.rs"), "").unwrap();
+        assert_eq!(
+            content(&a),
+            (true, false),
+            "Cargo has nothing to compile for it, and the file there is the other's"
+        );
+    }
+
+    #[test]
+    fn a_rust_library_that_exports_no_handler_is_refused() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = new(parent.path(), "nothing", Language::Rust, &[]).unwrap();
+        fs::write(folder.join("src/lib.rs"), "//! Nothing.\n").unwrap();
+        let error = build_one(&folder).unwrap_err().to_string();
+        assert!(error.starts_with("nothing is not a valid handler: "), "{error}");
+    }
 }

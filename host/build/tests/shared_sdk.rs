@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use sprag_build::{Import, Language, Project, add_handler, build, new, update_sdk, watch_digest};
 use tempfile::TempDir;
 
-use crate::new_and_build::toolbox;
+use crate::builds::new_and_build::toolbox;
 
 const WITH: &[Import] = &[Import::State, Import::Sql];
 

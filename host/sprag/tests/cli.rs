@@ -6,11 +6,14 @@ mod behind_tls;
 mod deploy_checks;
 #[path = "cli/invoke.rs"]
 mod invoke;
-#[path = "cli/manual.rs"]
-mod manual;
 #[path = "cli/releases.rs"]
 mod releases;
 mod support;
+
+#[path = "cli"]
+mod services {
+    mod manual;
+}
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 

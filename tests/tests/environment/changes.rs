@@ -7,16 +7,6 @@ use super::{CONFIG, RELOADED, VALUES, call, change, send, wait_for_workflow, wri
 
 const OLD_URL: &str = "https://old.invalid/orders/7";
 
-#[test]
-fn slow_python() {
-    build_and_check("python", "handler.py", include_str!("loops.py"));
-}
-
-#[test]
-fn slow_rust() {
-    build_and_check("rust", "src/lib.rs", include_str!("loops.rs"));
-}
-
 fn build_and_check(language: &str, file: &str, source: &str) {
     let parent = tempfile::tempdir().expect("a temporary directory");
     Place::of(parent.path()).sprag(&["new", "work", "--lang", language, "--with", "state,config,http"]).done();
@@ -109,4 +99,18 @@ fn retry(place: &Place, selection: &[&str]) {
 fn result(host: &Host, event_type: &str, session: &str) -> Value {
     wait_for_workflow(host, session, "status=completed");
     call(host, event_type, session, "50s").ok()
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn python() {
+        build_and_check("python", "handler.py", include_str!("loops.py"));
+    }
+
+    #[test]
+    fn rust() {
+        build_and_check("rust", "src/lib.rs", include_str!("loops.rs"));
+    }
 }

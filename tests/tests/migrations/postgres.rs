@@ -156,31 +156,6 @@ fn each_schema_that_a_url_names_has_its_own_history() {
 }
 
 #[test]
-fn down_sections_and_the_output_of_pg_dump_are_understood() {
-    let source = Fixture::with_table();
-    let rows = notations::write_sections(&source.place);
-    let function = "CREATE FUNCTION one() RETURNS text LANGUAGE plpgsql AS $f$ BEGIN\n-- Down\nRETURN E'\\';'; END $f$;\n\
-        CREATE FUNCTION two() RETURNS int LANGUAGE sql BEGIN ATOMIC SELECT CASE WHEN true THEN 2 END; END;";
-    write(&source.place, "50_functions.sql", function);
-    source.migrate().done();
-    assert_eq!(source.count("item"), rows);
-
-    let dump = |option: &str| {
-        let url = source.database.url();
-        let output = Command::new("pg_dump").args([option, "--no-acl", "-T", "sprag_*", url]).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    let target = Fixture::new();
-    assert_rejected(&target.place, "1_dump.sql", &dump("--no-owner"), "run pg_dump with --inserts");
-    assert_rejected(&target.place, "1_dump.sql", "\\connect shop\nSELECT 1;", "\\connect is a psql command");
-    write(&target.place, "1_dump.sql", &dump("--inserts"));
-    write(&target.place, "2_fill.sql", "INSERT INTO item VALUES (two())");
-    target.migrate().done();
-    assert_eq!(target.count_as_handler("item"), Value::Integer(rows + 1));
-}
-
-#[test]
 fn a_migration_gives_way_names_its_blocker_and_retries() {
     let fixture = Fixture::with_table();
     write(&fixture.place, "2_column.sql", "INSERT INTO item VALUES (1); ALTER TABLE item ADD name text");
@@ -273,4 +248,33 @@ fn pending_migrations_are_reported_without_making_the_host_unready() {
     fixture.migrate().done();
     until("the check passes", PATIENCE, || (super::health(&host)["ok"] == true).then_some(()));
     assert_eq!(host.stop(), Some(0));
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn down_sections_and_the_output_of_pg_dump_are_understood() {
+        let source = Fixture::with_table();
+        let rows = notations::write_sections(&source.place);
+        let function = "CREATE FUNCTION one() RETURNS text LANGUAGE plpgsql AS $f$ BEGIN\n-- Down\nRETURN E'\\';'; END $f$;\n\
+            CREATE FUNCTION two() RETURNS int LANGUAGE sql BEGIN ATOMIC SELECT CASE WHEN true THEN 2 END; END;";
+        write(&source.place, "50_functions.sql", function);
+        source.migrate().done();
+        assert_eq!(source.count("item"), rows);
+
+        let dump = |option: &str| {
+            let url = source.database.url();
+            let output = Command::new("pg_dump").args([option, "--no-acl", "-T", "sprag_*", url]).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        let target = Fixture::new();
+        assert_rejected(&target.place, "1_dump.sql", &dump("--no-owner"), "run pg_dump with --inserts");
+        assert_rejected(&target.place, "1_dump.sql", "\\connect shop\nSELECT 1;", "\\connect is a psql command");
+        write(&target.place, "1_dump.sql", &dump("--inserts"));
+        write(&target.place, "2_fill.sql", "INSERT INTO item VALUES (two())");
+        target.migrate().done();
+        assert_eq!(target.count_as_handler("item"), Value::Integer(rows + 1));
+    }
 }

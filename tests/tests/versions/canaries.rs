@@ -105,13 +105,6 @@ fn a_withdrawal_keeps_refusals_on_the_embedded_engine() {
     a_withdrawal_keeps_refusals(&project(&["orders", "billing"], None));
 }
 
-#[test]
-fn a_withdrawal_keeps_refusals_on_postgres() {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    a_withdrawal_keeps_refusals(&project(&["orders", "billing"], Some(&database)));
-}
-
 fn typed(mut message: Value, event_type: &str) -> Value {
     message["type"] = json!(event_type);
     message
@@ -172,11 +165,22 @@ fn new_types_are_routed_and_stranded_messages_counted_on_the_embedded_engine() {
     new_types_are_routed_and_stranded_messages_counted((&place, &host), (&place, &host));
 }
 
-/// The host at which the invoices strand has neither the endpoint nor the handler that published them.
-#[test]
-fn new_types_are_routed_and_stranded_messages_counted_on_two_postgres_hosts() {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    let [orders, billing] = ["orders", "billing"].map(|name| project(&[name], Some(&database)));
-    new_types_are_routed_and_stranded_messages_counted((&orders, &orders.run()), (&billing, &billing.run()));
+mod variants {
+    use super::*;
+
+    #[test]
+    fn a_withdrawal_keeps_refusals_on_postgres() {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        a_withdrawal_keeps_refusals(&project(&["orders", "billing"], Some(&database)));
+    }
+
+    /// The host at which the invoices strand has neither the endpoint nor the handler that published them.
+    #[test]
+    fn new_types_are_routed_and_stranded_messages_counted_on_two_postgres_hosts() {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        let [orders, billing] = ["orders", "billing"].map(|name| project(&[name], Some(&database)));
+        new_types_are_routed_and_stranded_messages_counted((&orders, &orders.run()), (&billing, &billing.run()));
+    }
 }

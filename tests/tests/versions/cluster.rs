@@ -98,87 +98,6 @@ fn invoice_totals(host: &Host) -> BTreeMap<String, Vec<usize>> {
     totals
 }
 
-/// The host that accepts each command is killed right afterwards. The commands do not wait, because a killed host stays
-/// listed for 15 seconds.
-#[test]
-fn shadow_promotion_canary_and_rollback_apply_each_message_once_under_kills() {
-    let mut cluster = Cluster::start([CONFIG; 2], &version("round-down"));
-    let load = Load::start(&cluster.database);
-    cluster.catch_up(&load);
-
-    // A shadow trial names the total, and neither the invoice's random id nor its time.
-    assert_eq!(deploy(&cluster.places[0], "round-up", "--shadow --no-wait")["version"], 2);
-    cluster.kill(0);
-    wait_for(cluster.host(1), SHADOW_REPORT, |report| report["types"][0]["compared"].as_u64() > Some(0));
-    cluster.restart(0);
-    let last_shadow_round = cluster.catch_up(&load);
-    let report = wait_for(cluster.host(0), SHADOW_REPORT, |report| report["types"][0]["compared"].as_u64() > Some(0));
-    assert_eq!(differences(&report), ["published total", "state total"], "{report}");
-    let (orders, published) = (&report["types"][0], difference(&report, "published"));
-    assert!(orders["inconclusive"] == 0 && published["count"] == orders["compared"], "{report}");
-    assert_eq!(published["subject"], "Invoice to invoices");
-    let example = &published["examples"][0];
-    assert!(example["live"] == "199" && example["candidate"] == "200", "{report}");
-
-    release(&cluster.places[1], "promote orders --no-wait");
-    cluster.kill(1);
-    wait_for_version(cluster.host(0), 2);
-    let first_promoted_round = load.next_round();
-    cluster.restart(1);
-    cluster.catch_up(&load);
-
-    // A failing canary is withdrawn. The second kill can interrupt the resubmission of its events.
-    assert_eq!(deploy(&cluster.places[0], "fail", "--canary 50% --no-wait")["version"], 3);
-    cluster.kill(0);
-    cluster.restart(0);
-    let history = wait_for_states(cluster.host(0), "3 withdrawn, 2 live, 1 inactive");
-    wait_for(cluster.host(0), "/api/audit?verb=withdraw-canary", |audit| audit["items"][0].is_object());
-    cluster.kill(1);
-    assert!(history["versions"][0]["withdrawn_because"].is_string() && history["trial"].is_null(), "{history}");
-    cluster.restart(1);
-    let last_promoted_round = cluster.catch_up(&load);
-
-    assert_eq!(release(&cluster.places[0], "rollback orders --no-wait")["version"], 1);
-    cluster.kill(0);
-    wait_for_version(cluster.host(1), 1);
-    let first_restored_round = load.next_round();
-    cluster.restart(0);
-    cluster.catch_up(&load);
-
-    let rounds = load.stop();
-    cluster.wait_for_round(rounds);
-    let host = cluster.host(0);
-    flow::settle_after_outage(&cluster.runtime, &cluster.client, host);
-    let invoices = invoice_totals(host);
-    assert_eq!(invoices.len(), SESSIONS);
-    for (session, totals) in invoices {
-        assert_eq!(totals.len(), rounds, "{session}");
-        assert_eq!(session_state(host, &session), in_order(rounds, totals.iter().sum()), "{session}");
-        // Between these periods, the hosts are switching.
-        for (first, last, total) in [
-            (1, last_shadow_round, 199),
-            (first_promoted_round, last_promoted_round, 200),
-            (first_restored_round, rounds, 199),
-        ] {
-            assert!(totals[first - 1..last].iter().all(|it| *it == total), "{session}, {first} to {last}: {totals:?}");
-        }
-    }
-
-    let events = host.all_items("/api/events?limit=1000");
-    assert_eq!(events.len(), rounds * SESSIONS);
-    assert_eq!(events.iter().find(|event| event["outcome"] != "completed"), None);
-    let failed_on_canary = |event: &&Value| {
-        let detail = host.get(&format!("/api/events/{}", event["event_id"].as_str().unwrap()));
-        array(&detail["history"]).iter().any(|run| run["outcome"] == "failed" && run["digest"] == digest("fail"))
-    };
-    let resubmitted = events.iter().filter(|event| event["attempts"] != 1).filter(failed_on_canary).count();
-    assert!(resubmitted >= 2, "{resubmitted} events failed on the canary");
-    assert_eq!(states(&host.get(HISTORY)), "3 withdrawn, 2 inactive, 1 live");
-    assert_eq!(audit_verbs(host), ["deploy-shadow", "promote", "deploy-canary", "withdraw-canary", "rollback"]);
-    assert!(cluster.hosts.iter().flatten().all(|host| !host.log().contains("panicked")));
-    eprintln!("{} orders were applied once and in order, {resubmitted} after failing on the canary", events.len());
-}
-
 #[test]
 fn forget_erases_the_headings_of_a_shared_shadow_report() {
     let cluster = Cluster::start([CONFIG; 2], &version("round-down"));
@@ -228,4 +147,93 @@ fn a_host_that_lacks_a_grant_reports_it_and_processes_nothing() {
     release(&cluster.places[1], "rollback orders");
     cluster.hosts[1].as_mut().unwrap().ready();
     wait_for_version(cluster.host(1), 1);
+}
+
+mod stress {
+    use super::*;
+
+    /// The host that accepts each command is killed right afterwards. The commands do not wait, because a killed host stays
+    /// listed for 15 seconds.
+    #[test]
+    fn shadow_promotion_canary_and_rollback_apply_each_message_once_under_kills() {
+        let mut cluster = Cluster::start([CONFIG; 2], &version("round-down"));
+        let load = Load::start(&cluster.database);
+        cluster.catch_up(&load);
+
+        // A shadow trial names the total, and neither the invoice's random id nor its time.
+        assert_eq!(deploy(&cluster.places[0], "round-up", "--shadow --no-wait")["version"], 2);
+        cluster.kill(0);
+        wait_for(cluster.host(1), SHADOW_REPORT, |report| report["types"][0]["compared"].as_u64() > Some(0));
+        cluster.restart(0);
+        let last_shadow_round = cluster.catch_up(&load);
+        let report =
+            wait_for(cluster.host(0), SHADOW_REPORT, |report| report["types"][0]["compared"].as_u64() > Some(0));
+        assert_eq!(differences(&report), ["published total", "state total"], "{report}");
+        let (orders, published) = (&report["types"][0], difference(&report, "published"));
+        assert!(orders["inconclusive"] == 0 && published["count"] == orders["compared"], "{report}");
+        assert_eq!(published["subject"], "Invoice to invoices");
+        let example = &published["examples"][0];
+        assert!(example["live"] == "199" && example["candidate"] == "200", "{report}");
+
+        release(&cluster.places[1], "promote orders --no-wait");
+        cluster.kill(1);
+        wait_for_version(cluster.host(0), 2);
+        let first_promoted_round = load.next_round();
+        cluster.restart(1);
+        cluster.catch_up(&load);
+
+        // A failing canary is withdrawn. The second kill can interrupt the resubmission of its events.
+        assert_eq!(deploy(&cluster.places[0], "fail", "--canary 50% --no-wait")["version"], 3);
+        cluster.kill(0);
+        cluster.restart(0);
+        let history = wait_for_states(cluster.host(0), "3 withdrawn, 2 live, 1 inactive");
+        wait_for(cluster.host(0), "/api/audit?verb=withdraw-canary", |audit| audit["items"][0].is_object());
+        cluster.kill(1);
+        assert!(history["versions"][0]["withdrawn_because"].is_string() && history["trial"].is_null(), "{history}");
+        cluster.restart(1);
+        let last_promoted_round = cluster.catch_up(&load);
+
+        assert_eq!(release(&cluster.places[0], "rollback orders --no-wait")["version"], 1);
+        cluster.kill(0);
+        wait_for_version(cluster.host(1), 1);
+        let first_restored_round = load.next_round();
+        cluster.restart(0);
+        cluster.catch_up(&load);
+
+        let rounds = load.stop();
+        cluster.wait_for_round(rounds);
+        let host = cluster.host(0);
+        flow::settle_after_outage(&cluster.runtime, &cluster.client, host);
+        let invoices = invoice_totals(host);
+        assert_eq!(invoices.len(), SESSIONS);
+        for (session, totals) in invoices {
+            assert_eq!(totals.len(), rounds, "{session}");
+            assert_eq!(session_state(host, &session), in_order(rounds, totals.iter().sum()), "{session}");
+            // Between these periods, the hosts are switching.
+            for (first, last, total) in [
+                (1, last_shadow_round, 199),
+                (first_promoted_round, last_promoted_round, 200),
+                (first_restored_round, rounds, 199),
+            ] {
+                assert!(
+                    totals[first - 1..last].iter().all(|it| *it == total),
+                    "{session}, {first} to {last}: {totals:?}"
+                );
+            }
+        }
+
+        let events = host.all_items("/api/events?limit=1000");
+        assert_eq!(events.len(), rounds * SESSIONS);
+        assert_eq!(events.iter().find(|event| event["outcome"] != "completed"), None);
+        let failed_on_canary = |event: &&Value| {
+            let detail = host.get(&format!("/api/events/{}", event["event_id"].as_str().unwrap()));
+            array(&detail["history"]).iter().any(|run| run["outcome"] == "failed" && run["digest"] == digest("fail"))
+        };
+        let resubmitted = events.iter().filter(|event| event["attempts"] != 1).filter(failed_on_canary).count();
+        assert!(resubmitted >= 2, "{resubmitted} events failed on the canary");
+        assert_eq!(states(&host.get(HISTORY)), "3 withdrawn, 2 inactive, 1 live");
+        assert_eq!(audit_verbs(host), ["deploy-shadow", "promote", "deploy-canary", "withdraw-canary", "rollback"]);
+        assert!(cluster.hosts.iter().flatten().all(|host| !host.log().contains("panicked")));
+        eprintln!("{} orders were applied once and in order, {resubmitted} after failing on the canary", events.len());
+    }
 }

@@ -174,41 +174,46 @@ fn another_service_that_opens_the_database_gets_no_tokens() {
     assert!(!accepts(&other.run(), &token));
 }
 
-#[test]
-fn services_in_one_database_share_nothing() {
-    let services = Services::start();
-    let [orders, returns] = [project(""), project("")];
-    let orders_host = services.run(&orders, "orders", MEMBER);
-    let returns_host = services.run(&returns, "returns", MEMBER);
-    let token = create_token(&returns_host, "ci");
-    deploy(&returns, "round-up", "");
-    returns_host.stop();
+mod stress {
+    use super::*;
 
-    // Not even if a data directory moves from one to the other.
-    for _ in 0..2 {
-        let moved = services.run(&returns, "orders", MEMBER);
-        wait_for_version(&moved, 1);
-        assert!(!accepts(&orders_host, &token) && !accepts(&moved, &token));
-        assert_eq!(states(&orders_host.get(HISTORY)), "1 live");
-        moved.kill();
-    }
-}
+    #[test]
+    fn services_in_one_database_share_nothing() {
+        let services = Services::start();
+        let [orders, returns] = [project(""), project("")];
+        let orders_host = services.run(&orders, "orders", MEMBER);
+        let returns_host = services.run(&returns, "returns", MEMBER);
+        let token = create_token(&returns_host, "ci");
+        deploy(&returns, "round-up", "");
+        returns_host.stop();
 
-#[test]
-fn an_erasure_reaches_the_shadow_report_of_the_group() {
-    let services = Services::start();
-    let place = project("");
-    let host = services.run(&place, "orders", MEMBER);
-    deploy(&place, "round-up", "--shadow");
-    // A busy host may drop shadow runs.
-    for position in 1.. {
-        services.broker.send("orders", &[order("ada-lovelace", position)]);
-        let report = wait_for(&host, SHADOW_REPORT, |it| it["types"][0]["compared"] == 1 || it["dropped"] == position);
-        if report["dropped"] != position {
-            assert!(report.to_string().contains("ada-lovelace"), "{report}");
-            break;
+        // Not even if a data directory moves from one to the other.
+        for _ in 0..2 {
+            let moved = services.run(&returns, "orders", MEMBER);
+            wait_for_version(&moved, 1);
+            assert!(!accepts(&orders_host, &token) && !accepts(&moved, &token));
+            assert_eq!(states(&orders_host.get(HISTORY)), "1 live");
+            moved.kill();
         }
     }
-    run(&place, "forget --session ada-lovelace --reason test --yes").done();
-    assert!(!host.get(SHADOW_REPORT).to_string().contains("ada-lovelace"));
+
+    #[test]
+    fn an_erasure_reaches_the_shadow_report_of_the_group() {
+        let services = Services::start();
+        let place = project("");
+        let host = services.run(&place, "orders", MEMBER);
+        deploy(&place, "round-up", "--shadow");
+        // A busy host may drop shadow runs.
+        for position in 1.. {
+            services.broker.send("orders", &[order("ada-lovelace", position)]);
+            let report =
+                wait_for(&host, SHADOW_REPORT, |it| it["types"][0]["compared"] == 1 || it["dropped"] == position);
+            if report["dropped"] != position {
+                assert!(report.to_string().contains("ada-lovelace"), "{report}");
+                break;
+            }
+        }
+        run(&place, "forget --session ada-lovelace --reason test --yes").done();
+        assert!(!host.get(SHADOW_REPORT).to_string().contains("ada-lovelace"));
+    }
 }

@@ -100,22 +100,26 @@ fn deploy_reload_and_purge(place: &Place) {
     assert!(!host.log().contains("cannot delete the components"), "{}", host.log());
 }
 
-#[test]
-fn the_largest_component_deploys_on_the_embedded_engine() {
-    deploy_reload_and_purge(&project(&config()));
-}
+mod stress {
+    use super::*;
 
-#[test]
-fn the_largest_component_deploys_on_postgresql() {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    let place =
-        project(&format!("{}engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'", config()));
-    flow::set_url(&place, database.url());
-    deploy_reload_and_purge(&place);
-    let check = "DO $$ BEGIN
+    #[test]
+    fn the_largest_component_deploys_on_the_embedded_engine() {
+        deploy_reload_and_purge(&project(&config()));
+    }
+
+    #[test]
+    fn the_largest_component_deploys_on_postgresql() {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        let place =
+            project(&format!("{}engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'", config()));
+        flow::set_url(&place, database.url());
+        deploy_reload_and_purge(&place);
+        let check = "DO $$ BEGIN
         ASSERT NOT EXISTS (SELECT FROM sprag_component), 'parts are left';
         ASSERT (SELECT sum(length(value)) FROM sprag_state) < 2 << 20, 'chunks are left';
     END $$";
-    flow::execute(&runtime, &runtime.block_on(database.client()), check);
+        flow::execute(&runtime, &runtime.block_on(database.client()), check);
+    }
 }

@@ -371,37 +371,6 @@ fn check_and_deploy_refuse_an_endpoint_on_a_remote_broker() {
 }
 
 #[test]
-fn a_host_group_keeps_the_version_that_a_stopped_host_needs() {
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
-    let broker = Broker::start();
-    let shared = "{ name = 'orders', source = { transport = 'bus', queue = 'orders' }, store = 'main', \
-                  handlers = ['noop'] }";
-    let config = COMMON.to_owned() + &ENDPOINT.replace("[{ ", &format!("[{shared}, {{ handlers = ['work'], "));
-    let [first, second] = [project(""), project("")];
-    let host = first.run();
-    start(&host, &[("unfit", fragile())]);
-    host.stop();
-    for place in [&first, &second] {
-        fs::copy(guest("test-noop"), place.handler("noop")).unwrap();
-        broker.configure(place, &config, "postgres", database.url());
-    }
-    first.run().stop();
-
-    let host = second.run();
-    deploy(&second, &renamed(), &[]).done();
-    let noop = fs::read(guest("test-noop")).unwrap();
-    for number in 3..=12 {
-        deploy(&second, &with_section(noop.clone(), number), &["--no-wait"]).done();
-    }
-    deploy(&second, &with_section(renamed(), 13), &[]).done();
-    until("version 2 is purged", PATIENCE, || (!stored_versions(&host).contains(&2)).then_some(()));
-
-    fs::remove_file(first.handler("work")).unwrap();
-    assert_eq!(finishing_version(&first.run(), "unfit"), digest(&original()));
-}
-
-#[test]
 fn a_workflow_that_two_endpoints_serve_is_named() {
     let endpoints = ENDPOINT.replace("[{ ", "[{ name = 'payments', inbox.mode = 'transaction' }, { ");
     let place = project("");
@@ -414,4 +383,39 @@ fn a_workflow_that_two_endpoints_serve_is_named() {
     assert!(output.contains("`topics = [...]`"), "{output}");
     let host = place.run();
     until("the host logs the warning", PATIENCE, || host.log().contains(warning).then_some(()));
+}
+
+mod stress {
+    use super::*;
+
+    #[test]
+    fn a_host_group_keeps_the_version_that_a_stopped_host_needs() {
+        let runtime = flow::runtime();
+        let database = runtime.block_on(migrated_database());
+        let broker = Broker::start();
+        let shared = "{ name = 'orders', source = { transport = 'bus', queue = 'orders' }, store = 'main', \
+                      handlers = ['noop'] }";
+        let config = COMMON.to_owned() + &ENDPOINT.replace("[{ ", &format!("[{shared}, {{ handlers = ['work'], "));
+        let [first, second] = [project(""), project("")];
+        let host = first.run();
+        start(&host, &[("unfit", fragile())]);
+        host.stop();
+        for place in [&first, &second] {
+            fs::copy(guest("test-noop"), place.handler("noop")).unwrap();
+            broker.configure(place, &config, "postgres", database.url());
+        }
+        first.run().stop();
+
+        let host = second.run();
+        deploy(&second, &renamed(), &[]).done();
+        let noop = fs::read(guest("test-noop")).unwrap();
+        for number in 3..=12 {
+            deploy(&second, &with_section(noop.clone(), number), &["--no-wait"]).done();
+        }
+        deploy(&second, &with_section(renamed(), 13), &[]).done();
+        until("version 2 is purged", PATIENCE, || (!stored_versions(&host).contains(&2)).then_some(()));
+
+        fs::remove_file(first.handler("work")).unwrap();
+        assert_eq!(finishing_version(&first.run(), "unfit"), digest(&original()));
+    }
 }

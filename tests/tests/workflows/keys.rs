@@ -18,16 +18,6 @@ fn keys_survive_a_new_version_on_the_embedded_engine() {
 }
 
 #[test]
-fn keys_survive_a_new_version_on_postgresql() {
-    change_versions(Engine::Postgres);
-}
-
-#[test]
-fn keys_and_ids_survive_a_restore_on_the_embedded_engine() {
-    run_again_after_a_restore(Engine::Embedded);
-}
-
-#[test]
 fn keys_and_ids_survive_a_restore_on_postgresql() {
     run_again_after_a_restore(Engine::Postgres);
 }
@@ -35,11 +25,6 @@ fn keys_and_ids_survive_a_restore_on_postgresql() {
 #[test]
 fn a_child_outlasts_host_crashes_on_the_embedded_engine() {
     crash_during_a_child(Engine::Embedded);
-}
-
-#[test]
-fn a_child_outlasts_host_crashes_on_postgresql() {
-    crash_during_a_child(Engine::Postgres);
 }
 
 /// Each path got this many requests, all with one key that no other path got.
@@ -181,4 +166,23 @@ fn crash_during_a_child(engine: Engine) {
     assert_eq!(count(&host, "child/charge"), 1);
     let requests = [("child/reserve", 1), ("child/charge", CRASHES + 1), ("child/release", 0), ("parent/apologise", 0)];
     assert_own_keys(&project, &requests);
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn keys_survive_a_new_version_on_postgresql() {
+        change_versions(Engine::Postgres);
+    }
+
+    #[test]
+    fn keys_and_ids_survive_a_restore_on_the_embedded_engine() {
+        run_again_after_a_restore(Engine::Embedded);
+    }
+
+    #[test]
+    fn a_child_outlasts_host_crashes_on_postgresql() {
+        crash_during_a_child(Engine::Postgres);
+    }
 }

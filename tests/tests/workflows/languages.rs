@@ -10,36 +10,6 @@ use super::fixture::{
 
 const HOUR: u64 = 3_600_000;
 
-#[test]
-fn javascript_on_the_embedded_engine() {
-    check_rules(Engine::Embedded, JAVASCRIPT);
-}
-
-#[test]
-fn javascript_on_postgresql() {
-    check_rules(Engine::Postgres, JAVASCRIPT);
-}
-
-#[test]
-fn python_on_the_embedded_engine() {
-    check_rules(Engine::Embedded, PYTHON);
-}
-
-#[test]
-fn python_on_postgresql() {
-    check_rules(Engine::Postgres, PYTHON);
-}
-
-#[test]
-fn rust_on_the_embedded_engine() {
-    check_rules(Engine::Embedded, RUST);
-}
-
-#[test]
-fn rust_on_postgresql() {
-    check_rules(Engine::Postgres, RUST);
-}
-
 fn check_rules(engine: Engine, component: &str) {
     let project = Project::new(engine, component, "");
     let host = project.run();
@@ -176,4 +146,42 @@ fn the_most_operations_can_wait_for_the_longest_time(host: &Host) {
     waits.push(go());
     host.send("work", &[message("wide", "Go", json!(1))]);
     assert_eq!(call(host, "wide", &json!({ "race": waits }), "50s").ok(), 1);
+}
+
+mod core {
+    use super::*;
+
+    #[test]
+    fn javascript_on_the_embedded_engine() {
+        check_rules(Engine::Embedded, JAVASCRIPT);
+    }
+
+    #[test]
+    fn rust_on_postgresql() {
+        check_rules(Engine::Postgres, RUST);
+    }
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn javascript_on_postgresql() {
+        check_rules(Engine::Postgres, JAVASCRIPT);
+    }
+
+    #[test]
+    fn python_on_the_embedded_engine() {
+        check_rules(Engine::Embedded, PYTHON);
+    }
+
+    #[test]
+    fn python_on_postgresql() {
+        check_rules(Engine::Postgres, PYTHON);
+    }
+
+    #[test]
+    fn rust_on_the_embedded_engine() {
+        check_rules(Engine::Embedded, RUST);
+    }
 }

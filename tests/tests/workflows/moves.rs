@@ -39,68 +39,6 @@ fn job_result(host: &Host, jobs: usize) -> Value {
 }
 
 #[test]
-fn a_move_survives_a_crash_and_rewrites_only_the_exceptions() {
-    let project = Project::new(Engine::Postgres, RUST, "");
-    let client = project.runtime.block_on(project.database.as_ref().unwrap().client());
-    let number = |sql: &str| project.runtime.block_on(client.query_one(sql, &[])).unwrap().get::<_, i64>(0);
-    let first = with_section(renamed(), 13);
-    let second = renamed();
-    fs::write(project.handler("work"), &first).unwrap();
-    let host = project.run();
-    start(&host, &[("fit", go()), ("unfit", fragile())]);
-    start_many(&host, &first, 199);
-    let records = "sprag_state WHERE key LIKE '$sprag/call/workflow/%'";
-    let newest = number(&format!("SELECT max(version) FROM {records}"));
-    let rewritten = || number(&format!("SELECT count(*) FROM {records} AND version > {newest}"));
-
-    let refuse = "ALTER TABLE sprag_state ADD CONSTRAINT refuse CHECK (key <> '$sprag/call/workflow-data/moves')";
-    flow::execute(&project.runtime, &client, refuse);
-    deploy(&project, &second, &[]).done();
-    let job = until("the last batch fails", PATIENCE, || {
-        host.items("/api/jobs").pop().filter(|job| job["error"].is_string())
-    });
-    assert_eq!([&job["done"], &job["total"]], [199, 201]);
-    let with_session = "key LIKE 'job/%' AND encode(value, 'escape') ~ 'fit/|customer'";
-    assert_eq!(number(&format!("SELECT count(*) FROM sprag_state WHERE {with_session}")), 0);
-    let read_job = "SELECT value FROM sprag_state WHERE key LIKE 'job/open/%'";
-    let stored = project.runtime.block_on(client.query_one(read_job, &[])).unwrap();
-    let mut abandoned: Value = serde_json::from_slice(stored.get(0)).unwrap();
-    host.kill();
-    flow::execute(
-        &project.runtime,
-        &client,
-        "ALTER TABLE sprag_state DROP CONSTRAINT refuse; DELETE FROM sprag_state WHERE key LIKE 'release-status/%'",
-    );
-    let host = project.run();
-    assert_eq!(job_result(&host, 1), json!({ "moved": 201, "kept": 0, "is_superseded": false }));
-    assert_eq!(waiting_on(&host, &second), 201);
-    assert_eq!(rewritten(), 0);
-
-    abandoned["id"] = json!("abandoned");
-    abandoned["request"]["endpoint"] = json!("removed");
-    for time in ["created_at", "updated_at", "held_until"] {
-        abandoned[time] = json!(0);
-    }
-    let insert = "INSERT INTO sprag_state (endpoint, key, version, value) \
-                  SELECT endpoint, 'job/open/abandoned', 1, $1 FROM sprag_state WHERE key LIKE 'job/ended/%'";
-    project.runtime.block_on(client.execute(insert, &[&abandoned.to_string().into_bytes()])).unwrap();
-    let job = until("a job without a host fails", PATIENCE, || {
-        Some(host.get("/api/jobs/abandoned")).filter(|job| job["state"] == "failed")
-    });
-    assert!(job["error"].as_str().unwrap().starts_with("no host serves"), "{job}");
-
-    deploy(&project, &original(), &[]).done();
-    assert_eq!(job_result(&host, 3)["kept"], 1);
-    assert_eq!([waiting_on(&host, &second), waiting_on(&host, &original())], [1, 200]);
-    assert_eq!(rewritten(), 1);
-
-    // This version has no workflow, so each continues on the last one that it has moved to.
-    deploy(&project, &fs::read(guest("test-noop")).unwrap(), &[]).done();
-    assert_eq!(finishing_version(&host, "fit"), digest(&original()));
-    assert_eq!(finishing_version(&host, "unfit"), digest(&second));
-}
-
-#[test]
 fn a_shared_move_outlasts_a_backup_and_a_change_of_engine_until_a_rollback() {
     let place = project("");
     let host = place.run();
@@ -126,4 +64,70 @@ fn a_shared_move_outlasts_a_backup_and_a_change_of_engine_until_a_rollback() {
     sprag(&restored, "rollback work").done();
     until("all workflows have moved back", PATIENCE, || (waiting_on(&host, &original()) == 101).then_some(()));
     assert_eq!(host.items("/api/jobs").len(), 1);
+}
+
+mod stress {
+    use super::*;
+
+    #[test]
+    fn a_move_survives_a_crash_and_rewrites_only_the_exceptions() {
+        let project = Project::new(Engine::Postgres, RUST, "");
+        let client = project.runtime.block_on(project.database.as_ref().unwrap().client());
+        let number = |sql: &str| project.runtime.block_on(client.query_one(sql, &[])).unwrap().get::<_, i64>(0);
+        let first = with_section(renamed(), 13);
+        let second = renamed();
+        fs::write(project.handler("work"), &first).unwrap();
+        let host = project.run();
+        start(&host, &[("fit", go()), ("unfit", fragile())]);
+        start_many(&host, &first, 199);
+        let records = "sprag_state WHERE key LIKE '$sprag/call/workflow/%'";
+        let newest = number(&format!("SELECT max(version) FROM {records}"));
+        let rewritten = || number(&format!("SELECT count(*) FROM {records} AND version > {newest}"));
+
+        let refuse = "ALTER TABLE sprag_state ADD CONSTRAINT refuse CHECK (key <> '$sprag/call/workflow-data/moves')";
+        flow::execute(&project.runtime, &client, refuse);
+        deploy(&project, &second, &[]).done();
+        let job = until("the last batch fails", PATIENCE, || {
+            host.items("/api/jobs").pop().filter(|job| job["error"].is_string())
+        });
+        assert_eq!([&job["done"], &job["total"]], [199, 201]);
+        let with_session = "key LIKE 'job/%' AND encode(value, 'escape') ~ 'fit/|customer'";
+        assert_eq!(number(&format!("SELECT count(*) FROM sprag_state WHERE {with_session}")), 0);
+        let read_job = "SELECT value FROM sprag_state WHERE key LIKE 'job/open/%'";
+        let stored = project.runtime.block_on(client.query_one(read_job, &[])).unwrap();
+        let mut abandoned: Value = serde_json::from_slice(stored.get(0)).unwrap();
+        host.kill();
+        flow::execute(
+            &project.runtime,
+            &client,
+            "ALTER TABLE sprag_state DROP CONSTRAINT refuse; DELETE FROM sprag_state WHERE key LIKE 'release-status/%'",
+        );
+        let host = project.run();
+        assert_eq!(job_result(&host, 1), json!({ "moved": 201, "kept": 0, "is_superseded": false }));
+        assert_eq!(waiting_on(&host, &second), 201);
+        assert_eq!(rewritten(), 0);
+
+        abandoned["id"] = json!("abandoned");
+        abandoned["request"]["endpoint"] = json!("removed");
+        for time in ["created_at", "updated_at", "held_until"] {
+            abandoned[time] = json!(0);
+        }
+        let insert = "INSERT INTO sprag_state (endpoint, key, version, value) \
+                      SELECT endpoint, 'job/open/abandoned', 1, $1 FROM sprag_state WHERE key LIKE 'job/ended/%'";
+        project.runtime.block_on(client.execute(insert, &[&abandoned.to_string().into_bytes()])).unwrap();
+        let job = until("a job without a host fails", PATIENCE, || {
+            Some(host.get("/api/jobs/abandoned")).filter(|job| job["state"] == "failed")
+        });
+        assert!(job["error"].as_str().unwrap().starts_with("no host serves"), "{job}");
+
+        deploy(&project, &original(), &[]).done();
+        assert_eq!(job_result(&host, 3)["kept"], 1);
+        assert_eq!([waiting_on(&host, &second), waiting_on(&host, &original())], [1, 200]);
+        assert_eq!(rewritten(), 1);
+
+        // This version has no workflow, so each continues on the last one that it has moved to.
+        deploy(&project, &fs::read(guest("test-noop")).unwrap(), &[]).done();
+        assert_eq!(finishing_version(&host, "fit"), digest(&original()));
+        assert_eq!(finishing_version(&host, "unfit"), digest(&second));
+    }
 }

@@ -225,51 +225,6 @@ impl Drop for Cluster {
     }
 }
 
-#[test]
-fn every_order_is_shipped_or_refunded_once_on_two_postgresql_hosts() {
-    let count = soak_rounds(30, 500);
-    let mut cluster = Cluster::start();
-    let batches = count / BATCH;
-    // The customers of a batch act during the next one, so orders are waiting at every kill and at the deployment.
-    let mut customer_messages = Vec::new();
-    for batch in 0..batches {
-        let numbers = batch * BATCH..(batch + 1) * BATCH;
-        cluster.providers.hold_next(INTERRUPTED_PATHS[batch % INTERRUPTED_PATHS.len()]);
-        let messages: Vec<Value> = numbers.clone().map(place_order).chain(customer_messages).collect();
-        cluster.hosts[batch % 2].send("orders", &messages);
-        let held_host = cluster.providers.wait_for_held_host();
-        cluster.kill_and_restart(held_host);
-        cluster.wait_for_customers(numbers.clone());
-        if batch == batches / 2 {
-            cluster.deploy_renamed_step();
-        }
-        customer_messages = numbers.filter_map(customer_message).collect();
-    }
-    cluster.hosts[0].send("orders", &customer_messages);
-    cluster.wait_for_all(count);
-
-    let effects = cluster.providers.effects();
-    assert_eq!(effects.len(), count);
-    for number in 0..count {
-        let case = Case::of(number);
-        let progress = cluster.progress(number);
-        assert_eq!(effects[&order_id(number)], case.effects(), "order {number}, {case:?}: {progress}");
-        match case {
-            Case::InStock | Case::PartAccepted => {
-                let tracking = ["north", "south"].map(|warehouse| format!("order-{number}/{warehouse}"));
-                assert_eq!(progress["output"], json!({ "outcome": "shipped", "tracking": tracking }));
-            }
-            Case::Cancelled => assert_eq!(progress["phase"], "cancelled", "{progress}"),
-            Case::CardDeclined => assert_eq!(progress["output"]["reason"], "the card was declined", "{progress}"),
-            Case::PartDeclined => assert_eq!(progress["output"]["kind"], "declined", "{progress}"),
-            Case::ParcelRefused => assert_eq!(progress["output"]["kind"], "discarded", "{progress}"),
-        }
-    }
-    let problems = cluster.hosts[0].items("/api/events?outcome=failed,dead-lettered,unsupported");
-    assert!(problems.is_empty(), "{problems:#?}");
-    assert!(cluster.hosts.iter().all(|host| !host.log().contains("panicked")));
-}
-
 /// Only the soak adds duplicates and crashes.
 #[test]
 fn the_sample_passes_its_scenarios() {
@@ -291,4 +246,53 @@ fn the_business_code_has_at_most_110_lines() {
         count += source.lines().map(str::trim).filter(is_code).count();
     }
     assert!(count <= 110, "the sample has {count} lines");
+}
+
+mod stress {
+    use super::*;
+
+    #[test]
+    fn every_order_is_shipped_or_refunded_once_on_two_postgresql_hosts() {
+        let count = soak_rounds(30, 500);
+        let mut cluster = Cluster::start();
+        let batches = count / BATCH;
+        // The customers of a batch act during the next one, so orders are waiting at every kill and at the deployment.
+        let mut customer_messages = Vec::new();
+        for batch in 0..batches {
+            let numbers = batch * BATCH..(batch + 1) * BATCH;
+            cluster.providers.hold_next(INTERRUPTED_PATHS[batch % INTERRUPTED_PATHS.len()]);
+            let messages: Vec<Value> = numbers.clone().map(place_order).chain(customer_messages).collect();
+            cluster.hosts[batch % 2].send("orders", &messages);
+            let held_host = cluster.providers.wait_for_held_host();
+            cluster.kill_and_restart(held_host);
+            cluster.wait_for_customers(numbers.clone());
+            if batch == batches / 2 {
+                cluster.deploy_renamed_step();
+            }
+            customer_messages = numbers.filter_map(customer_message).collect();
+        }
+        cluster.hosts[0].send("orders", &customer_messages);
+        cluster.wait_for_all(count);
+
+        let effects = cluster.providers.effects();
+        assert_eq!(effects.len(), count);
+        for number in 0..count {
+            let case = Case::of(number);
+            let progress = cluster.progress(number);
+            assert_eq!(effects[&order_id(number)], case.effects(), "order {number}, {case:?}: {progress}");
+            match case {
+                Case::InStock | Case::PartAccepted => {
+                    let tracking = ["north", "south"].map(|warehouse| format!("order-{number}/{warehouse}"));
+                    assert_eq!(progress["output"], json!({ "outcome": "shipped", "tracking": tracking }));
+                }
+                Case::Cancelled => assert_eq!(progress["phase"], "cancelled", "{progress}"),
+                Case::CardDeclined => assert_eq!(progress["output"]["reason"], "the card was declined", "{progress}"),
+                Case::PartDeclined => assert_eq!(progress["output"]["kind"], "declined", "{progress}"),
+                Case::ParcelRefused => assert_eq!(progress["output"]["kind"], "discarded", "{progress}"),
+            }
+        }
+        let problems = cluster.hosts[0].items("/api/events?outcome=failed,dead-lettered,unsupported");
+        assert!(problems.is_empty(), "{problems:#?}");
+        assert!(cluster.hosts.iter().all(|host| !host.log().contains("panicked")));
+    }
 }

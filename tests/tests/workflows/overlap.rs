@@ -15,26 +15,6 @@ fn javascript_on_the_embedded_engine() {
 }
 
 #[test]
-fn javascript_on_postgresql() {
-    check_overlap(Engine::Postgres, JAVASCRIPT);
-}
-
-#[test]
-fn python_on_the_embedded_engine() {
-    check_overlap(Engine::Embedded, PYTHON);
-}
-
-#[test]
-fn python_on_postgresql() {
-    check_overlap(Engine::Postgres, PYTHON);
-}
-
-#[test]
-fn rust_on_the_embedded_engine() {
-    check_overlap(Engine::Embedded, RUST);
-}
-
-#[test]
 fn rust_on_postgresql() {
     check_overlap(Engine::Postgres, RUST);
 }
@@ -131,4 +111,28 @@ fn a_kill_repeats_only_the_unanswered_request(project: &Project, host: Host) {
     project.provider.accept("kill/b");
     assert_eq!(answer(&host, "kill").ok(), json!(paths("kill")));
     assert_effects(project, &host, "kill", [1, 2, 1], [1; 3]);
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn javascript_on_postgresql() {
+        check_overlap(Engine::Postgres, JAVASCRIPT);
+    }
+
+    #[test]
+    fn python_on_the_embedded_engine() {
+        check_overlap(Engine::Embedded, PYTHON);
+    }
+
+    #[test]
+    fn python_on_postgresql() {
+        check_overlap(Engine::Postgres, PYTHON);
+    }
+
+    #[test]
+    fn rust_on_the_embedded_engine() {
+        check_overlap(Engine::Embedded, RUST);
+    }
 }

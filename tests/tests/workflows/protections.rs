@@ -201,11 +201,6 @@ fn no_route_shows_a_marker_on_the_embedded_engine() {
     no_route_shows_a_marker(Engine::Embedded);
 }
 
-#[test]
-fn no_route_shows_a_marker_on_postgres() {
-    no_route_shows_a_marker(Engine::Postgres);
-}
-
 /// Each request would wait for longer than its client does.
 fn held_requests_end_with_their_token(project: &Project, host: &Host) {
     start_at(host, "watched", &go(), "receive Go");
@@ -296,7 +291,16 @@ fn tokens_are_enforced_and_audited_on_the_embedded_engine() {
     tokens_are_enforced_and_audited(Engine::Embedded);
 }
 
-#[test]
-fn tokens_are_enforced_and_audited_on_postgres() {
-    tokens_are_enforced_and_audited(Engine::Postgres);
+mod variants {
+    use super::*;
+
+    #[test]
+    fn no_route_shows_a_marker_on_postgres() {
+        no_route_shows_a_marker(Engine::Postgres);
+    }
+
+    #[test]
+    fn tokens_are_enforced_and_audited_on_postgres() {
+        tokens_are_enforced_and_audited(Engine::Postgres);
+    }
 }

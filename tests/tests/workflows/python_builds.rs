@@ -10,23 +10,6 @@ use super::fixture::{Engine, PYTHON, Project, call, deploy, finish, message, pro
 const SETS: [&str; 9] =
     ["strings", "literal", "tuples", "enums", "dataclasses", "objects", "functions", "classes", "library"];
 
-#[test]
-fn on_both_engines() {
-    // Each set of imports has an interpreter of its own.
-    let first = build("state,config,http");
-    let second = build("sql,config");
-    for (engine, database) in [(Engine::Embedded, "embedded"), (Engine::Postgres, "db")] {
-        let project = Project::new(engine, PYTHON, "");
-        project.configure("grant = [", &format!("grant = ['sql:{database}', "));
-        fs::remove_file(project.handler("work")).unwrap();
-        fs::write(project.handler("work"), &first).unwrap();
-        let host = project.run();
-        sets_keep_their_order_across_a_deployment(&project, &host, &second);
-        a_fan_out_of_closures_names_its_loop_variable(&host);
-        a_cancelled_workflow_runs_only_its_compensation(&host);
-    }
-}
-
 fn build(imports: &str) -> Vec<u8> {
     let parent = tempfile::tempdir().expect("a temporary directory");
     Place::of(parent.path()).sprag(&["new", "work", "--lang", "python", "--with", imports]).done();
@@ -70,5 +53,26 @@ fn a_cancelled_workflow_runs_only_its_compensation(host: &Host) {
         host.send("work", &[start, message(name, "sprag.CancelWorkflow", json!({}))]);
         until_status(host, name, "cancelled");
         assert_eq!(progress(host, name)["status"], *steps, "{name}");
+    }
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn on_both_engines() {
+        // Each set of imports has an interpreter of its own.
+        let first = build("state,config,http");
+        let second = build("sql,config");
+        for (engine, database) in [(Engine::Embedded, "embedded"), (Engine::Postgres, "db")] {
+            let project = Project::new(engine, PYTHON, "");
+            project.configure("grant = [", &format!("grant = ['sql:{database}', "));
+            fs::remove_file(project.handler("work")).unwrap();
+            fs::write(project.handler("work"), &first).unwrap();
+            let host = project.run();
+            sets_keep_their_order_across_a_deployment(&project, &host, &second);
+            a_fan_out_of_closures_names_its_loop_variable(&host);
+            a_cancelled_workflow_runs_only_its_compensation(&host);
+        }
     }
 }

@@ -11,23 +11,24 @@ use super::fixture::{
     Engine, Project, RUST, answer, call, call_node, count, finish, go, is_on_disk, original, sprag, until_status,
 };
 
+/// CI runs each scenario on the given engine, and the soak on the other.
 macro_rules! on_both_engines {
-    ($($name:ident)*) => {
-        mod embedded {
-            $(#[test] fn $name() { super::$name(super::Engine::Embedded) })*
+    ($($name:ident: $engine:ident, $other:ident;)*) => {
+        mod in_ci {
+            $(#[test] fn $name() { super::$name(super::Engine::$engine) })*
         }
-        mod postgres {
-            $(#[test] fn $name() { super::$name(super::Engine::Postgres) })*
+        mod variants {
+            $(#[test] fn $name() { super::$name(super::Engine::$other) })*
         }
     };
 }
 
 on_both_engines! {
-    erasing_a_callee_fails_its_call
-    erasure_finds_results_without_their_events
-    dropping_a_dead_letter_ends_its_call
-    deleting_a_queue_fails_its_calls
-    removed_messages_are_recovered
+    erasing_a_callee_fails_its_call: Embedded, Postgres;
+    erasure_finds_results_without_their_events: Embedded, Postgres;
+    dropping_a_dead_letter_ends_its_call: Embedded, Postgres;
+    deleting_a_queue_fails_its_calls: Embedded, Postgres;
+    removed_messages_are_recovered: Postgres, Embedded;
 }
 
 const DEPOT: &str = "{ name = 'depot', inbox.mode = 'transaction' }, ";
@@ -221,30 +222,34 @@ fn a_call_reaches_an_endpoint_of_another_host() {
     assert_eq!(answer(&host, "b").ok(), "shipped");
 }
 
-#[test]
-fn starts_wait_visibly_while_a_component_is_stored_in_chunks() {
-    let project = Project::new(Engine::Postgres, RUST, "");
-    let mut component = original();
-    // A custom section of 1 MiB.
-    component.extend([0, 0x80, 0x80, 0x40, 1, b'p']);
-    component.resize(component.len() + (1 << 20) - 2, 0);
-    fs::write(project.handler("work"), component).unwrap();
-    let second_chunk = "part <> 1";
-    execute(&project, &format!("ALTER TABLE sprag_component ADD CONSTRAINT refuse CHECK ({second_chunk})"));
-    let host = project.run();
-    call(&host, "a", &json!({ "step": "pay", "value": "paid" }), "1ms");
-    let has_check = |text: &str| host.get("/api/health").to_string().contains(text);
-    let text = "new workflows wait until component";
-    until("health and the log name the cause", PATIENCE, || {
-        (has_check(text) && has_check("cannot record the handler files") && host.log().contains(text)).then_some(())
-    });
+mod stress {
+    use super::*;
 
-    // The upload can finish only if its first chunk has committed by itself.
-    let first_chunk = "part <> 0";
-    execute(
-        &project,
-        &format!("ALTER TABLE sprag_component DROP CONSTRAINT refuse, ADD CHECK ({first_chunk}) NOT VALID"),
-    );
-    assert_eq!(answer(&host, "a").ok(), "paid");
-    until("the check recovers", PATIENCE, || (!has_check(text)).then_some(()));
+    #[test]
+    fn starts_wait_visibly_while_a_component_is_stored_in_chunks() {
+        let project = Project::new(Engine::Postgres, RUST, "");
+        let mut component = original();
+        // A custom section of 1 MiB.
+        component.extend([0, 0x80, 0x80, 0x40, 1, b'p']);
+        component.resize(component.len() + (1 << 20) - 2, 0);
+        fs::write(project.handler("work"), component).unwrap();
+        let second_chunk = "part <> 1";
+        execute(&project, &format!("ALTER TABLE sprag_component ADD CONSTRAINT refuse CHECK ({second_chunk})"));
+        let host = project.run();
+        call(&host, "a", &json!({ "step": "pay", "value": "paid" }), "1ms");
+        let has_check = |text: &str| host.get("/api/health").to_string().contains(text);
+        let text = "new workflows wait until component";
+        until("health and the log name the cause", PATIENCE, || {
+            (has_check(text) && has_check("cannot record the handler files") && host.log().contains(text)).then_some(())
+        });
+
+        // The upload can finish only if its first chunk has committed by itself.
+        let first_chunk = "part <> 0";
+        execute(
+            &project,
+            &format!("ALTER TABLE sprag_component DROP CONSTRAINT refuse, ADD CHECK ({first_chunk}) NOT VALID"),
+        );
+        assert_eq!(answer(&host, "a").ok(), "paid");
+        until("the check recovers", PATIENCE, || (!has_check(text)).then_some(()));
+    }
 }

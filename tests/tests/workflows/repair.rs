@@ -168,7 +168,11 @@ fn on_the_embedded_engine() {
     repair_workflows(Engine::Embedded);
 }
 
-#[test]
-fn on_the_postgres_engine() {
-    repair_workflows(Engine::Postgres);
+mod variants {
+    use super::*;
+
+    #[test]
+    fn on_the_postgres_engine() {
+        repair_workflows(Engine::Postgres);
+    }
 }

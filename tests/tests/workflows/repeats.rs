@@ -76,30 +76,6 @@ fn execute(project: &Project, statements: &str) {
 }
 
 #[test]
-fn shared_keys_on_the_embedded_engine() {
-    let project = Project::new(Engine::Embedded, RUST, "");
-    let host = project.run();
-    let post = |path| json!({ "post": project.provider.url(path) });
-
-    assert_overlap(&project, &host, "after", &json!([post("after"), { "get": "a" }, { "set": "a" }]));
-    assert_eq!(count(&host, "a"), RUNS as u64);
-
-    send_runs(&host, "between", &json!([post("before"), { "get": "b" }, post("between"), { "set": "b" }]));
-    wait_for_runs(&host, "between");
-    assert_eq!(project.provider.keys("before").len(), RUNS);
-    assert_each_value_was_sent_once(&project, "between");
-
-    let step = json!({ "step": "joined", "actions": [post("joined"), { "get": "c" }, { "set": "c" }] });
-    let join = |number| message(&format!("join-{number}"), "Script", json!({ "all": [step, step, step] }));
-    host.send("work", &Vec::from_iter((0..5).map(join)));
-    (0..5).for_each(|number| until_status(&host, &format!("join-{number}"), "completed"));
-    assert_eq!((count(&host, "c"), project.provider.keys("joined").len()), (15, 15));
-
-    warm_up(&host, &json!([{ "get": "setting" }, post("first")]));
-    assert_overlap(&project, &host, "read", &json!([{ "get": "setting" }, post("read")]));
-}
-
-#[test]
 fn shared_keys_on_two_hosts() {
     let project = Project::new(Engine::Postgres, RUST, "");
     // Neither host can take all runs.
@@ -197,4 +173,32 @@ fn a_step_whose_record_is_rewritten() {
     project.provider.accept("long");
     until_status(&host, "s", "completed");
     assert_eq!(project.provider.keys("long").len(), 1);
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn shared_keys_on_the_embedded_engine() {
+        let project = Project::new(Engine::Embedded, RUST, "");
+        let host = project.run();
+        let post = |path| json!({ "post": project.provider.url(path) });
+
+        assert_overlap(&project, &host, "after", &json!([post("after"), { "get": "a" }, { "set": "a" }]));
+        assert_eq!(count(&host, "a"), RUNS as u64);
+
+        send_runs(&host, "between", &json!([post("before"), { "get": "b" }, post("between"), { "set": "b" }]));
+        wait_for_runs(&host, "between");
+        assert_eq!(project.provider.keys("before").len(), RUNS);
+        assert_each_value_was_sent_once(&project, "between");
+
+        let step = json!({ "step": "joined", "actions": [post("joined"), { "get": "c" }, { "set": "c" }] });
+        let join = |number| message(&format!("join-{number}"), "Script", json!({ "all": [step, step, step] }));
+        host.send("work", &Vec::from_iter((0..5).map(join)));
+        (0..5).for_each(|number| until_status(&host, &format!("join-{number}"), "completed"));
+        assert_eq!((count(&host, "c"), project.provider.keys("joined").len()), (15, 15));
+
+        warm_up(&host, &json!([{ "get": "setting" }, post("first")]));
+        assert_overlap(&project, &host, "read", &json!([{ "get": "setting" }, post("read")]));
+    }
 }

@@ -21,11 +21,6 @@ fn on_the_embedded_engine() {
     check_signals(Engine::Embedded);
 }
 
-#[test]
-fn on_postgresql() {
-    check_signals(Engine::Postgres);
-}
-
 fn check_signals(engine: Engine) {
     let project = Project::new(engine, RUST, "");
     let host = project.run();
@@ -185,4 +180,13 @@ fn a_full_type_does_not_keep_out_another(host: &Host) {
     drain(host, "count", earlier + count);
     let kept = count.min(KEPT_SIGNALS);
     assert_eq!(count_reasons(host, "count"), [kept, count - kept]);
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn on_postgresql() {
+        check_signals(Engine::Postgres);
+    }
 }

@@ -9,17 +9,6 @@ const SELECT: &str = "SELECT count(*) FROM sales";
 const INSERT: &str = "INSERT INTO sales VALUES (1)";
 
 #[test]
-fn on_the_embedded_engine() {
-    let project = Project::new(Engine::Embedded, RUST, "");
-    let host = project.run();
-    let setup = json!({ "step": "setup", "actions": [{ "execute": "CREATE TABLE sales (n bigint)" }] });
-    call(&host, "setup", &setup, "50s").ok();
-    it_loses_races(&project, &host);
-    it_commits_once_after_other_work(&project, &host);
-    it_commits_nothing_from_an_outdated_row(&project, &host);
-}
-
-#[test]
 fn on_postgresql() {
     let project = Project::new(Engine::Postgres, RUST, "");
     let client = project.runtime.block_on(project.database.as_ref().unwrap().client());
@@ -92,4 +81,19 @@ fn it_commits_nothing_from_an_outdated_row(project: &Project, host: &Host) {
     project.provider.accept("copy");
     answer(host, "copy").ok();
     assert_eq!(count(host, "copy"), 4, "one more than the three rows");
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn on_the_embedded_engine() {
+        let project = Project::new(Engine::Embedded, RUST, "");
+        let host = project.run();
+        let setup = json!({ "step": "setup", "actions": [{ "execute": "CREATE TABLE sales (n bigint)" }] });
+        call(&host, "setup", &setup, "50s").ok();
+        it_loses_races(&project, &host);
+        it_commits_once_after_other_work(&project, &host);
+        it_commits_nothing_from_an_outdated_row(&project, &host);
+    }
 }

@@ -73,11 +73,6 @@ fn a_scheduled_signal_counts_from_its_due_time_on_the_embedded_engine() {
 }
 
 #[test]
-fn a_scheduled_signal_counts_from_its_due_time_on_postgresql() {
-    a_scheduled_signal_counts_from_its_due_time(Engine::Postgres);
-}
-
-#[test]
 fn a_staged_signal_counts_from_sprag_send_on_postgresql() {
     let project = Project::new(Engine::Postgres, RUST, "");
     let client = project.runtime.block_on(project.database.as_ref().unwrap().client());
@@ -153,5 +148,14 @@ fn check_rabbitmq_signals(server: &RabbitMq, engine: Engine, queue_arguments: &s
     for session in ["slow-clock", "no-clock"] {
         let output = output(&host, session);
         assert!(output[1].as_u64() >= Some(TIMEOUT_MILLIS), "{session}: {output}");
+    }
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn a_scheduled_signal_counts_from_its_due_time_on_postgresql() {
+        a_scheduled_signal_counts_from_its_due_time(Engine::Postgres);
     }
 }

@@ -29,65 +29,6 @@ fn allow_many_files() {
     setrlimit(Resource::Nofile, rustix::process::Rlimit { current: limit.maximum, ..limit }).unwrap();
 }
 
-/// 1,000 connections that hold 10,000 sessions, each with a message in hand and waiting for more: under 400 MiB, and quiet.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_connections_with_ten_thousand_sessions() {
-    allow_many_files();
-    let spec = EntitySpec::queue("s").with_sessions();
-    let config = Config { max_receivers: SESSIONS, ..Config::default() };
-    let broker = Arc::new(Broker::with(vec![spec], config).await);
-    let target = broker.engine.target(&"s".into()).unwrap();
-    let sent = (0..SESSIONS).map(|n| Message {
-        session_id: Some(format!("session-{n}").into()),
-        body: Body::Data(format!("body {n}").into()),
-        ..Message::default()
-    });
-    target.send(sent.collect()).await.unwrap();
-
-    // Not all at once: the system's queue of connections that wait to be accepted is short.
-    let gate = Arc::new(Semaphore::new(50));
-    let each = SESSIONS / CONNECTIONS;
-    let clients: Vec<_> = (0..CONNECTIONS)
-        .map(|n| {
-            let (broker, gate) = (Arc::clone(&broker), Arc::clone(&gate));
-            tokio::spawn(async move {
-                let _one = gate.acquire().await.unwrap();
-                let mut client = broker.client().await;
-                let mut last = None;
-                for n in n * each..(n + 1) * each {
-                    let of = Client::<TcpStream>::of_session("s", Some(&format!("session-{n}")), None);
-                    let link = client.attach(of).await.unwrap().0;
-                    client.give(link, 0, 10, false).await;
-                    let got = client.receive(link).await;
-                    assert_eq!(got.body(), format!("body {n}"));
-                    last = Some(got.id);
-                }
-                (client, last.unwrap())
-            })
-        })
-        .collect();
-    let mut open = Vec::with_capacity(CONNECTIONS);
-    for client in clients {
-        open.push(client.await.unwrap());
-    }
-    let counts = broker.handle.counts();
-    assert_eq!((counts.connections, counts.links, counts.sessions), (1_000, 10_000, 10_000));
-    let memory = resident();
-    assert!(memory < MEMORY, "{} MiB", memory >> 20);
-    println!("{} MiB with {CONNECTIONS} connections and {SESSIONS} sessions", memory >> 20);
-
-    // They are served like the first.
-    for (client, last) in open.iter_mut().step_by(100) {
-        assert_eq!(client.settle(*last, DeliveryState::Accepted).await, DeliveryState::Accepted);
-    }
-    drop(open);
-    support::until("all are gone, and their sessions are free", || {
-        let counts = broker.handle.counts();
-        (counts.connections, counts.links, counts.sessions) == (0, 0, 0)
-    })
-    .await;
-}
-
 /// A client that does not read is not sent more than its buffers hold, and holds up nobody.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_does_not_read_holds_up_nobody() {
@@ -138,4 +79,67 @@ async fn many_senders() {
         sender.await.unwrap();
     }
     assert_eq!(broker.engine.entity(&"q".into()).unwrap().counts.active, 1_600);
+}
+
+mod stress {
+    use super::*;
+
+    /// 1,000 connections that hold 10,000 sessions, each with a message in hand and waiting for more: under 400 MiB, and quiet.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_thousand_connections_with_ten_thousand_sessions() {
+        allow_many_files();
+        let spec = EntitySpec::queue("s").with_sessions();
+        let config = Config { max_receivers: SESSIONS, ..Config::default() };
+        let broker = Arc::new(Broker::with(vec![spec], config).await);
+        let target = broker.engine.target(&"s".into()).unwrap();
+        let sent = (0..SESSIONS).map(|n| Message {
+            session_id: Some(format!("session-{n}").into()),
+            body: Body::Data(format!("body {n}").into()),
+            ..Message::default()
+        });
+        target.send(sent.collect()).await.unwrap();
+
+        // Not all at once: the system's queue of connections that wait to be accepted is short.
+        let gate = Arc::new(Semaphore::new(50));
+        let each = SESSIONS / CONNECTIONS;
+        let clients: Vec<_> = (0..CONNECTIONS)
+            .map(|n| {
+                let (broker, gate) = (Arc::clone(&broker), Arc::clone(&gate));
+                tokio::spawn(async move {
+                    let _one = gate.acquire().await.unwrap();
+                    let mut client = broker.client().await;
+                    let mut last = None;
+                    for n in n * each..(n + 1) * each {
+                        let of = Client::<TcpStream>::of_session("s", Some(&format!("session-{n}")), None);
+                        let link = client.attach(of).await.unwrap().0;
+                        client.give(link, 0, 10, false).await;
+                        let got = client.receive(link).await;
+                        assert_eq!(got.body(), format!("body {n}"));
+                        last = Some(got.id);
+                    }
+                    (client, last.unwrap())
+                })
+            })
+            .collect();
+        let mut open = Vec::with_capacity(CONNECTIONS);
+        for client in clients {
+            open.push(client.await.unwrap());
+        }
+        let counts = broker.handle.counts();
+        assert_eq!((counts.connections, counts.links, counts.sessions), (1_000, 10_000, 10_000));
+        let memory = resident();
+        assert!(memory < MEMORY, "{} MiB", memory >> 20);
+        println!("{} MiB with {CONNECTIONS} connections and {SESSIONS} sessions", memory >> 20);
+
+        // They are served like the first.
+        for (client, last) in open.iter_mut().step_by(100) {
+            assert_eq!(client.settle(*last, DeliveryState::Accepted).await, DeliveryState::Accepted);
+        }
+        drop(open);
+        support::until("all are gone, and their sessions are free", || {
+            let counts = broker.handle.counts();
+            (counts.connections, counts.links, counts.sessions) == (0, 0, 0)
+        })
+        .await;
+    }
 }

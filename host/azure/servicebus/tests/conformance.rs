@@ -46,7 +46,9 @@ macro_rules! on_threads {
     };
 }
 
-sprag_testkit::transport_conformance!(bench, each = on_threads!);
+mod variants {
+    sprag_testkit::transport_conformance!(super::bench, each = on_threads!);
+}
 
 mod engine {
     use super::bench;

@@ -50,57 +50,6 @@ fn id_of(delivery: &Delivery) -> &str {
     delivery.message.message_id.as_ref().expect("it has one").as_str()
 }
 
-/// More sessions than one connection has room for: a broker allows 256 links with AMQP sessions of their own.
-#[test]
-fn six_hundred_sessions_are_held() {
-    simulate(async {
-        const SESSIONS: usize = 600;
-        let (broker, _network, transport) = bench().await;
-        let names: Vec<_> = (0..SESSIONS).map(|n| format!("s{n}")).collect();
-        send(&transport, "orders", names.iter().map(|name| message(Some(name), name)).collect()).await;
-        let mut accepting = JoinSet::new();
-        let mut held = Vec::new();
-        for n in 0..SESSIONS {
-            let transport = transport.clone();
-            accepting.spawn(async move { next_session(&transport).await });
-            if n % 32 == 31 {
-                held.extend(accepting.join_next().await.map(|session| session.expect("no panic")));
-            }
-        }
-        while let Some(session) = accepting.join_next().await {
-            held.push(session.expect("no panic"));
-        }
-        let ids: BTreeSet<_> = held.iter().map(|session| session.id().clone()).collect();
-        assert_eq!(ids.len(), SESSIONS, "each is held once");
-        assert_eq!(broker.held_sessions("orders").await, SESSIONS);
-        let connections = transport.counts().await.connections;
-        assert!((3..=10).contains(&connections), "{connections} connections");
-
-        // Each of them works, over whatever connection it is held.
-        let mut working = JoinSet::new();
-        for session in held {
-            working.spawn(async move {
-                let name = session.id().to_string();
-                let delivery = session.receive(EVENTUALLY).await.expect("receiving works").expect("a message comes");
-                assert_eq!(id_of(&delivery), name);
-                session.set_state(Some(Bytes::from(name.clone()))).await.expect("state is written");
-                session.renew().await.expect("the lock is renewed");
-                assert_eq!(session.state().await.expect("state is read"), Some(Bytes::from(name)));
-                session.settle(delivery.lock, Settlement::Complete).await.expect("it is completed");
-                session.release(Duration::ZERO).await.expect("it is given back");
-            });
-        }
-        while let Some(worked) = working.join_next().await {
-            worked.expect("no panic");
-        }
-        wait::until("no session is held any more", async || broker.held_sessions("orders").await == 0).await;
-        // Room that was given back is used again.
-        send(&transport, "orders", vec![message(Some("again"), "again")]).await;
-        assert_eq!(next_session(&transport).await.id().as_str(), "again");
-        assert_eq!(transport.counts().await.connections, connections);
-    });
-}
-
 /// A12: whoever stops waiting for a session, at whatever point, holds none.
 #[test]
 fn an_accept_that_is_dropped_holds_nothing() {
@@ -323,4 +272,60 @@ fn a_session_that_is_held_for_a_backoff_keeps_no_message_locked() {
             "the leftover credit is revoked"
         );
     });
+}
+
+mod stress {
+    use super::*;
+
+    /// More sessions than one connection has room for: a broker allows 256 links with AMQP sessions of their own.
+    #[test]
+    fn six_hundred_sessions_are_held() {
+        simulate(async {
+            const SESSIONS: usize = 600;
+            let (broker, _network, transport) = bench().await;
+            let names: Vec<_> = (0..SESSIONS).map(|n| format!("s{n}")).collect();
+            send(&transport, "orders", names.iter().map(|name| message(Some(name), name)).collect()).await;
+            let mut accepting = JoinSet::new();
+            let mut held = Vec::new();
+            for n in 0..SESSIONS {
+                let transport = transport.clone();
+                accepting.spawn(async move { next_session(&transport).await });
+                if n % 32 == 31 {
+                    held.extend(accepting.join_next().await.map(|session| session.expect("no panic")));
+                }
+            }
+            while let Some(session) = accepting.join_next().await {
+                held.push(session.expect("no panic"));
+            }
+            let ids: BTreeSet<_> = held.iter().map(|session| session.id().clone()).collect();
+            assert_eq!(ids.len(), SESSIONS, "each is held once");
+            assert_eq!(broker.held_sessions("orders").await, SESSIONS);
+            let connections = transport.counts().await.connections;
+            assert!((3..=10).contains(&connections), "{connections} connections");
+
+            // Each of them works, over whatever connection it is held.
+            let mut working = JoinSet::new();
+            for session in held {
+                working.spawn(async move {
+                    let name = session.id().to_string();
+                    let delivery =
+                        session.receive(EVENTUALLY).await.expect("receiving works").expect("a message comes");
+                    assert_eq!(id_of(&delivery), name);
+                    session.set_state(Some(Bytes::from(name.clone()))).await.expect("state is written");
+                    session.renew().await.expect("the lock is renewed");
+                    assert_eq!(session.state().await.expect("state is read"), Some(Bytes::from(name)));
+                    session.settle(delivery.lock, Settlement::Complete).await.expect("it is completed");
+                    session.release(Duration::ZERO).await.expect("it is given back");
+                });
+            }
+            while let Some(worked) = working.join_next().await {
+                worked.expect("no panic");
+            }
+            wait::until("no session is held any more", async || broker.held_sessions("orders").await == 0).await;
+            // Room that was given back is used again.
+            send(&transport, "orders", vec![message(Some("again"), "again")]).await;
+            assert_eq!(next_session(&transport).await.id().as_str(), "again");
+            assert_eq!(transport.counts().await.connections, connections);
+        });
+    }
 }

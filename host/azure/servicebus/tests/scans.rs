@@ -107,61 +107,6 @@ fn a_slow_replay_keeps_its_locks_and_sends_each_message_once_in_order() {
 }
 
 #[test]
-fn a_dead_letter_beyond_the_limit_is_reported_and_the_others_are_released() {
-    simulate(async {
-        let fixture = Fixture::start(SEARCH_LIMIT + 200, LONG_LOCK).await;
-        let wanted = [fixture.numbers[3], fixture.numbers[SEARCH_LIMIT + 199]];
-        let cancellation = Cancellation::default();
-        let taken =
-            fixture.client.take_dead_letters(&"q".into(), &wanted, DeadLetterAction::Remove, &cancellation).await;
-        assert_eq!(taken.count, 1);
-        assert!(matches!(&taken.error, Some(Error::ScanLimit(text)) if text.contains("10000")), "{taken:?}");
-        fixture.assert_unlocked(0).await;
-
-        // An empty page would claim that the session has no dead letters.
-        let session = "other".into();
-        let peeked = fixture.client.peek(&"q".into(), Part::DeadLetters, Some(&session), SequenceNumber(0), 1).await;
-        assert!(matches!(peeked, Err(Error::ScanLimit(_))), "{peeked:?}");
-    });
-}
-
-#[test]
-fn a_cancelled_replay_loses_and_repeats_nothing() {
-    // Each delay hits another point of the search, of a send or of a settlement.
-    for delay in (0..1_200).step_by(55).map(Duration::from_millis) {
-        for drops_future in [false, true] {
-            simulate(async {
-                let fixture = Fixture::start(60, LONG_LOCK).await;
-                let cancellation = Cancellation::default();
-                let entity = "q".into();
-                let wanted = &fixture.numbers[30..];
-                let replay = fixture.client.take_dead_letters(&entity, wanted, DeadLetterAction::Replay, &cancellation);
-                let mut replay = Box::pin(replay);
-                assert!(tokio::time::timeout(delay, &mut replay).await.is_err(), "the replay takes longer");
-                let mut reported = None;
-                if drops_future {
-                    drop(replay);
-                } else {
-                    cancellation.cancel();
-                    let taken = replay.await;
-                    assert!(matches!(taken.error, Some(Error::Cancelled)), "{taken:?}");
-                    reported = Some(taken.count as usize);
-                }
-                sleep(LOCK).await;
-                let replayed = fixture.positions(Part::Active).await;
-                let end = 30 + replayed.len();
-                assert!(end < 60 && reported.is_none_or(|count| count == replayed.len()), "{delay:?}: {reported:?}");
-                assert_eq!(replayed, Vec::from_iter(30..end), "{delay:?}");
-                assert_eq!(fixture.positions(Part::DeadLetters).await, Vec::from_iter((0..30).chain(end..60)));
-                let removed =
-                    fixture.client.remove_dead_letters(&entity, &fixture.numbers).await.expect("none is still locked");
-                assert_eq!(removed as usize, 60 - replayed.len());
-            });
-        }
-    }
-}
-
-#[test]
 fn a_search_fails_when_its_locks_expire() {
     simulate(async {
         let fixture = Fixture::start(500, LOCK).await;
@@ -240,4 +185,75 @@ fn a_peek_that_is_answered_with_message_not_found_is_empty() {
         let session = client.accept(&"s".into(), &"a".into(), Duration::ZERO).await.unwrap();
         assert!(session.receive(Duration::ZERO).await.unwrap().is_none());
     });
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn a_dead_letter_beyond_the_limit_is_reported_and_the_others_are_released() {
+        simulate(async {
+            let fixture = Fixture::start(SEARCH_LIMIT + 200, LONG_LOCK).await;
+            let wanted = [fixture.numbers[3], fixture.numbers[SEARCH_LIMIT + 199]];
+            let cancellation = Cancellation::default();
+            let taken =
+                fixture.client.take_dead_letters(&"q".into(), &wanted, DeadLetterAction::Remove, &cancellation).await;
+            assert_eq!(taken.count, 1);
+            assert!(matches!(&taken.error, Some(Error::ScanLimit(text)) if text.contains("10000")), "{taken:?}");
+            fixture.assert_unlocked(0).await;
+
+            // An empty page would claim that the session has no dead letters.
+            let session = "other".into();
+            let peeked =
+                fixture.client.peek(&"q".into(), Part::DeadLetters, Some(&session), SequenceNumber(0), 1).await;
+            assert!(matches!(peeked, Err(Error::ScanLimit(_))), "{peeked:?}");
+        });
+    }
+}
+
+mod stress {
+    use super::*;
+
+    #[test]
+    fn a_cancelled_replay_loses_and_repeats_nothing() {
+        // Each delay hits another point of the search, of a send or of a settlement.
+        for delay in (0..1_200).step_by(55).map(Duration::from_millis) {
+            for drops_future in [false, true] {
+                simulate(async {
+                    let fixture = Fixture::start(60, LONG_LOCK).await;
+                    let cancellation = Cancellation::default();
+                    let entity = "q".into();
+                    let wanted = &fixture.numbers[30..];
+                    let replay =
+                        fixture.client.take_dead_letters(&entity, wanted, DeadLetterAction::Replay, &cancellation);
+                    let mut replay = Box::pin(replay);
+                    assert!(tokio::time::timeout(delay, &mut replay).await.is_err(), "the replay takes longer");
+                    let mut reported = None;
+                    if drops_future {
+                        drop(replay);
+                    } else {
+                        cancellation.cancel();
+                        let taken = replay.await;
+                        assert!(matches!(taken.error, Some(Error::Cancelled)), "{taken:?}");
+                        reported = Some(taken.count as usize);
+                    }
+                    sleep(LOCK).await;
+                    let replayed = fixture.positions(Part::Active).await;
+                    let end = 30 + replayed.len();
+                    assert!(
+                        end < 60 && reported.is_none_or(|count| count == replayed.len()),
+                        "{delay:?}: {reported:?}"
+                    );
+                    assert_eq!(replayed, Vec::from_iter(30..end), "{delay:?}");
+                    assert_eq!(fixture.positions(Part::DeadLetters).await, Vec::from_iter((0..30).chain(end..60)));
+                    let removed = fixture
+                        .client
+                        .remove_dead_letters(&entity, &fixture.numbers)
+                        .await
+                        .expect("none is still locked");
+                    assert_eq!(removed as usize, 60 - replayed.len());
+                });
+            }
+        }
+    }
 }

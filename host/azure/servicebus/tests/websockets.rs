@@ -37,30 +37,35 @@ async fn start_proxy(dir: &Path) -> (Child, SocketAddr) {
     panic!("tinyproxy does not start: {}", read_log());
 }
 
-#[tokio::test]
-async fn messages_pass_through_websockets_and_a_proxy() {
-    let dir = tempfile::tempdir().unwrap();
-    let tls = Tls { listen: any_port(), certificate: certificate(), key: certificate().with_file_name("key.pem") };
-    let gateway = GatewayConfig { tls: Some(tls), access: Access::emulator(), ..GatewayConfig::default() };
-    let broker = Broker::with(&dir.path().join("broker"), vec![EntitySpec::queue("mails")], gateway).await;
-    let (_proxy, proxy_address) = start_proxy(dir.path()).await;
-    let client = |websockets, password: Option<&str>| {
-        let mut config = Config {
-            websockets: Some(websockets),
-            proxy: password.map(|password| Proxy::parse(&format!("http://me:{password}@{proxy_address}")).unwrap()),
-            extra_roots: vec![certificate()],
-            ..config(broker.handle.tls_address().unwrap(), &[])
+mod services {
+    use super::*;
+
+    #[tokio::test]
+    async fn messages_pass_through_websockets_and_a_proxy() {
+        let dir = tempfile::tempdir().unwrap();
+        let tls = Tls { listen: any_port(), certificate: certificate(), key: certificate().with_file_name("key.pem") };
+        let gateway = GatewayConfig { tls: Some(tls), access: Access::emulator(), ..GatewayConfig::default() };
+        let broker = Broker::with(&dir.path().join("broker"), vec![EntitySpec::queue("mails")], gateway).await;
+        let (_proxy, proxy_address) = start_proxy(dir.path()).await;
+        let client = |websockets, password: Option<&str>| {
+            let mut config = Config {
+                websockets: Some(websockets),
+                proxy: password.map(|password| Proxy::parse(&format!("http://me:{password}@{proxy_address}")).unwrap()),
+                extra_roots: vec![certificate()],
+                ..config(broker.handle.tls_address().unwrap(), &[])
+            };
+            config.connection.plain = false;
+            ServiceBus::new(config).unwrap()
         };
-        config.connection.plain = false;
-        ServiceBus::new(config).unwrap()
-    };
-    let (mails, sent) = ("mails".into(), Message { body: Body::Data(vec![7; 200_000].into()), ..message(None, "1") });
-    for client in [client(true, None), client(true, Some("secret")), client(false, Some("secret"))] {
-        client.send(&mails, vec![sent.clone()]).await.unwrap();
-        let delivery = client.receive(&mails, 1, EVENTUALLY).await.unwrap().remove(0);
-        assert!(delivery.message.body == sent.body);
-        client.settle(&mails, delivery.lock, Settlement::Complete).await.unwrap();
+        let (mails, sent) =
+            ("mails".into(), Message { body: Body::Data(vec![7; 200_000].into()), ..message(None, "1") });
+        for client in [client(true, None), client(true, Some("secret")), client(false, Some("secret"))] {
+            client.send(&mails, vec![sent.clone()]).await.unwrap();
+            let delivery = client.receive(&mails, 1, EVENTUALLY).await.unwrap().remove(0);
+            assert!(delivery.message.body == sent.body);
+            client.settle(&mails, delivery.lock, Settlement::Complete).await.unwrap();
+        }
+        let error = client(true, Some("mistyped")).send(&mails, vec![sent]).await.unwrap_err().to_string();
+        assert!(error.contains(&format!("proxy {proxy_address}")) && !error.contains("mistyped"), "{error}");
     }
-    let error = client(true, Some("mistyped")).send(&mails, vec![sent]).await.unwrap_err().to_string();
-    assert!(error.contains(&format!("proxy {proxy_address}")) && !error.contains("mistyped"), "{error}");
 }

@@ -14,44 +14,6 @@ const MIB: usize = 1 << 20;
 /// Below the default, to keep the cases small.
 const OUTGOING_BYTES: usize = MIB + 1000;
 
-#[test]
-fn the_test_hosts_behave_as_the_runtime_does() {
-    let tokio = super::runtime();
-    let server = tokio.block_on(super::server());
-    let limits = Limits { outgoing_bytes: OUTGOING_BYTES, ..Limits::default() };
-    let guest = super::load("rust", Some(server), HandlerConfig { limits, ..HandlerConfig::default() });
-    let steps = [state_steps(), publish_steps(), messaging_steps(), http_steps(server)].into_iter().flatten();
-    let commands = steps.map(|steps| json!({ "steps": steps, "report": "reports" })).chain(result_commands());
-    let cases = commands.map(|command| {
-        let mut input = guest.input(command.clone());
-        let message = Arc::make_mut(&mut input.message);
-        message.reply_to = Some("sb://namespace/out?type=queue".into());
-        (message.reply_to_session_id, message.correlation_id) = (Some("client".into()), Some("c-1".into()));
-        message.set_property("RetryCount", Value::Int(0));
-        json!([command.to_string(), summarize(&tokio.block_on(guest.handler.run(input)))])
-    });
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, json!({ "outgoing_bytes": OUTGOING_BYTES, "cases": Json::from_iter(cases) }).to_string()).unwrap();
-
-    let guests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../guests");
-    let target = env::var_os("SPRAG_GUEST_TARGET").unwrap_or_else(|| guests.join("../.work/tools/rust").into());
-    for (program, arguments) in [
-        ("node", "--import ./javascript/sprag/testing/register.js testing/replay.test.mjs"),
-        ("python3", "-B testing/test_replay.py"),
-        ("cargo", "test -rq --lib --config testing/unoptimized.toml --manifest-path conformance/rust/Cargo.toml"),
-    ] {
-        let mut command = Command::new(program);
-        command.args(arguments.split(' ')).current_dir(&guests).env("CASES", file.path());
-        command.env("PYTHONPATH", "conformance/python:python/sprag/testing/bindings").env("CARGO_TARGET_DIR", &target);
-        let output = command.output().unwrap();
-        assert!(
-            output.status.success(),
-            "{program}: {}",
-            String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-        );
-    }
-}
-
 fn summarize(output: &RunOutput) -> Json {
     let result = match &output.end {
         End::Done => "done",
@@ -182,4 +144,50 @@ fn result_commands() -> Vec<Json> {
     }
     commands.push(json!({ "steps": [set("a", MIB), set("b", 800), publish("body", "")] }));
     commands
+}
+
+mod builds {
+    use super::*;
+
+    #[test]
+    fn the_test_hosts_behave_as_the_runtime_does() {
+        let tokio = crate::conformance::runtime();
+        let server = tokio.block_on(crate::conformance::server());
+        let limits = Limits { outgoing_bytes: OUTGOING_BYTES, ..Limits::default() };
+        let guest =
+            crate::conformance::load("rust", Some(server), HandlerConfig { limits, ..HandlerConfig::default() });
+        let steps = [state_steps(), publish_steps(), messaging_steps(), http_steps(server)].into_iter().flatten();
+        let commands = steps.map(|steps| json!({ "steps": steps, "report": "reports" })).chain(result_commands());
+        let cases = commands.map(|command| {
+            let mut input = guest.input(command.clone());
+            let message = Arc::make_mut(&mut input.message);
+            message.reply_to = Some("sb://namespace/out?type=queue".into());
+            (message.reply_to_session_id, message.correlation_id) = (Some("client".into()), Some("c-1".into()));
+            message.set_property("RetryCount", Value::Int(0));
+            json!([command.to_string(), summarize(&tokio.block_on(guest.handler.run(input)))])
+        });
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, json!({ "outgoing_bytes": OUTGOING_BYTES, "cases": Json::from_iter(cases) }).to_string())
+            .unwrap();
+
+        let guests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../guests");
+        let target = env::var_os("SPRAG_GUEST_TARGET").unwrap_or_else(|| guests.join("../.work/tools/rust").into());
+        for (program, arguments) in [
+            ("node", "--import ./javascript/sprag/testing/register.js testing/replay.test.mjs"),
+            ("python3", "-B testing/test_replay.py"),
+            ("cargo", "test -rq --lib --config testing/unoptimized.toml --manifest-path conformance/rust/Cargo.toml"),
+        ] {
+            let mut command = Command::new(program);
+            command.args(arguments.split(' ')).current_dir(&guests).env("CASES", file.path());
+            command
+                .env("PYTHONPATH", "conformance/python:python/sprag/testing/bindings")
+                .env("CARGO_TARGET_DIR", &target);
+            let output = command.output().unwrap();
+            assert!(
+                output.status.success(),
+                "{program}: {}",
+                String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+            );
+        }
+    }
 }

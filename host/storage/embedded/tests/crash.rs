@@ -211,36 +211,6 @@ impl Drop for Mounted {
     }
 }
 
-/// Case A60, first half: on a full disk the send is refused, reading goes on, nothing is written until reopened; with room again, every
-/// acknowledged message is there, in order, and sending works.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_loses_nothing() {
-    let base = tempfile::tempdir().unwrap();
-    let mount = Mounted::tmpfs(&base.path().join("small"), "6m");
-    let ballast = mount.0.join("ballast");
-    std::fs::write(&ballast, vec![0; 1 << 20]).unwrap();
-    let mut child = Killed(load(&["fill", mount.0.to_str().unwrap(), "20000"]).spawn().unwrap());
-    let said: Vec<String> = lines(&mut child).collect();
-    let mut acknowledged = Acknowledged::new();
-    said.iter().for_each(|line| note(&mut acknowledged, line));
-    let last = acknowledged[&0];
-    assert!(last > 10, "{said:?}");
-    let tail = &said[said.len() - 4..];
-    assert!(tail[0].starts_with("refused: the disk is full"), "{tail:?}");
-    assert!(tail[1].starts_with("again: writes are disabled until the host restarts"), "{tail:?}");
-    assert_eq!(tail[2], format!("peeked {}", last + 1));
-    assert_eq!(tail[3], "end");
-    child.0.wait().unwrap();
-
-    std::fs::remove_file(ballast).unwrap();
-    let engine = Engine::open(Options::new(&mount.0)).unwrap();
-    assert_eq!(waiting(&engine).await[&0], (0..=last).collect::<Vec<_>>());
-    let more = sprag_core::message::Message { session_id: Some("0".into()), ..Default::default() };
-    engine.send(&"orders".into(), vec![more]).await.unwrap();
-    engine.close().await;
-    drop(engine);
-}
-
 const SHIM: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -288,4 +258,38 @@ async fn a_failed_fsync_loses_nothing() {
     assert!(found.len() > last, "{} of {last}", found.len());
     assert_eq!(*found, (0..found.len()).collect::<Vec<_>>());
     engine.close().await;
+}
+
+mod services {
+    use super::*;
+
+    /// Case A60, first half: on a full disk the send is refused, reading goes on, nothing is written until reopened; with room again, every
+    /// acknowledged message is there, in order, and sending works.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_full_disk_loses_nothing() {
+        let base = tempfile::tempdir().unwrap();
+        let mount = Mounted::tmpfs(&base.path().join("small"), "6m");
+        let ballast = mount.0.join("ballast");
+        std::fs::write(&ballast, vec![0; 1 << 20]).unwrap();
+        let mut child = Killed(load(&["fill", mount.0.to_str().unwrap(), "20000"]).spawn().unwrap());
+        let said: Vec<String> = lines(&mut child).collect();
+        let mut acknowledged = Acknowledged::new();
+        said.iter().for_each(|line| note(&mut acknowledged, line));
+        let last = acknowledged[&0];
+        assert!(last > 10, "{said:?}");
+        let tail = &said[said.len() - 4..];
+        assert!(tail[0].starts_with("refused: the disk is full"), "{tail:?}");
+        assert!(tail[1].starts_with("again: writes are disabled until the host restarts"), "{tail:?}");
+        assert_eq!(tail[2], format!("peeked {}", last + 1));
+        assert_eq!(tail[3], "end");
+        child.0.wait().unwrap();
+
+        std::fs::remove_file(ballast).unwrap();
+        let engine = Engine::open(Options::new(&mount.0)).unwrap();
+        assert_eq!(waiting(&engine).await[&0], (0..=last).collect::<Vec<_>>());
+        let more = sprag_core::message::Message { session_id: Some("0".into()), ..Default::default() };
+        engine.send(&"orders".into(), vec![more]).await.unwrap();
+        engine.close().await;
+        drop(engine);
+    }
 }

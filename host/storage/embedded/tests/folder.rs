@@ -133,34 +133,6 @@ fn a_newer_file_is_refused() {
     assert_eq!(version(), SCHEMA_VERSION + 1);
 }
 
-/// One clear error each, which names the path.
-#[test]
-fn a_folder_that_cannot_be_used_is_named() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("file");
-    std::fs::write(&file, "not a folder").unwrap();
-    let error = refused(&file);
-    assert!(error.contains("file") && error.contains("data directory"), "{error}");
-
-    let data = dir.path().join("data");
-    std::fs::create_dir(&data).unwrap();
-    std::fs::write(data.join(FILE), "this is text and not a database, and it is long enough to be one".repeat(100))
-        .unwrap();
-    let error = refused(&data);
-    assert!(error.contains(FILE) && error.contains("not a database"), "{error}");
-
-    // Root may write where it is forbidden; a read-only mount holds for everybody.
-    let fixed = dir.path().join("fixed");
-    std::fs::create_dir(&fixed).unwrap();
-    let mounted =
-        std::process::Command::new("mount").args(["-t", "tmpfs", "-o", "ro", "tmpfs"]).arg(&fixed).status().unwrap();
-    assert!(mounted.success(), "the test of a read-only folder needs the right to mount a tmpfs (run it as root)");
-    let error = open(&fixed).err().map(|error| error.to_string());
-    assert!(std::process::Command::new("umount").arg(&fixed).status().unwrap().success());
-    let error = error.expect("it is read-only");
-    assert!(error.contains("fixed") && error.to_lowercase().contains("read-only"), "{error}");
-}
-
 /// The lock goes with the engine, and a second engine in the same process meets it as well.
 #[test]
 fn the_lock_goes_with_the_engine() {
@@ -282,5 +254,40 @@ async fn a_file_and_a_backup_of_version_7_are_migrated() {
         let changed = engine.state_get(&endpoint, "k").await.unwrap().unwrap();
         assert!(changed.version.0 > entry.version.0 && changed.expires_at.is_some());
         assert!(engine.fence(&endpoint, &"s".into()).await.unwrap() > token);
+    }
+}
+
+mod services {
+    use super::*;
+
+    /// One clear error each, which names the path.
+    #[test]
+    fn a_folder_that_cannot_be_used_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        std::fs::write(&file, "not a folder").unwrap();
+        let error = refused(&file);
+        assert!(error.contains("file") && error.contains("data directory"), "{error}");
+
+        let data = dir.path().join("data");
+        std::fs::create_dir(&data).unwrap();
+        std::fs::write(data.join(FILE), "this is text and not a database, and it is long enough to be one".repeat(100))
+            .unwrap();
+        let error = refused(&data);
+        assert!(error.contains(FILE) && error.contains("not a database"), "{error}");
+
+        // Root may write where it is forbidden; a read-only mount holds for everybody.
+        let fixed = dir.path().join("fixed");
+        std::fs::create_dir(&fixed).unwrap();
+        let mounted = std::process::Command::new("mount")
+            .args(["-t", "tmpfs", "-o", "ro", "tmpfs"])
+            .arg(&fixed)
+            .status()
+            .unwrap();
+        assert!(mounted.success(), "the test of a read-only folder needs the right to mount a tmpfs (run it as root)");
+        let error = open(&fixed).err().map(|error| error.to_string());
+        assert!(std::process::Command::new("umount").arg(&fixed).status().unwrap().success());
+        let error = error.expect("it is read-only");
+        assert!(error.contains("fixed") && error.to_lowercase().contains("read-only"), "{error}");
     }
 }

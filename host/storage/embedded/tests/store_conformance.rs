@@ -12,8 +12,12 @@ async fn fresh() -> (Arc<Engine>, TempDir) {
     (Arc::new(engine), dir)
 }
 
-sprag_testkit::store_conformance!(fresh, simulate = 1);
-sprag_testkit::lease_conformance!(fresh, simulate = 1);
+mod variants {
+    use super::fresh;
+
+    sprag_testkit::store_conformance!(fresh, simulate = 1);
+    sprag_testkit::lease_conformance!(fresh, simulate = 1);
+}
 
 /// On real time, with the writer on its own thread.
 mod threaded {
@@ -31,7 +35,9 @@ mod as_an_inbox {
         (Arc::new(InboxOf::new(engine)), dir)
     }
 
-    sprag_testkit::inbox_conformance!(fresh, simulate = 1);
+    mod variants {
+        sprag_testkit::inbox_conformance!(super::fresh, simulate = 1);
+    }
 }
 
 /// P1: the engine keeps what is to be recorded in the other place with the decision, in the file.

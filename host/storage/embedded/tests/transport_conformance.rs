@@ -28,7 +28,9 @@ async fn bench(entities: &[conformance::EntitySpec]) -> Bench {
     }
 }
 
-sprag_testkit::transport_conformance!(bench, simulate = 1);
+mod variants {
+    sprag_testkit::transport_conformance!(super::bench, simulate = 1);
+}
 
 /// On real time, with the writer on its own thread.
 mod threaded {
@@ -69,5 +71,7 @@ mod inbox_beside {
         };
     }
 
-    sprag_testkit::engine_conformance!(bench, each = rule!);
+    mod variants {
+        sprag_testkit::engine_conformance!(super::bench, each = rule!);
+    }
 }

@@ -45,6 +45,7 @@ mod tests {
     use crate::{Options, PostgresStore};
 
     #[tokio::test]
+    #[ignore = "needs PostgreSQL; `./x test unit` runs it"]
     async fn an_id_is_found_in_every_bucket_and_a_hash_collision_is_not() {
         // FIPS 180-2, appendix B.1.
         assert_eq!(key(3 * KEYS_PER_TURN, "abc"), 0x3_ba78_16bf);

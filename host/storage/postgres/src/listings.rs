@@ -343,6 +343,7 @@ mod tests {
 
     /// No listing reads the whole table.
     #[tokio::test]
+    #[ignore = "needs PostgreSQL; `./x test unit` runs it"]
     async fn listings_go_by_their_indexes() {
         let database = migrated_database().await;
         let client = database.client().await;
@@ -399,6 +400,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs PostgreSQL; `./x test unit` runs it"]
     async fn a_search_goes_on_in_parts() {
         let database = migrated_database().await;
         let store = PostgresStore::open(Options::new(database.url())).await.unwrap();
@@ -423,6 +425,7 @@ mod tests {
 
     /// A few are counted, though nobody has ever looked at the table; of many the planner knows about how many there are.
     #[tokio::test]
+    #[ignore = "needs PostgreSQL; `./x test unit` runs it"]
     async fn a_large_inbox_is_estimated() {
         let database = migrated_database().await;
         let store = PostgresStore::open(Options::new(database.url())).await.unwrap();

@@ -202,6 +202,7 @@ mod tests {
         "SELECT sum(pg_stat_get_xact_tuples_returned(oid))::bigint FROM pg_class WHERE relname LIKE 'sprag%'";
 
     #[tokio::test]
+    #[ignore = "needs PostgreSQL; `./x test unit` runs it"]
     async fn a_purge_reads_its_batch_by_the_index() {
         let database = migrated_database().await;
         let client = database.client().await;
@@ -224,6 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs PostgreSQL; `./x test unit` runs it"]
     async fn a_batch_continues_after_the_last_one_and_misses_no_row() {
         let database = migrated_database().await;
         let client = database.client().await;

@@ -338,6 +338,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "needs PostgreSQL; `./x test unit` runs it"]
     async fn the_check_expects_every_column_that_the_server_creates() {
         let database = sprag_testkit::databases::fresh_database().await;
         let client = database.client().await;

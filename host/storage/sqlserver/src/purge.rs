@@ -244,6 +244,7 @@ mod tests {
 
     /// A50: an index gives each batch in its order, and nothing else of the table is read. The plans are those of the fake's database: they show that there is such an index.
     #[tokio::test]
+    #[ignore = "needs PostgreSQL; `./x test unit` runs it"]
     async fn a_purge_reads_its_batch_by_an_index() {
         let fake = Fake::start_migrated().await;
         // The older half has lost its messages already, but for those that failed.

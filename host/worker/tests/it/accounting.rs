@@ -308,18 +308,8 @@ fn holds_on(bench: Bench, cases: usize) {
 }
 
 #[test]
-fn in_memory() {
-    holds_on(Bench::Memory, soak_rounds(16, 320));
-}
-
-#[test]
 fn on_the_embedded_engine() {
     holds_on(Bench::Embedded, soak_rounds(8, 320));
-}
-
-#[test]
-fn on_postgresql() {
-    holds_on(Bench::Postgres, soak_rounds(2, 60));
 }
 
 #[test]
@@ -327,7 +317,21 @@ fn on_the_postgresql_engine() {
     holds_on(Bench::PostgresEngine, soak_rounds(3, 60));
 }
 
-#[test]
-fn over_amqp() {
-    holds_on(Bench::ServiceBus, soak_rounds(2, 30));
+mod variants {
+    use super::*;
+
+    #[test]
+    fn in_memory() {
+        holds_on(Bench::Memory, soak_rounds(16, 320));
+    }
+
+    #[test]
+    fn on_postgresql() {
+        holds_on(Bench::Postgres, soak_rounds(2, 60));
+    }
+
+    #[test]
+    fn over_amqp() {
+        holds_on(Bench::ServiceBus, soak_rounds(2, 30));
+    }
 }

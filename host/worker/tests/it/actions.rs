@@ -21,7 +21,7 @@ simulated! {
     an_action_that_the_broker_refuses_ends
 }
 
-on_every_bench! {
+on_every_bench! { remote in variants:
     what_was_accepted_is_carried_out_by_the_next_host
     a_dry_run_leaves_out_what_would_be_refused
     what_ended_among_the_dead_letters_is_a_group_too

@@ -25,7 +25,7 @@ simulated! {
     a_send_reports_a_failed_audit_write
 }
 
-on_every_bench! {
+on_every_bench! { remote in variants:
     the_audit_knows_who_did_what_and_why
     parked_messages_are_found_by_type_and_time
     a_part_of_a_group_is_acted_on

@@ -60,7 +60,20 @@ impl Bench {
 }
 
 /// Declares a test for each scenario. A back end with a database server runs on real time, and the others on virtual.
+/// `in TIER` puts the tests into a module of that name, which selects their tier.
 macro_rules! on_bench {
+    ($module:ident $bench:ident in $tier:ident: $($name:ident)*) => {
+        mod $module {
+            use super::{$($name),*};
+            $crate::bench::on_bench! { $tier $bench: $($name)* }
+        }
+    };
+    (threaded $module:ident $bench:ident in $tier:ident: $($name:ident)*) => {
+        mod $module {
+            use super::{$($name),*};
+            $crate::bench::on_bench! { threaded $tier $bench: $($name)* }
+        }
+    };
     ($module:ident $bench:ident: $($name:ident)*) => {
         mod $module {
             $(
@@ -89,7 +102,7 @@ pub(crate) use on_bench;
 macro_rules! on_threads {
     ($($name:ident)*) => {
         $crate::bench::on_bench! { threaded threaded_embedded Embedded: $($name)* }
-        $crate::bench::on_bench! { threaded threaded_service_bus ServiceBus: $($name)* }
+        $crate::bench::on_bench! { threaded threaded_service_bus ServiceBus in variants: $($name)* }
     };
 }
 pub(crate) use on_threads;
@@ -110,11 +123,18 @@ macro_rules! simulated {
 pub(crate) use simulated;
 
 /// Runs each scenario in memory, on the embedded and PostgreSQL engines, and on Service Bus.
+/// `remote in TIER:` moves the last two out of CI, for scenarios that do not depend on ordering, leases or commits.
 macro_rules! on_every_bench {
+    (remote in $tier:ident: $($name:ident)*) => {
+        $crate::bench::on_bench! { memory Memory: $($name)* }
+        $crate::bench::on_bench! { embedded Embedded in core: $($name)* }
+        $crate::bench::on_bench! { postgres_engine PostgresEngine in $tier: $($name)* }
+        $crate::bench::on_bench! { service_bus ServiceBus in $tier: $($name)* }
+    };
     ($($name:ident)*) => {
         $crate::bench::on_bench! { memory Memory: $($name)* }
-        $crate::bench::on_bench! { embedded Embedded: $($name)* }
-        $crate::bench::on_bench! { postgres_engine PostgresEngine: $($name)* }
+        $crate::bench::on_bench! { embedded Embedded in core: $($name)* }
+        $crate::bench::on_bench! { postgres_engine PostgresEngine in core: $($name)* }
         $crate::bench::on_bench! { service_bus ServiceBus: $($name)* }
     };
 }
@@ -123,14 +143,18 @@ pub(crate) use on_every_bench;
 /// Two tests of each scenario, with a store on PostgreSQL and with one on SQL Server.
 macro_rules! on_every_database {
     ($($name:ident)*) => {
-        $crate::bench::on_bench! { postgres Postgres: $($name)* }
-        $crate::bench::on_bench! { sql_server SqlServer: $($name)* }
+        $crate::bench::on_bench! { postgres Postgres in variants: $($name)* }
+        $crate::bench::on_bench! { sql_server SqlServer in variants: $($name)* }
     };
 }
 pub(crate) use on_every_database;
 
 /// Both of the above, for scenarios that depend on how the store handles a write.
 macro_rules! on_every_store {
+    (remote in $tier:ident: $($name:ident)*) => {
+        $crate::bench::on_every_bench! { remote in $tier: $($name)* }
+        $crate::bench::on_every_database! { $($name)* }
+    };
     ($($name:ident)*) => {
         $crate::bench::on_every_bench! { $($name)* }
         $crate::bench::on_every_database! { $($name)* }

@@ -231,7 +231,7 @@ fn the_page_tells_what_happens() {
     } else {
         assert_eq!(
             now, table,
-            "docs/internals/crash-points.md is not what happens: SPRAG_WRITE_DOCS=1 cargo nextest run the_page_tells_what_happens"
+            "docs/internals/crash-points.md is not what happens: SPRAG_WRITE_DOCS=1 ./x test the_page_tells_what_happens"
         );
     }
 }

@@ -11,11 +11,16 @@ use sprag_transport::Part;
 use sprag_worker::InboxConfig;
 
 use crate::{
+    bench::on_bench,
     crash_table::{count_up, make_table},
-    world::{Bench, HOUR, SOURCE, Setup, World, fails, on_every_database, retries, until},
+    world::{Bench, HOUR, SOURCE, Setup, World, fails, retries, until},
 };
 
-on_every_database! {
+on_bench! { postgres Postgres:
+    nothing_is_held_while_a_retry_waits
+    a_purge_that_the_database_refuses
+}
+on_bench! { sql_server SqlServer:
     nothing_is_held_while_a_retry_waits
     a_purge_that_the_database_refuses
 }

@@ -11,7 +11,7 @@ use sprag_transport::Part;
 
 use crate::world::{Bench, Gate, Setup, World, event_of, on_every_bench, retries, until};
 
-on_every_bench! {
+on_every_bench! { remote in variants:
     a_discard_skips_and_blocks_nothing
     a_dead_letter_blocks_nothing_and_can_be_resubmitted
     a_type_that_nobody_takes_blocks_nothing

@@ -59,13 +59,19 @@ macro_rules! on_both_engines {
 on_both_engines! {
     fetched_and_batched_messages_do_not_run
     parked_messages_do_not_run
-    messages_that_a_limit_holds_back_do_not_run_and_leave_no_key
     a_message_that_waits_for_its_next_try_does_not_delay_the_erasure
     a_run_that_outlives_the_erasure_writes_nothing
     an_erased_dead_letter_is_not_tracked
     a_run_that_overlaps_an_erasure_of_state_stores_no_recording
-    a_resubmission_at_any_step_of_an_erasure_leaves_nothing
     a_cancellation_that_an_erasure_overtakes_writes_nothing
+}
+on_bench! { slow_embedded Embedded:
+    messages_that_a_limit_holds_back_do_not_run_and_leave_no_key
+    a_resubmission_at_any_step_of_an_erasure_leaves_nothing
+}
+on_bench! { slow_postgres PostgresEngine in variants:
+    messages_that_a_limit_holds_back_do_not_run_and_leave_no_key
+    a_resubmission_at_any_step_of_an_erasure_leaves_nothing
 }
 on_every_bench! { a_run_that_lost_its_lock_adds_no_note }
 

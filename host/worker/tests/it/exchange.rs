@@ -17,7 +17,7 @@ use sprag_store::query;
 
 use crate::world::{Bench, ENDPOINT, OUT, SOURCE, Setup, World, event, fails, on_every_bench, operator, until};
 
-on_every_bench! {
+on_every_bench! { remote in variants:
     what_a_run_published_leads_there_and_back
     an_exported_event_is_imported_as_a_new_one
     importing_a_parked_event_with_its_id_adds_no_run

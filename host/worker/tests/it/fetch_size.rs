@@ -15,8 +15,8 @@ use crate::{
     world::{Bench, ENDPOINT, HANG_GUARD, Setup, World, event},
 };
 
-on_bench! { embedded Embedded: a_large_message_that_arrives_after_the_size_query_waits }
-on_bench! { postgres_engine PostgresEngine: a_large_message_that_arrives_after_the_size_query_waits }
+on_bench! { embedded Embedded in core: a_large_message_that_arrives_after_the_size_query_waits }
+on_bench! { postgres_engine PostgresEngine in core: a_large_message_that_arrives_after_the_size_query_waits }
 
 async fn a_large_message_that_arrives_after_the_size_query_waits(bench: Bench) {
     let setup = Setup { max_message_size: 4 * SMALL_FETCH, ..Setup::default() };

@@ -4,7 +4,7 @@ use sprag_core::{message::Message, outcome::Outcome, run::End};
 
 use crate::world::{Bench, Setup, World, event, fails, on_every_store, until};
 
-on_every_store! {
+on_every_store! { remote in variants:
     one_id_is_one_message_whatever_it_looks_like
     unusable_ids_are_never_duplicates
     a_duplicate_behind_a_block_is_skipped_and_not_parked

@@ -16,7 +16,7 @@ use crate::world::{
     Bench, ENDPOINT, Gate, Setup, World, event, fails, on_every_bench, operator, retries, simulated, until,
 };
 
-on_every_bench! {
+on_every_bench! { remote in variants:
     a_pause_keeps_order_and_counts
     a_pause_outlives_the_host
     a_pause_without_sessions

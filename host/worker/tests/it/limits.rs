@@ -26,12 +26,21 @@ use crate::{
     assembly,
     bench::on_bench,
     world::{
-        Bench, ENDPOINT, Gate, HOUR, SOURCE, Scripts, Setup, World, event, fails, on_every_bench, operator, retries,
-        simulated, soak_size, until, until_within,
+        Bench, ENDPOINT, Gate, HOUR, SOURCE, Scripts, Setup, World, event, fails, operator, retries, simulated,
+        soak_size, until, until_within,
     },
 };
 
-on_every_bench! {
+macro_rules! on_all_engines {
+    ($($name:ident)*) => {
+        on_bench! { memory Memory: $($name)* }
+        on_bench! { embedded Embedded: $($name)* }
+        on_bench! { postgres_engine PostgresEngine: $($name)* }
+        on_bench! { service_bus ServiceBus: $($name)* }
+    };
+}
+
+on_all_engines! {
     other_keys_run_while_the_sessions_of_one_wait
     other_keys_run_while_the_messages_of_one_wait
     a_held_message_delays_neither_its_batch_nor_a_stop
@@ -39,9 +48,9 @@ on_every_bench! {
 
 macro_rules! on_virtual_time {
     ($($name:ident)*) => {
-        on_bench! { virtual_memory Memory: $($name)* }
+        on_bench! { virtual_memory Memory in variants: $($name)* }
         on_bench! { virtual_embedded Embedded: $($name)* }
-        on_bench! { virtual_service_bus ServiceBus: $($name)* }
+        on_bench! { virtual_service_bus ServiceBus in variants: $($name)* }
     };
 }
 
@@ -53,7 +62,6 @@ on_virtual_time! {
 on_bench! { one_database PostgresEngine: two_hosts_share_a_key }
 
 simulated! {
-    a_small_tenant_does_not_wait_for_busy_sessions
     a_small_tenant_does_not_wait_for_a_backlog_without_sessions
     keys_take_turns_at_the_endpoints_rate
     a_rate_holds_on_one_host_and_on_two
@@ -63,6 +71,12 @@ simulated! {
     a_pause_ends_the_wait
     waiting_is_no_stall
     a_masked_key_is_not_shown
+}
+
+mod stress {
+    use super::*;
+
+    simulated! { a_small_tenant_does_not_wait_for_busy_sessions }
 }
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -53,7 +53,6 @@ mod round_proxy;
 mod scale;
 mod script;
 mod session_expiry;
-mod simulation;
 mod size;
 mod sql;
 mod stopping;
@@ -65,5 +64,12 @@ mod unreadable;
 mod upkeep;
 mod waiting;
 mod warnings;
-mod workflows;
 mod world;
+
+use self::core::{simulation, workflows};
+
+#[path = "."]
+mod core {
+    pub(crate) mod simulation;
+    pub(crate) mod workflows;
+}

@@ -8,16 +8,18 @@ use sprag_core::{
 };
 use tokio::{sync::Barrier, task::yield_now};
 
-use crate::world::{Bench, Setup, World, event, on_every_bench, on_threads, soak_size};
+use crate::{
+    bench::on_bench,
+    world::{Bench, Setup, World, event, on_every_bench, soak_size},
+};
 
 on_every_bench! {
     sessions_run_side_by_side_and_each_in_order
     what_comes_while_a_session_runs_waits_its_turn
     a_transient_end_lets_nothing_overtake
 }
-on_threads! {
-    sessions_run_side_by_side_and_each_in_order
-}
+on_bench! { threaded threaded_embedded Embedded: sessions_run_side_by_side_and_each_in_order }
+on_bench! { threaded threaded_service_bus ServiceBus: sessions_run_side_by_side_and_each_in_order }
 
 /// A05, A08, A84: 8 sessions of many messages. Each session's first message waits until all 8 run, so they do run side by side; within a
 /// session nothing begins before the one before it has ended, in the order of sending, under its own session.

@@ -20,7 +20,7 @@ use crate::{
     world::{Bench, Gate, SOURCE, Setup, World, fails, on_every_bench, operator, retries, until},
 };
 
-on_every_bench! {
+on_every_bench! { remote in variants:
     a_parked_message_that_stays_transient_backs_off_and_fails
     a_resubmission_that_stays_transient_fails
     skips_do_not_wait_for_a_backoff

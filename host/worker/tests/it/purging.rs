@@ -30,7 +30,7 @@ simulated! {
     a_host_that_does_not_purge
 }
 
-on_bench! { embedded Embedded:
+on_bench! { embedded Embedded in core:
     two_parked_copies_run_once
     a_copy_that_was_due_in_time_is_a_duplicate
     a_copy_that_reached_a_connectors_broker_in_time_is_a_duplicate

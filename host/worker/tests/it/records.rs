@@ -22,7 +22,7 @@ simulated! {
     what_was_not_looked_at_to_its_end_is_unknown
 }
 
-on_every_store! {
+on_every_store! { remote in variants:
     a_message_that_waits_is_found
     a_record_without_a_message_is_skipped_alone
     a_message_that_comes_after_all_is_shown_as_it_ended

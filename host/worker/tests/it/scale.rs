@@ -8,15 +8,26 @@ use std::sync::{
 use sprag_core::run::{End, UnitOfWork};
 use tokio::{sync::Barrier, task::yield_now};
 
-use crate::world::{Bench, Setup, World, event, fails, on_every_bench, on_threads, retries, soak_size};
+use crate::{
+    bench::on_bench,
+    world::{Bench, Setup, World, event, fails, retries, soak_size},
+};
 
-on_every_bench! {
+macro_rules! at_scale {
+    ($($name:ident)*) => {
+        on_bench! { embedded Embedded in core: $($name)* }
+        on_bench! { postgres_engine PostgresEngine in core: $($name)* }
+        on_bench! { memory Memory in stress: $($name)* }
+        on_bench! { service_bus ServiceBus in stress: $($name)* }
+    };
+}
+
+at_scale! {
     two_thousand_messages_four_at_a_time
     a_thousand_sessions_that_were_blocked_cost_nothing_afterwards
 }
-on_threads! {
-    two_thousand_messages_four_at_a_time
-}
+on_bench! { threaded threaded_embedded Embedded: two_thousand_messages_four_at_a_time }
+on_bench! { threaded threaded_service_bus ServiceBus in stress: two_thousand_messages_four_at_a_time }
 
 /// A26: the limit on what runs at once is kept and never closes for good.
 async fn two_thousand_messages_four_at_a_time(bench: Bench) {

@@ -17,12 +17,12 @@ use crate::{
 };
 
 // The time limits of handler SQL are real.
-on_bench! { threaded embedded Embedded:
+on_bench! { threaded embedded Embedded in core:
     a_run_that_holds_the_writer_is_not_paused
     only_the_run_that_is_done_takes_effect
     a_resolver_that_is_gone_costs_the_run_nothing
 }
-on_bench! { postgres_engine PostgresEngine:
+on_bench! { postgres_engine PostgresEngine in core:
     only_the_run_that_is_done_takes_effect
     a_resolver_that_is_gone_costs_the_run_nothing
 }

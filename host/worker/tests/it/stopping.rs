@@ -9,9 +9,11 @@ use sprag_core::{
     run::{End, StateWrite, UnitOfWork},
 };
 
-use crate::world::{
-    Bench, ENDPOINT, Gate, HOUR, SOURCE, Setup, World, event, fails, on_every_bench, on_threads, retries, simulated,
-    until,
+use crate::{
+    bench::on_bench,
+    world::{
+        Bench, ENDPOINT, Gate, HOUR, SOURCE, Setup, World, event, fails, on_every_bench, retries, simulated, until,
+    },
 };
 
 simulated! {
@@ -25,7 +27,11 @@ on_every_bench! {
     what_takes_longer_than_the_grace_period_is_named
     a_kill_in_the_middle_of_a_run_runs_it_again
 }
-on_threads! {
+on_bench! { threaded threaded_embedded Embedded:
+    a_stop_lets_what_runs_finish
+    a_kill_in_the_middle_of_a_run_runs_it_again
+}
+on_bench! { threaded threaded_service_bus ServiceBus:
     a_stop_lets_what_runs_finish
     a_kill_in_the_middle_of_a_run_runs_it_again
 }

@@ -8,7 +8,7 @@ use crate::{
     world::{Bench, Setup, World, event, event_of, fails},
 };
 
-on_bench! { embedded Embedded: only_the_duplicate_of_a_success_is_silent }
+on_bench! { embedded Embedded in core: only_the_duplicate_of_a_success_is_silent }
 on_bench! { service_bus ServiceBus: only_the_duplicate_of_a_success_is_silent }
 
 async fn only_the_duplicate_of_a_success_is_silent(bench: Bench) {

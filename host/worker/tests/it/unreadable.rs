@@ -12,7 +12,7 @@ use sprag_core::{
 
 use crate::world::{Bench, HANG_GUARD, SOURCE, Setup, World, fails, on_every_bench, operator, until};
 
-on_every_bench! {
+on_every_bench! { remote in variants:
     a_session_stands_still_until_it_is_mended
     a_mended_session_keeps_its_block_and_its_order
 }

@@ -36,7 +36,7 @@ use sprag_worker::{
 };
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
-pub(crate) use crate::bench::{Bench, on_every_bench, on_every_database, on_every_store, on_threads, simulated};
+pub(crate) use crate::bench::{Bench, on_every_bench, on_every_store, on_threads, simulated};
 pub(crate) use crate::events::{event, event_of, fails};
 pub(crate) use crate::script::*;
 pub(crate) use crate::waiting::{HANG_GUARD, HOUR, soak_size, until, until_within};

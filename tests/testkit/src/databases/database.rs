@@ -211,6 +211,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "needs PostgreSQL; `./x test unit` runs it"]
     async fn a_template_is_built_once_per_key_and_its_clones_are_independent() {
         let builds = &AtomicU32::new(0);
         let clone = |version: u32| {

@@ -90,71 +90,6 @@ fn a_revocation_by_the_released_binary_reaches_the_group() {
 }
 
 #[test]
-fn a_host_that_was_stopped_catches_up_as_it_leaves() {
-    for (endpoint, settings) in [("orders", ALONE), ("returns", MEMBER)] {
-        let services = Services::start();
-        let (place, [revoked, kept]) = outdated_member(&services);
-        let host = services.run(&place, endpoint, settings);
-        assert!(!accepts(&host, &revoked) && accepts(&host, &kept), "{endpoint}");
-        wait_for_version(&host, 1);
-        deploy(&place, "round-up", "");
-        revoke(&host, "kept");
-        let later = create_token(&host, "later");
-        host.stop();
-        let host = services.run(&place, "orders", MEMBER);
-        assert!(!accepts(&host, &kept) && accepts(&host, &later), "{endpoint}");
-        wait_for_version(&host, 2);
-    }
-}
-
-#[test]
-fn a_host_that_leaves_without_the_store_discards_the_tokens() {
-    let services = Services::start();
-    let (place, [revoked, kept]) = outdated_member(&services);
-    services.configure(&place, &config("orders", ALONE));
-    remove_store(&place);
-    let host = place.run();
-    assert!(!accepts(&host, &revoked) && !accepts(&host, &kept));
-    assert!(host.log().contains("start once with its [store.NAME]"), "{}", host.log());
-    host.stop();
-
-    services.run(&place, "orders", ALONE).stop();
-    remove_store(&place);
-    let host = place.run();
-    assert!(!accepts(&host, &revoked) && accepts(&host, &kept));
-}
-
-#[test]
-fn a_token_that_the_successor_revokes_is_valid_nowhere_else() {
-    let services = Services::start();
-    let (member, [_, token]) = outdated_member(&services);
-    let [successor, fresh] = [project(""), project("")];
-    let host = services.run(&successor, "orders", ALONE);
-    revoke(&host, "kept");
-    host.stop();
-    for (place, settings) in [(&fresh, ALONE), (&member, ALONE), (&fresh, MEMBER)] {
-        let host = services.run(place, "orders", settings);
-        assert!(!accepts(&host, &token), "{settings}");
-        assert!(host.log().contains("data directory or engine"), "{}", host.log());
-        host.stop();
-    }
-}
-
-#[test]
-fn one_endpoint_can_leave_a_group_that_continues() {
-    let services = Services::start();
-    let [group, split] = [project(""), project("")];
-    let returns = "[[endpoint]]\nname = 'returns'\nsource = { transport = 'bus', queue = 'returns' }";
-    let host = services.run(&group, "orders", &format!("{MEMBER}\n{returns}\n{MEMBER}"));
-    let token = create_token(&host, "ci");
-    host.stop();
-    let host = services.run(&split, "returns", ALONE);
-    assert!(!accepts(&host, &token));
-    assert!(host.log().contains("also has the endpoints orders"), "{}", host.log());
-    assert!(accepts(&services.run(&group, "orders", MEMBER), &token));
-}
-
-#[test]
 fn fresh_data_directories_keep_tokens_deployments_and_schedules() {
     const SCHEDULE: &str = "[[schedule]]\nname = 'tick'\ncron = '* * * * * *'\nentity = 'bus:invoices'\n\
                             type = 'Tick'\nsession = 's'\nmissed = 'all'";
@@ -185,68 +120,137 @@ fn fresh_data_directories_keep_tokens_deployments_and_schedules() {
     assert!(ids.windows(2).all(|pair| (seconds(&pair[0]) + 1) % 60 == seconds(&pair[1])), "{ids:?}");
 }
 
-#[test]
-fn revocations_and_rollbacks_survive_a_move_to_the_postgres_engine_and_back() {
-    let services = Services::start();
-    let database = services.runtime.block_on(migrated_database());
-    let [old, new] = [project(""), project("")];
-    configure_with_postgres(&services, &old, database.url(), "", MEMBER);
-    configure_with_postgres(&services, &new, database.url(), ON_POSTGRES, MEMBER);
-    let host = old.run();
-    let [first, second, kept] = ["first", "second", "kept"].map(|name| create_token(&host, name));
-    deploy(&old, "round-up", "");
-    assert_is_refused(&new);
-    host.kill();
+mod stress {
+    use super::*;
 
-    let host = new.run();
-    wait_for_version(&host, 2);
-    release(&new, "rollback orders");
-    revoke(&host, "first");
-    assert_is_refused(&old);
-    host.stop();
-    let host = old.run();
-    assert!(!accepts(&host, &first));
-    wait_for_version(&host, 1);
-    deploy(&old, "round-up", "");
-    revoke(&host, "second");
-    host.stop();
-    let host = new.run();
-    wait_for_version(&host, 2);
-    assert!(!accepts(&host, &first) && !accepts(&host, &second) && accepts(&host, &kept));
-}
+    #[test]
+    fn a_host_that_was_stopped_catches_up_as_it_leaves() {
+        for (endpoint, settings) in [("orders", ALONE), ("returns", MEMBER)] {
+            let services = Services::start();
+            let (place, [revoked, kept]) = outdated_member(&services);
+            let host = services.run(&place, endpoint, settings);
+            assert!(!accepts(&host, &revoked) && accepts(&host, &kept), "{endpoint}");
+            wait_for_version(&host, 1);
+            deploy(&place, "round-up", "");
+            revoke(&host, "kept");
+            let later = create_token(&host, "later");
+            host.stop();
+            let host = services.run(&place, "orders", MEMBER);
+            assert!(!accepts(&host, &kept) && accepts(&host, &later), "{endpoint}");
+            wait_for_version(&host, 2);
+        }
+    }
 
-#[test]
-fn an_outdated_copy_brings_no_revoked_token_into_the_postgres_engine() {
-    for (moves, keeps_store) in [(true, true), (true, false), (false, false)] {
+    #[test]
+    fn a_host_that_leaves_without_the_store_discards_the_tokens() {
+        let services = Services::start();
+        let (place, [revoked, kept]) = outdated_member(&services);
+        services.configure(&place, &config("orders", ALONE));
+        remove_store(&place);
+        let host = place.run();
+        assert!(!accepts(&host, &revoked) && !accepts(&host, &kept));
+        assert!(host.log().contains("start once with its [store.NAME]"), "{}", host.log());
+        host.stop();
+
+        services.run(&place, "orders", ALONE).stop();
+        remove_store(&place);
+        let host = place.run();
+        assert!(!accepts(&host, &revoked) && accepts(&host, &kept));
+    }
+
+    #[test]
+    fn a_token_that_the_successor_revokes_is_valid_nowhere_else() {
+        let services = Services::start();
+        let (member, [_, token]) = outdated_member(&services);
+        let [successor, fresh] = [project(""), project("")];
+        let host = services.run(&successor, "orders", ALONE);
+        revoke(&host, "kept");
+        host.stop();
+        for (place, settings) in [(&fresh, ALONE), (&member, ALONE), (&fresh, MEMBER)] {
+            let host = services.run(place, "orders", settings);
+            assert!(!accepts(&host, &token), "{settings}");
+            assert!(host.log().contains("data directory or engine"), "{}", host.log());
+            host.stop();
+        }
+    }
+
+    #[test]
+    fn one_endpoint_can_leave_a_group_that_continues() {
+        let services = Services::start();
+        let [group, split] = [project(""), project("")];
+        let returns = "[[endpoint]]\nname = 'returns'\nsource = { transport = 'bus', queue = 'returns' }";
+        let host = services.run(&group, "orders", &format!("{MEMBER}\n{returns}\n{MEMBER}"));
+        let token = create_token(&host, "ci");
+        host.stop();
+        let host = services.run(&split, "returns", ALONE);
+        assert!(!accepts(&host, &token));
+        assert!(host.log().contains("also has the endpoints orders"), "{}", host.log());
+        assert!(accepts(&services.run(&group, "orders", MEMBER), &token));
+    }
+
+    #[test]
+    fn revocations_and_rollbacks_survive_a_move_to_the_postgres_engine_and_back() {
         let services = Services::start();
         let database = services.runtime.block_on(migrated_database());
-        let (place, [revoked, kept]) = outdated_member(&services);
-        configure_with_postgres(&services, &place, database.url(), ON_POSTGRES, "");
-        if !keeps_store {
-            remove_store(&place);
-        }
-        if moves {
-            place.sprag(&["move"]).done();
-        }
-        fs::remove_file(place.database()).unwrap();
-        let host = place.run();
-        assert_eq!([accepts(&host, &revoked), accepts(&host, &kept)], [false, keeps_store], "{}", host.log());
-    }
-}
+        let [old, new] = [project(""), project("")];
+        configure_with_postgres(&services, &old, database.url(), "", MEMBER);
+        configure_with_postgres(&services, &new, database.url(), ON_POSTGRES, MEMBER);
+        let host = old.run();
+        let [first, second, kept] = ["first", "second", "kept"].map(|name| create_token(&host, name));
+        deploy(&old, "round-up", "");
+        assert_is_refused(&new);
+        host.kill();
 
-#[test]
-fn a_group_with_an_old_token_file_revives_nothing_in_the_postgres_engine() {
-    let services = Services::start();
-    let database = services.runtime.block_on(migrated_database());
-    let [old, new] = [project(""), project("")];
-    let host = services.run(&old, "orders", ALONE);
-    let token = create_token(&host, "ci");
-    host.stop();
-    configure_with_postgres(&services, &new, database.url(), ON_POSTGRES, MEMBER);
-    new.sprag(&["move", "--from", old.path().join(".sprag").to_str().unwrap()]).done();
-    let host = new.run();
-    revoke(&host, "ci");
-    host.stop();
-    services.run(&old, "orders", MEMBER).stop();
-    assert!(!accepts(&new.run(), &token));
+        let host = new.run();
+        wait_for_version(&host, 2);
+        release(&new, "rollback orders");
+        revoke(&host, "first");
+        assert_is_refused(&old);
+        host.stop();
+        let host = old.run();
+        assert!(!accepts(&host, &first));
+        wait_for_version(&host, 1);
+        deploy(&old, "round-up", "");
+        revoke(&host, "second");
+        host.stop();
+        let host = new.run();
+        wait_for_version(&host, 2);
+        assert!(!accepts(&host, &first) && !accepts(&host, &second) && accepts(&host, &kept));
+    }
+
+    #[test]
+    fn an_outdated_copy_brings_no_revoked_token_into_the_postgres_engine() {
+        for (moves, keeps_store) in [(true, true), (true, false), (false, false)] {
+            let services = Services::start();
+            let database = services.runtime.block_on(migrated_database());
+            let (place, [revoked, kept]) = outdated_member(&services);
+            configure_with_postgres(&services, &place, database.url(), ON_POSTGRES, "");
+            if !keeps_store {
+                remove_store(&place);
+            }
+            if moves {
+                place.sprag(&["move"]).done();
+            }
+            fs::remove_file(place.database()).unwrap();
+            let host = place.run();
+            assert_eq!([accepts(&host, &revoked), accepts(&host, &kept)], [false, keeps_store], "{}", host.log());
+        }
+    }
+
+    #[test]
+    fn a_group_with_an_old_token_file_revives_nothing_in_the_postgres_engine() {
+        let services = Services::start();
+        let database = services.runtime.block_on(migrated_database());
+        let [old, new] = [project(""), project("")];
+        let host = services.run(&old, "orders", ALONE);
+        let token = create_token(&host, "ci");
+        host.stop();
+        configure_with_postgres(&services, &new, database.url(), ON_POSTGRES, MEMBER);
+        new.sprag(&["move", "--from", old.path().join(".sprag").to_str().unwrap()]).done();
+        let host = new.run();
+        revoke(&host, "ci");
+        host.stop();
+        services.run(&old, "orders", MEMBER).stop();
+        assert!(!accepts(&new.run(), &token));
+    }
 }

@@ -18,5 +18,7 @@ mod as_an_inbox {
         (Arc::new(InboxOf::new(store)), database)
     }
 
-    sprag_testkit::inbox_conformance!(fresh, flavor = "multi_thread");
+    mod variants {
+        sprag_testkit::inbox_conformance!(super::fresh, flavor = "multi_thread");
+    }
 }

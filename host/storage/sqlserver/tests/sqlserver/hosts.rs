@@ -15,24 +15,6 @@ use sprag_testkit::{
 
 use crate::support::{ask, fake, open, options, shop, success, until};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn two_hosts_race_on_one_decision() {
-    let (one, fake) = fake().await;
-    suite::two_hosts_race_on_one_decision([one, Arc::new(open(options(&fake.url())).await)]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn records_in_another_order_do_not_fail() {
-    let (one, fake) = fake().await;
-    suite::records_in_another_order_do_not_fail([one, Arc::new(open(options(&fake.url())).await)]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn counters_of_two_hosts_add_up() {
-    let (one, fake) = fake().await;
-    suite::counters_of_two_hosts_add_up([one, Arc::new(open(options(&fake.url())).await)]).await;
-}
-
 /// P33: a host that stands still in the middle of a claim keeps no other from the outbox. Nothing at the server would end its transaction.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_stands_still_holds_up_no_claim() {
@@ -94,60 +76,83 @@ async fn what_changes_during_a_purge_stays() {
     assert!(store.kept_message(&shop(), &"e".into()).await.unwrap().is_some());
 }
 
-/// A48, A49 in small: hosts purge and insert at once. Nothing fails, nothing young goes, nothing old stays.
-#[tokio::test(flavor = "multi_thread")]
-async fn hosts_purge_while_others_record() {
-    let (one, fake) = fake().await;
-    let hosts = [one, Arc::new(open(options(&fake.url())).await)];
-    let ids = |kind: &str| -> StoreWrite {
-        StoreWrite { record: (0..400).map(|n| format!("{kind}-{n}").into()).collect(), ..StoreWrite::default() }
-    };
-    hosts[0].write(&shop(), ids("old")).await.unwrap();
-    let age = r#"UPDATE nimbus."InboxMessages" SET "CreatedAtUtc" = timestamp '2020-01-01'"#;
-    fake.database().client().await.batch_execute(age).await.unwrap();
-    let before = Timestamp(1_600_000_000_000);
-    let tasks: Vec<_> = hosts
-        .iter()
-        .enumerate()
-        .map(|(n, store)| {
-            let (store, young) = (Arc::clone(store), ids(&format!("young-{n}")));
-            tokio::spawn(async move {
-                let mut gone = 0;
-                loop {
-                    let batch = store.purge_inbox(&shop(), before, 30).await.expect("no purge fails");
-                    gone += batch;
-                    if batch < 30 {
-                        return gone;
-                    }
-                    store.write(&shop(), young.clone()).await.expect("no record fails");
-                }
-            })
-        })
-        .collect();
-    let mut gone = 0;
-    for task in tasks {
-        gone += task.await.unwrap();
-    }
-    // A batch is short as well where the rest is in another host's hands.
-    gone += hosts[0].purge_inbox(&shop(), before, 1_000).await.unwrap();
-    assert_eq!(gone, 400);
-    assert!(ask(&hosts[1], "young-0-0").await.unwrap().own_recorded);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn hosts_lease_messages_to_themselves() {
-    let (one, fake) = fake().await;
-    suite::hosts_lease_messages_to_themselves([one, Arc::new(open(options(&fake.url())).await)]).await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hosts_race_on_batches_and_fences() {
     let (one, fake) = fake().await;
     sprag_testkit::store::batches::race(&[one, Arc::new(open(options(&fake.url())).await)]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn two_hosts_count_open_claims() {
-    let (one, fake) = fake().await;
-    sprag_testkit::store::batches::open_claims_are_counted(&[one, Arc::new(open(options(&fake.url())).await)]).await;
+mod variants {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn two_hosts_race_on_one_decision() {
+        let (one, fake) = fake().await;
+        suite::two_hosts_race_on_one_decision([one, Arc::new(open(options(&fake.url())).await)]).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn records_in_another_order_do_not_fail() {
+        let (one, fake) = fake().await;
+        suite::records_in_another_order_do_not_fail([one, Arc::new(open(options(&fake.url())).await)]).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn counters_of_two_hosts_add_up() {
+        let (one, fake) = fake().await;
+        suite::counters_of_two_hosts_add_up([one, Arc::new(open(options(&fake.url())).await)]).await;
+    }
+
+    /// A48, A49 in small: hosts purge and insert at once. Nothing fails, nothing young goes, nothing old stays.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hosts_purge_while_others_record() {
+        let (one, fake) = fake().await;
+        let hosts = [one, Arc::new(open(options(&fake.url())).await)];
+        let ids = |kind: &str| -> StoreWrite {
+            StoreWrite { record: (0..400).map(|n| format!("{kind}-{n}").into()).collect(), ..StoreWrite::default() }
+        };
+        hosts[0].write(&shop(), ids("old")).await.unwrap();
+        let age = r#"UPDATE nimbus."InboxMessages" SET "CreatedAtUtc" = timestamp '2020-01-01'"#;
+        fake.database().client().await.batch_execute(age).await.unwrap();
+        let before = Timestamp(1_600_000_000_000);
+        let tasks: Vec<_> = hosts
+            .iter()
+            .enumerate()
+            .map(|(n, store)| {
+                let (store, young) = (Arc::clone(store), ids(&format!("young-{n}")));
+                tokio::spawn(async move {
+                    let mut gone = 0;
+                    loop {
+                        let batch = store.purge_inbox(&shop(), before, 30).await.expect("no purge fails");
+                        gone += batch;
+                        if batch < 30 {
+                            return gone;
+                        }
+                        store.write(&shop(), young.clone()).await.expect("no record fails");
+                    }
+                })
+            })
+            .collect();
+        let mut gone = 0;
+        for task in tasks {
+            gone += task.await.unwrap();
+        }
+        // A batch is short as well where the rest is in another host's hands.
+        gone += hosts[0].purge_inbox(&shop(), before, 1_000).await.unwrap();
+        assert_eq!(gone, 400);
+        assert!(ask(&hosts[1], "young-0-0").await.unwrap().own_recorded);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hosts_lease_messages_to_themselves() {
+        let (one, fake) = fake().await;
+        suite::hosts_lease_messages_to_themselves([one, Arc::new(open(options(&fake.url())).await)]).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn two_hosts_count_open_claims() {
+        let (one, fake) = fake().await;
+        sprag_testkit::store::batches::open_claims_are_counted(&[one, Arc::new(open(options(&fake.url())).await)])
+            .await;
+    }
 }

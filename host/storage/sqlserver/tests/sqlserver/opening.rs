@@ -72,50 +72,6 @@ async fn a_store_shows_no_secret() {
     assert!(shown.contains(fake.database().name()), "{shown}");
 }
 
-/// With auto_create off nothing is made, and what is missing is said.
-#[tokio::test]
-async fn what_is_missing_is_said() {
-    let fake = Fake::start().await;
-    let error = refused(strict(&fake)).await;
-    let OpenError::Schema(problems) = &error else { panic!("{error:?}") };
-    assert!(problems.contains(&"table nimbus.InboxMessages is missing".to_owned()), "{problems:?}");
-    assert!(problems.contains(&"table sprag.outbox is missing".to_owned()), "{problems:?}");
-
-    open(options(&fake.url())).await;
-    let store = open(strict(&fake)).await;
-    store.write(&shop(), record(&["m"])).await.unwrap();
-    assert!(ask(&store, "m").await.unwrap().own_recorded);
-
-    let client = fake.database().client().await;
-    client
-        .batch_execute(
-            "ALTER TABLE sprag.event DROP COLUMN attempts; DROP TABLE sprag.audit; ALTER TABLE sprag.state DROP CONSTRAINT state_pkey; \
-             UPDATE sys.declared SET data_type = 'int' WHERE table_name = 'gate' AND column_name = 'slot'; \
-             UPDATE sys.declared SET length = 20 WHERE table_name = 'InboxMessages' AND column_name = 'IdentityHash'; \
-             UPDATE sys.declared SET length = 256 WHERE table_name = 'InboxMessages' AND column_name = 'MessageId'; \
-             UPDATE sys.declared SET collation_name = 'SQL_Latin1_General_CP1_CI_AS' WHERE table_name = 'outbox' AND column_name = 'entity'; \
-             CREATE COLLATION sys.letters (provider = icu, locale = 'und-u-ks-level2', deterministic = false); \
-             ALTER TABLE sprag.outbox ALTER COLUMN entity TYPE text COLLATE sys.letters",
-        )
-        .await
-        .unwrap();
-    // Also for who may make tables: those that are there are not changed behind anybody's back.
-    for options in [strict(&fake), options(&fake.url())] {
-        let error = refused(options).await;
-        let OpenError::Schema(problems) = &error else { panic!("{error:?}") };
-        let expected = [
-            "column nimbus.InboxMessages.IdentityHash is of type binary(20) and must be binary(32)",
-            "column nimbus.InboxMessages.MessageId is of type nvarchar(256) and must be nvarchar(512)",
-            "column sprag.event.attempts (bigint) is missing",
-            "table sprag.state has no unique key on (hash)",
-            "column sprag.outbox.entity must have COLLATE Latin1_General_100_BIN2",
-            "table sprag.audit is missing",
-            "column sprag.gate.slot is of type int and must be bigint",
-        ];
-        assert_eq!(problems, &expected);
-    }
-}
-
 /// Carries out what an administrator is given, as `sqlcmd` does: the stand-in has no words for its transaction.
 async fn run(fake: &Fake, script: &str) {
     let batches: Vec<&str> = script.split("GO\n").collect();
@@ -181,36 +137,6 @@ async fn a_key_is_known_without_its_index() {
     open(strict(&fake)).await;
 }
 
-/// Tables that only look like ours are not taken over.
-#[tokio::test]
-async fn a_strange_table_is_not_taken_over() {
-    let fake = Fake::start().await;
-    let client = fake.database().client().await;
-    client.batch_execute("CREATE SCHEMA sprag; CREATE TABLE sprag.gate (id integer)").await.unwrap();
-    let error = refused(options(&fake.url())).await;
-    assert!(matches!(&error, OpenError::Schema(problems) if problems[0].contains("another schema")), "{error:?}");
-    let count =
-        "SELECT count(*) FROM sys.tables t JOIN sys.schemas s USING (schema_id) WHERE s.name IN ('sprag', 'nimbus')";
-    assert_eq!(client.query_one(count, &[]).await.unwrap().get::<_, i64>(0), 1, "nothing was made");
-}
-
-#[tokio::test]
-async fn a_newer_schema_is_refused_unless_it_only_has_more() {
-    let (store, fake) = fake().await;
-    drop(store);
-    let more = format!("UPDATE sprag.schema_version SET version = {} WHERE one = 1", SCHEMA_VERSION + 1);
-    fake.database().client().await.batch_execute(&more).await.unwrap();
-    for options in [options(&fake.url()), strict(&fake)] {
-        drop(open(options).await);
-    }
-    let newer = format!("UPDATE sprag.schema_version SET version = {}", SCHEMA_VERSION + 1);
-    fake.database().client().await.batch_execute(&newer).await.unwrap();
-    for options in [options(&fake.url()), strict(&fake)] {
-        let error = refused(options).await;
-        assert!(matches!(error, OpenError::Newer { found, known } if found == known + 1), "{error:?}");
-    }
-}
-
 const TO_VERSION_4: &str = "DROP TABLE sprag.fence; ALTER TABLE sprag.state DROP expires_at; \
     ALTER TABLE sprag.event DROP recording, DROP correlation_id, DROP correlation_key; \
     UPDATE sprag.schema_version SET version = 4";
@@ -224,14 +150,6 @@ async fn version_4_is_migrated_with_its_data() {
         std::sync::Arc::new(open(options(&fake.url())).await) as _
     };
     sprag_testkit::store::expiry::survives_migration(store, migrate).await;
-}
-
-/// Tables of the first version get what the later ones added, and keep what they have.
-#[tokio::test]
-async fn an_older_schema_is_brought_forward() {
-    for by_administrator in [false, true] {
-        bring_forward(by_administrator).await;
-    }
 }
 
 async fn bring_forward(by_administrator: bool) {
@@ -263,36 +181,6 @@ async fn bring_forward(by_administrator: bool) {
     assert_eq!(store.purge_tracking(&keep, 10).await.expect("it answers"), 1);
     assert!(store.kept_message(&shop(), &"old".into()).await.expect("it answers").is_none());
     open(strict(&fake)).await;
-}
-
-/// Several hosts may start at once.
-#[tokio::test(flavor = "multi_thread")]
-async fn hosts_make_the_tables_at_once() {
-    for _ in 0..3 {
-        let fake = Fake::start().await;
-        let hosts: Vec<_> = (0..6)
-            .map(|_| tokio::spawn(SqlServerStore::open(Options { pool_size: 2, ..options(&fake.url()) })))
-            .collect();
-        for host in hosts {
-            host.await.unwrap().expect("every host opens");
-        }
-    }
-}
-
-/// A login that owns one database needs nothing else; one that may make nothing is told so.
-#[tokio::test]
-async fn rights_that_are_not_enough() {
-    let fake = Fake::start().await;
-    for number in [262, 2760] {
-        fake.plan("CREATE SCHEMA", 0, Trouble::Error(number));
-        let error = refused(options(&fake.url())).await;
-        assert!(matches!(error, OpenError::Rights { number: found, .. } if found == number), "{error:?}");
-    }
-    open(options(&fake.url())).await;
-    let elsewhere = ["master", "msdb", "tempdb", "sp_", "xp_", "sys.server", "sys.dm_"];
-    for sent in fake.sent() {
-        assert!(!elsewhere.iter().any(|name| sent.text.contains(name)), "{}", sent.text);
-    }
 }
 
 #[tokio::test]
@@ -346,4 +234,119 @@ async fn a_server_without_lock_timeouts_is_usable() {
     let fake = Fake::start().await;
     fake.plan("SET LOCK_TIMEOUT", 0, Trouble::Error(50_000));
     assert!(!ask(&open(options(&fake.url())).await, "m").await.unwrap().own_recorded);
+}
+
+mod variants {
+    use super::*;
+
+    /// With auto_create off nothing is made, and what is missing is said.
+    #[tokio::test]
+    async fn what_is_missing_is_said() {
+        let fake = Fake::start().await;
+        let error = refused(strict(&fake)).await;
+        let OpenError::Schema(problems) = &error else { panic!("{error:?}") };
+        assert!(problems.contains(&"table nimbus.InboxMessages is missing".to_owned()), "{problems:?}");
+        assert!(problems.contains(&"table sprag.outbox is missing".to_owned()), "{problems:?}");
+
+        open(options(&fake.url())).await;
+        let store = open(strict(&fake)).await;
+        store.write(&shop(), record(&["m"])).await.unwrap();
+        assert!(ask(&store, "m").await.unwrap().own_recorded);
+
+        let client = fake.database().client().await;
+        client
+            .batch_execute(
+                "ALTER TABLE sprag.event DROP COLUMN attempts; DROP TABLE sprag.audit; ALTER TABLE sprag.state DROP CONSTRAINT state_pkey; \
+                 UPDATE sys.declared SET data_type = 'int' WHERE table_name = 'gate' AND column_name = 'slot'; \
+                 UPDATE sys.declared SET length = 20 WHERE table_name = 'InboxMessages' AND column_name = 'IdentityHash'; \
+                 UPDATE sys.declared SET length = 256 WHERE table_name = 'InboxMessages' AND column_name = 'MessageId'; \
+                 UPDATE sys.declared SET collation_name = 'SQL_Latin1_General_CP1_CI_AS' WHERE table_name = 'outbox' AND column_name = 'entity'; \
+                 CREATE COLLATION sys.letters (provider = icu, locale = 'und-u-ks-level2', deterministic = false); \
+                 ALTER TABLE sprag.outbox ALTER COLUMN entity TYPE text COLLATE sys.letters",
+            )
+            .await
+            .unwrap();
+        // Also for who may make tables: those that are there are not changed behind anybody's back.
+        for options in [strict(&fake), options(&fake.url())] {
+            let error = refused(options).await;
+            let OpenError::Schema(problems) = &error else { panic!("{error:?}") };
+            let expected = [
+                "column nimbus.InboxMessages.IdentityHash is of type binary(20) and must be binary(32)",
+                "column nimbus.InboxMessages.MessageId is of type nvarchar(256) and must be nvarchar(512)",
+                "column sprag.event.attempts (bigint) is missing",
+                "table sprag.state has no unique key on (hash)",
+                "column sprag.outbox.entity must have COLLATE Latin1_General_100_BIN2",
+                "table sprag.audit is missing",
+                "column sprag.gate.slot is of type int and must be bigint",
+            ];
+            assert_eq!(problems, &expected);
+        }
+    }
+
+    /// Tables that only look like ours are not taken over.
+    #[tokio::test]
+    async fn a_strange_table_is_not_taken_over() {
+        let fake = Fake::start().await;
+        let client = fake.database().client().await;
+        client.batch_execute("CREATE SCHEMA sprag; CREATE TABLE sprag.gate (id integer)").await.unwrap();
+        let error = refused(options(&fake.url())).await;
+        assert!(matches!(&error, OpenError::Schema(problems) if problems[0].contains("another schema")), "{error:?}");
+        let count = "SELECT count(*) FROM sys.tables t JOIN sys.schemas s USING (schema_id) WHERE s.name IN ('sprag', 'nimbus')";
+        assert_eq!(client.query_one(count, &[]).await.unwrap().get::<_, i64>(0), 1, "nothing was made");
+    }
+
+    #[tokio::test]
+    async fn a_newer_schema_is_refused_unless_it_only_has_more() {
+        let (store, fake) = fake().await;
+        drop(store);
+        let more = format!("UPDATE sprag.schema_version SET version = {} WHERE one = 1", SCHEMA_VERSION + 1);
+        fake.database().client().await.batch_execute(&more).await.unwrap();
+        for options in [options(&fake.url()), strict(&fake)] {
+            drop(open(options).await);
+        }
+        let newer = format!("UPDATE sprag.schema_version SET version = {}", SCHEMA_VERSION + 1);
+        fake.database().client().await.batch_execute(&newer).await.unwrap();
+        for options in [options(&fake.url()), strict(&fake)] {
+            let error = refused(options).await;
+            assert!(matches!(error, OpenError::Newer { found, known } if found == known + 1), "{error:?}");
+        }
+    }
+
+    /// Tables of the first version get what the later ones added, and keep what they have.
+    #[tokio::test]
+    async fn an_older_schema_is_brought_forward() {
+        for by_administrator in [false, true] {
+            bring_forward(by_administrator).await;
+        }
+    }
+
+    /// Several hosts may start at once.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hosts_make_the_tables_at_once() {
+        for _ in 0..3 {
+            let fake = Fake::start().await;
+            let hosts: Vec<_> = (0..6)
+                .map(|_| tokio::spawn(SqlServerStore::open(Options { pool_size: 2, ..options(&fake.url()) })))
+                .collect();
+            for host in hosts {
+                host.await.unwrap().expect("every host opens");
+            }
+        }
+    }
+
+    /// A login that owns one database needs nothing else; one that may make nothing is told so.
+    #[tokio::test]
+    async fn rights_that_are_not_enough() {
+        let fake = Fake::start().await;
+        for number in [262, 2760] {
+            fake.plan("CREATE SCHEMA", 0, Trouble::Error(number));
+            let error = refused(options(&fake.url())).await;
+            assert!(matches!(error, OpenError::Rights { number: found, .. } if found == number), "{error:?}");
+        }
+        open(options(&fake.url())).await;
+        let elsewhere = ["master", "msdb", "tempdb", "sp_", "xp_", "sys.server", "sys.dm_"];
+        for sent in fake.sent() {
+            assert!(!elsewhere.iter().any(|name| sent.text.contains(name)), "{}", sent.text);
+        }
+    }
 }

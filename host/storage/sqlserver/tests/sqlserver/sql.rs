@@ -89,7 +89,21 @@ async fn as_the_store(options: Options) -> (Arc<SqlStore>, Server) {
     (Arc::new(open(Options { sql_as_store: true, ..options }).await), Server::Real { _made: made.into() })
 }
 
-sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
+// CI checks the other rules on PostgreSQL.
+sprag_testkit::store_conformance!(@rules fresh, (flavor = "multi_thread"),
+    sql::what_a_run_did_is_there_with_its_record
+    sql::a_rollback_leaves_nothing
+    sql::two_copies_at_once_apply_once
+    sql::values_come_back_as_they_went
+    sql::the_transaction_is_not_the_handlers_to_end
+    sql::the_hosts_tables_are_out_of_reach
+);
+
+mod variants {
+    use super::fresh;
+
+    sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
+}
 
 /// The same rules where only the text keeps handlers from the host's tables.
 mod by_the_text {
@@ -102,7 +116,17 @@ mod by_the_text {
         (Arc::new(store), fake)
     }
 
-    sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
+    sprag_testkit::store_conformance!(@rules fresh, (flavor = "multi_thread"),
+        sql::what_a_run_did_is_there_with_its_record
+        sql::the_transaction_is_not_the_handlers_to_end
+        sql::the_hosts_tables_are_out_of_reach
+    );
+
+    mod variants {
+        use super::fresh;
+
+        sprag_testkit::sql_conformance!(fresh, flavor = "multi_thread");
+    }
 
     #[tokio::test]
     async fn a_lock_timeout_without_an_error_number_is_a_conflict() {

@@ -18,11 +18,6 @@ fn two_events_a_duplicate_a_failure_a_skip_and_a_crash() {
 }
 
 #[test]
-fn failures_of_both_events_and_two_crashes() {
-    Scope::new("ab", &[Failure, Failure, Skip, Crash, Crash]).explore();
-}
-
-#[test]
 fn a_handoff_a_failure_and_a_crash() {
     Scope::new("aba", &[Handoff, Failure, SettleHandoff, Crash]).explore();
 }
@@ -137,4 +132,13 @@ fn a_copy_that_was_parked_before_its_original_blocked() {
 #[test]
 fn a_copy_that_is_parked_before_the_retry_of_its_original() {
     Scope::new("abcB", &[Failure, Failure, Failure, Reset]).explore();
+}
+
+mod stress {
+    use super::*;
+
+    #[test]
+    fn failures_of_both_events_and_two_crashes() {
+        Scope::new("ab", &[Failure, Failure, Skip, Crash, Crash]).explore();
+    }
 }

@@ -20,7 +20,7 @@ use crate::{
     world::{Bench, SOURCE, Setup, World, event, fails, operator, retries, until},
 };
 
-on_bench! { embedded Embedded:
+on_bench! { embedded Embedded in core:
     the_loser_of_an_id_gets_a_conflict
     an_id_that_two_calls_of_an_earlier_release_share_answers_neither
     a_call_behind_a_send_with_its_id_is_refused_or_answered
@@ -30,7 +30,7 @@ on_bench! { embedded Embedded:
     a_sender_cannot_use_the_id_of_a_retry
     a_retry_whose_id_another_session_has_used_frees_its_session
 }
-on_bench! { postgres_engine PostgresEngine:
+on_bench! { postgres_engine PostgresEngine in core:
     the_loser_of_an_id_gets_a_conflict
     an_id_that_two_calls_of_an_earlier_release_share_answers_neither
     a_call_behind_a_send_with_its_id_is_refused_or_answered

@@ -17,8 +17,8 @@ use crate::{
 
 macro_rules! on_both_engines {
     ($($name:ident)*) => {
-        on_bench! { embedded Embedded: $($name)* }
-        on_bench! { postgres_engine PostgresEngine: $($name)* }
+        on_bench! { embedded Embedded in core: $($name)* }
+        on_bench! { postgres_engine PostgresEngine in core: $($name)* }
     };
 }
 

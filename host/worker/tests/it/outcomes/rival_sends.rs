@@ -15,12 +15,12 @@ use crate::{
     world::{Bench, Gate, HOUR, Setup, event, fails, retries},
 };
 
-on_bench! { embedded Embedded:
+on_bench! { embedded Embedded in core:
     a_running_call_that_a_send_overtakes_gets_a_conflict
     a_running_retry_that_a_send_overtakes_gets_a_conflict
     an_action_on_a_sends_event_does_not_answer_a_waiting_call
 }
-on_bench! { postgres_engine PostgresEngine:
+on_bench! { postgres_engine PostgresEngine in core:
     a_running_call_that_a_send_overtakes_gets_a_conflict
     a_running_retry_that_a_send_overtakes_gets_a_conflict
     an_action_on_a_sends_event_does_not_answer_a_waiting_call

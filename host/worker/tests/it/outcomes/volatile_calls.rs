@@ -14,7 +14,7 @@ use crate::{
     world::{Bench, SOURCE, Setup, World, event, until},
 };
 
-on_bench! { postgres_engine PostgresEngine:
+on_bench! { postgres_engine PostgresEngine in core:
     only_a_call_to_an_unclaimed_session_skips_the_flush
     only_a_lost_call_is_sent_again
     an_erased_call_is_not_sent_again_after_a_reconnection

@@ -68,10 +68,14 @@ suites! {
     workflows_connector: Workflows, Connector, 3, 300;
 }
 
-/// CI checks a sample of the suites.
-#[test]
-fn a_seed_repeats_exactly() {
-    for suite in SUITES.iter().step_by(crate::waiting::soak_size(4, 1)) {
-        suite.assert_repeatable();
+mod stress {
+    use super::*;
+
+    /// CI checks a sample of the suites.
+    #[test]
+    fn a_seed_repeats_exactly() {
+        for suite in SUITES.iter().step_by(crate::waiting::soak_size(4, 1)) {
+            suite.assert_repeatable();
+        }
     }
 }

@@ -122,7 +122,7 @@ impl Suite {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let path = dir.path().join("report.json");
         let mut command = Command::new(env::current_exe().expect("the test binary has a path"));
-        command.args(["--exact", &format!("simulation::{}", self.name), "--nocapture"]);
+        command.args(["--exact", &format!("core::simulation::{}", self.name), "--nocapture"]);
         command.env("SPRAG_SEED", seed.to_string()).env(REPORT_PATH, &path).env("TMPDIR", dir.path());
         let output = command.output().expect("the test binary starts");
         let errors = String::from_utf8_lossy(&output.stderr);

@@ -65,13 +65,13 @@ impl Evidence {
     }
 }
 
-pub(in crate::simulation) async fn workflows(storage: &Storage) -> Vec<Workflow> {
+pub(crate) async fn workflows(storage: &Storage) -> Vec<Workflow> {
     let records = storage.state().await.into_iter().filter(|(key, _)| key.starts_with(keys::RECORDS));
     records.map(|(_, value)| Workflow::decode(value.as_bytes()).expect("the record is valid")).collect()
 }
 
 /// Compares the rows and counts of the workflow index, and the keys of failing workflows, with the records.
-pub(in crate::simulation) async fn check_indexes(storage: &Storage) -> Option<String> {
+pub(crate) async fn check_indexes(storage: &Storage) -> Option<String> {
     find_difference(&*storage.store, &ENDPOINT.into()).await.or(check_failing_index(storage).await)
 }
 
@@ -88,7 +88,7 @@ async fn check_failing_index(storage: &Storage) -> Option<String> {
     (indexed != failing).then(|| format!("index: it has {indexed:?}, but {failing:?} are failing"))
 }
 
-pub(in crate::simulation) async fn events(storage: &Storage, outcomes: Vec<Outcome>) -> Vec<EventRow> {
+pub(crate) async fn events(storage: &Storage, outcomes: Vec<Outcome>) -> Vec<EventRow> {
     let filter = EventFilter { outcomes, ..EventFilter::default() };
     storage.store.events(&filter, &Page::default()).await.expect(READABLE).items
 }

@@ -19,13 +19,13 @@ use tokio::time::sleep;
 
 use crate::{fake_workflow::share_moves, simulation::trace::Trace};
 
-pub(in crate::simulation) const OCCURRENCES: [&str; 2] = [MOVED, KEPT];
+pub(crate) const OCCURRENCES: [&str; 2] = [MOVED, KEPT];
 const MOVED: &str = "waiting workflow that moved";
 const KEPT: &str = "waiting workflow that kept its version";
 const INTERVAL: Duration = Duration::from_millis(700);
 
 /// With a `shared_target`, it stores shared moves to that version.
-pub(in crate::simulation) async fn run(
+pub(crate) async fn run(
     config: EndpointConfig,
     handlers: Arc<dyn Handlers>,
     shared_target: Option<Arc<AtomicU8>>,
