@@ -52,7 +52,7 @@ TEXT
 ./x package [--profile NAME]  Write the wheel, the npm package, the tarball, the .deb, the SDKs, the clients and their
                               references to dist/ (default profile: dist)
       --release               also check advisories and OpenSSL's support, and test the packages
-./x docs                      Write the manual's site, and the references of the SDKs and the clients
+./x docs                      Write the manual and the SDKs' references as a searchable site to target/site
 ./x screenshots               Regenerate docs/screenshots
 ./x setup                     Build sprag and the handlers that the tests use
 
