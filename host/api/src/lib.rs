@@ -6,6 +6,17 @@
 //! command line omits such values.
 //!
 //! Field names, flags and schema names are released, as are the results in [`view`], so they stay compatible.
+//!
+//! # Adding a request
+//!
+//! A new field of a request becomes a flag, a parameter and a documented property at once. A new resource also needs a
+//! field of [`Operations`], a service in `host/operator/operations/src/build.rs`, and routes in
+//! `host/operator/console/src/routes.rs`. `EventFilter`, which `sprag events` uses, is an example.
+//!
+//! - Give an optional field one of the defaults above. An older host rejects unknown fields, so the command line works
+//!   with it only while it omits them.
+//! - Pass an id in a route's path as a separate argument of the trait's method.
+//! - Take only absolute times. A flag's parser converts `--since 1h`; nothing else in this crate reads a clock.
 
 mod actions;
 pub mod args;

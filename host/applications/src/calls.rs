@@ -1,4 +1,18 @@
 //! Sends calls and reads their answers. The machine writes the answers: see [`sprag_core::call`].
+//!
+//! The answer is committed with the run's other effects, in the call's record, so any host can return it:
+//!
+//! 1. The route (`routes/call.rs`) checks the token's scope, and takes one of the endpoint's slots for waiting callers.
+//! 2. [`CallService`] finds the endpoint that will answer (`target`), and subscribes to the call's id. It sends the
+//!    message unless the id already has a record.
+//! 3. After the commit, the worker wakes the id's subscribers on all hosts (`sprag_transport::calls`). A notification
+//!    can be lost, so a `subscriber` also checks again after 1 to 8 seconds.
+//! 4. The subscriber reads the record from the store, unless a PostgreSQL commit on this host has handed it over.
+//!    `routes/answer.rs` turns it into 200, 204 or 422.
+//!
+//! At the timeout or a shutdown, the route makes the message durable (`volatile`) and responds with 202. A `GET` of the
+//! response's `Location` subscribes again. A `GET` with only the id also searches the queue for calls of release 0.3.0,
+//! and has the worker record them (`legacy`).
 
 mod legacy;
 mod subscriber;

@@ -1,4 +1,6 @@
 //! Lists and triggers recurring schedules.
+//!
+//! The `scheduler` sends their messages, and keeps its progress in a `cursor`.
 
 mod cursor;
 mod scheduler;

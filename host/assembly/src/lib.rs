@@ -2,6 +2,12 @@
 //!
 //! Start reading at [`serve`]. `assemble.rs` builds the parts and lists them, and `lifecycle.rs` starts and stops them.
 //! The public modules open single resources, such as a database, for commands that run without a host.
+//!
+//! To add a part, implement `lifecycle::Part` in `parts`, and add it to the list at the end of `assemble.rs`.
+//!
+//! Some rules need several crates, and so live here: `destinations` (which broker a published name means), `host_group`
+//! (hosts that share only a store), `storage` (the engine's size), `servicebus::modes` (changing a source's mode) and
+//! `databases::pools` (sizing connection pools).
 
 mod assemble;
 pub mod backup;

@@ -3,6 +3,8 @@
 //! Start reading at `parse`, which applies environment overrides, validates, deserializes and resolves. `settings` has
 //! the types that a [`Config`] holds. `sections` declares the remaining keys and checks how keys combine. A key is a
 //! struct field in either, and `schema` derives the JSON Schema that validation, overrides and the sample follow.
+//!
+//! `short_form` expands an endpoint that has only a name, and `sections::ingress::presets` describes webhook providers.
 
 mod config;
 mod defaults;

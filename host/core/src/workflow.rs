@@ -2,6 +2,10 @@
 //!
 //! A [`Turn`] changes a workflow's [`Workflow`] record within one delivery. For a start or a wake, a [`TurnRun`] chooses
 //! what happens next. The worker runs the function and reads the store; every decision is made here.
+//!
+//! From the bottom up, the layers are: `protocol` and `keys`; `control` and `journal`; `record`; `turn` and `history`;
+//! `mailbox`; `agenda`; `messages`, `operations`, `cancellation`, `tries` and `calls`; `run`. `settings` decides
+//! whether a workflow can continue with changed environment variables.
 
 mod agenda;
 mod calls;

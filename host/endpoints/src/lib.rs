@@ -2,6 +2,8 @@
 //!
 //! The directory, the [`AuditWriter`] and the [`MessageMasking`] are immutable and cheap to clone, so each service
 //! holds the ones that it needs.
+//!
+//! `data_mask` masks workflows' data and recordings, and `scan` bounds searches through a remote broker's queues.
 
 mod audit;
 mod clock;

@@ -1,4 +1,6 @@
 //! What an authenticated caller may do.
+//!
+//! `scope` has the rules for application tokens.
 
 mod permissions;
 mod role;

@@ -3,6 +3,9 @@
 //! Start at [`Server`]. Other crates describe their routes with [`route()`], and register them in a [`RouteSet`]
 //! together with the service that they use. `gate` runs the checks before each of them.
 //!
+//! The gate finds its caller through `tokens` or `oidc`, checks `access`, and applies `idempotency` keys. `held` ends a
+//! long request when its token expires.
+//!
 //! Every error is a problem detail (RFC 9457) with a code that `sprag explain` knows.
 
 pub mod access;

@@ -5,6 +5,8 @@
 //!
 //! A sign-in link carries a ticket, which a browser exchanges once for a token. That token has the name and the
 //! permissions of the link's creator, and ends with the creator's token.
+//!
+//! `group` moves the tokens when a host joins or leaves a host group.
 
 mod credentials;
 mod file;

@@ -2,6 +2,8 @@
 //!
 //! A request is authenticated by its signature or token alone. Failures are not rate limited, because a limit would let
 //! any client lock the provider out. A query may hold a token, so only the path of a URL is ever quoted.
+//!
+//! Start at `decision`, which decides what a request leads to. Providers' presets are in `sprag_config`.
 
 mod authentication;
 mod batch;

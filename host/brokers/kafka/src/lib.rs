@@ -3,7 +3,9 @@
 //! A [`TopicSource`] lets a connector read an endpoint's topics. Each has a [`Monitor`], which runs on every host and
 //! compares the stored offsets with the topic. A [`Publisher`] sends outbox rows.
 //!
-//! The rules for what may be read are in `assessment.rs`.
+//! The rules for what may be read are in `assessment.rs`. `docs/internals/connectors.md` explains them, and the modules
+//! for seeks, mirrors and taking over a group. `naming` and `mapping` turn a record's key into a session. For published
+//! records, `keys` chooses the key and partition, and `send_window` limits how many are in flight.
 
 mod assessment;
 mod claim;

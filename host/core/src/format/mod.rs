@@ -2,6 +2,9 @@
 //!
 //! Retries, parked copies and resubmissions have another message id and carry the host's `MessageType`, `EventId`,
 //! `RetryCount` and `EventTypeId`. They must decode like the original, so no format is recognised by these.
+//!
+//! Start at [`decode`] and [`encode`]. Each format has a file, which reads an `input` into a `decoded` message, and
+//! writes what `publish` has prepared. `names` lists the formats.
 
 mod barewire;
 mod cloudevents;

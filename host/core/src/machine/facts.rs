@@ -1,5 +1,8 @@
 //! The inputs and results of the machine's decisions. P and A numbers refer to `protocol.md` and `cases.md` in
 //! `docs/internals`.
+//!
+//! The paths by kind of message share these rules: `ownership` (colliding event ids), `transient` (backoff), `guards`
+//! (limits on hops, conflicts and crashes), `batch` (shared commits) and `recount` (session state that was reset).
 
 use std::time::Duration;
 

@@ -3,6 +3,11 @@
 //! Each of the API's resource traits is implemented by one service, which holds only what it uses.
 //!
 //! An action on an event is stored together with a control message, which the worker applies under the session's lock.
+//!
+//! Beside the listings, `flow`, `session_detail` and `recorded` explain what has happened, and `error_masks` masks the
+//! errors that they show. `replay` rehearses a repair, `group_repair` applies one to many failures, and `erasure`
+//! forgets a session. The `watchdog` finds stalled work, and `recovery` continues workflows whose messages were
+//! removed.
 
 mod actions;
 mod audit;

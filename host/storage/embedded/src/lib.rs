@@ -10,7 +10,8 @@
 //! | Commands | `messages`, on `writer` |
 //! | State in memory | `memory`, `index` |
 //!
-//! Only the writer writes. A caller gets a result, and the index learns of a message, only after the commit.
+//! Only the writer writes. A caller gets a result, and the index learns of a message, only after the commit. The
+//! writer runs on its own thread, or as a Tokio task under `Options::inline`.
 
 mod actions;
 mod admin;

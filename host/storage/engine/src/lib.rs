@@ -1,6 +1,8 @@
 //! The interface between the worker and storage: claim, fetch, renew, commit, release.
 //!
 //! `sprag_testkit::engine` checks every implementation against the rules stated here.
+//!
+//! A connector fills an engine's queue through `ingress`, and `erase` removes a session's queued messages.
 
 mod erase;
 mod fencing;

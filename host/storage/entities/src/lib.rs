@@ -1,6 +1,6 @@
 //! Queues, topics and subscriptions as both engines see them: settings, validation, filters and routing.
 //!
-//! Start reading at [`EntitySpec`], then [`Router`].
+//! Start reading at [`EntitySpec`], then [`Router`]. `transfer` describes a move between engines.
 //!
 //! *Invariant:* no I/O. An engine stores the copies that the router passes to its [`Sink`].
 

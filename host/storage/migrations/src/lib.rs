@@ -2,6 +2,8 @@
 //!
 //! Each store with SQL has a `migrate_next` function. Under a lock, it reads the history, calls [`pending`], applies
 //! the first of those and returns them all.
+//!
+//! Start at `files`, which finds each `migration`. `script` turns its file into SQL, with `directives` and the `lexer`.
 
 mod dialect;
 mod directives;

@@ -1,5 +1,9 @@
 //! The PostgreSQL store and engine. [`PostgresStore`] opens a [`sprag_sql::SqlStore`] with this dialect, and [`PostgresEngine`]
 //! keeps queues and topics in the same database.
+//!
+//! Start at `store` or `engine`. `sql` runs handlers' statements, on connections that `wire` shares with the driver.
+//! `schema` migrates Sprag's tables, and `failures` counts failure groups. `pooler` refuses transaction poolers, and
+//! `standby` notices commits that wait for a synchronous standby.
 
 mod abandoned;
 mod actions;

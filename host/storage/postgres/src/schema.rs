@@ -4,6 +4,9 @@
 //! start at once, and whoever is second finds nothing to do. Beside the version stands the oldest one whose binaries can go on with the tables, so that
 //! old hosts come back while they are replaced one by one. Tables that are too new for this binary are refused, because writing into them could
 //! lose what the newer one keeps there.
+//!
+//! `table_locks` orders a migration's locks, `background_indexes` indexes large tables, and `privileges` restricts
+//! access.
 
 pub(crate) mod background_indexes;
 pub(crate) mod privileges;

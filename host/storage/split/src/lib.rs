@@ -1,7 +1,7 @@
 //! The engine for a broker and a store that cannot commit together.
 //!
 //! This file claims work, `claim` holds it, `commit` applies decisions and `cleanup` deletes them afterwards.
-//! `open_claims` detects crashed holders.
+//! `open_claims` detects crashed holders, and `endpoint_fence` stops a host after its endpoint has changed engines.
 
 mod claim;
 mod cleanup;

@@ -3,6 +3,9 @@
 //! Start reading at [`Store`]. [`memory::MemoryStore`] is the smallest implementation. Every implementation passes
 //! `sprag_testkit::store`, and takes its decisions from [`rules`] and its paging from [`query`].
 //!
+//! Some modules build on those traits: `membership` and `shared` (what hosts tell each other), `jobs` (resumable bulk
+//! work), `failures` (groups of failed events), `workflows` (their index) and `snapshot` (what a query reads).
+//!
 //! *Invariant:* this crate knows no transport, no runtime and no loop.
 
 mod actions;

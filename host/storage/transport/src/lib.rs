@@ -3,6 +3,9 @@
 //! Start reading at [`Transport`], then [`Session`]. The test kit's `MemoryTransport` is the small implementation; the embedded
 //! broker in `host/storage/embedded` is the durable one; both pass `sprag_testkit::transport`.
 //!
+//! The worker and operators get a [`Transport`], which sends and inspects. Only the split engine gets a
+//! [`ReceivingTransport`]. `calls` wakes waiting callers, and `steps` serves a workflow's running steps.
+//!
 //! *Invariant:* this crate knows no runtime and no loop, and decides nothing: it only carries out.
 
 mod calls;

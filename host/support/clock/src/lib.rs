@@ -3,6 +3,17 @@
 //! Wall time is [`now`], monotonic time is Tokio's [`Instant`], and jitter is [`random`]. They read the system unless a
 //! [`VirtualClock`] has been injected into the thread, so no component takes a clock as a parameter. Ids and secrets do
 //! not come from here: they must stay unpredictable.
+//!
+//! | For | Use | In a simulation |
+//! |---|---|---|
+//! | Stored and displayed times | [`now`] | Follows virtual time |
+//! | Locks, deadlines and delays | Tokio's [`Instant`] and timers | Jumps when all tasks wait |
+//! | Jitter | [`random`], [`Backoff`] | Comes from the seed, as do new ids and hash keys |
+//! | Limits on a handler's run (`stopwatch`), and file times | [`real`] | Stays real |
+//! | Leases that hosts share | The database's clock | The in-memory store's clock |
+//!
+//! There are two exceptions. The worker's rate limits take a `Clock` that selects monotonic time or a scenario's, and
+//! the HTTP API's request limits use the `governor` crate's own clock.
 
 mod backoff;
 mod stopwatch;

@@ -6,6 +6,11 @@
 //! 4. [`commit`] applies the decision, or stages it in a [`Batch`].
 //!
 //! If an attempt fails before it takes effect, [`recover`] chooses between another attempt and a redelivery.
+//!
+//! Several modules at the crate's root guard this path. `limits` applies rate and concurrency limits, `contention`
+//! orders runs on shared keys, and `rollout` handles hosts with different handler versions. `fence` and `erasure` stop
+//! writes after a lost lock or an erasure. `suspects` and `store_faults` find a message that causes crashes or store
+//! errors. A query bypasses this path: see `query`, and `session_changes` for those that wait.
 
 mod admission;
 mod batch;

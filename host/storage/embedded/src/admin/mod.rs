@@ -1,4 +1,6 @@
 //! Administration: entities and rules, idle entities, the inventory, backups and erasure.
+//!
+//! `history` drops the oldest completed events to make room.
 
 pub(crate) mod backup;
 mod compact;

@@ -1,4 +1,6 @@
 //! Handlers' SQL and migrations in the engine's own file.
+//!
+//! `typed` translates PostgreSQL's SQL for SQLite.
 
 mod guard;
 mod handlers;

@@ -7,6 +7,9 @@
 //! The modules depend one way. From the bottom: `status`, `catalog`, `routing`, `change` and `calls` build statements;
 //! `queues` holds the shared state; `send`, `lease`, `claim`, `commit`, `browse`, `upkeep` and `liveness` work on it;
 //! `handle` has [`PostgresEngine`]; the remaining modules implement its traits and public methods.
+//!
+//! `lane_poll` and `floors` keep idle polls and scans cheap. `volatile` sends calls without a flush, `steps` stores the
+//! progress of running steps, and `import` receives another engine's contents after its `review` of handlers' columns.
 
 mod awaited;
 mod browse;

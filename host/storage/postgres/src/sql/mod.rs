@@ -1,4 +1,6 @@
 //! Handlers' SQL ([`sprag_store::Sql`]): the transactions of runs and the snapshots of queries.
+//!
+//! Start at `executor`, which runs a handler's statements.
 
 mod advisory_locks;
 mod errors;

@@ -1,5 +1,5 @@
 //! The store on a SQL server, shared by any number of hosts. A [`dialect`] supplies the connections
-//! and the SQL.
+//! and the SQL, and `permits` divides the pool between endpoints.
 //!
 //! *Invariant:* every answer comes from the database, and an error is never an answer.
 
