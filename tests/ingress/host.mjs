@@ -68,21 +68,30 @@ export class Host {
   }
 }
 
-function codeBlocks(page, language) {
-  const text = readFileSync(join(process.env.SPRAG_MANUAL, page), "utf8");
+/** Splits the manual's page into the part on presets, which also declares the queue, and that on other providers. */
+function readPage() {
+  const page = readFileSync(join(process.env.SPRAG_MANUAL, "connect/incoming-webhooks.md"), "utf8");
+  const [presets, otherProviders] = page.split("\n## Webhooks of other providers\n");
+  assert.ok(otherProviders, "the page's headings have changed; update this test");
+  return { presets, otherProviders };
+}
+
+function codeBlocks(text, language) {
   return Array.from(text.matchAll(new RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "gms")), ([, code]) => code);
 }
 
-/** A host with every TOML block of the manual's pages. Its endpoint is paused, so messages stay in the queue. */
+/** A host with the TOML blocks of the manual's page. Its endpoint is paused, so messages stay in the queue. */
 export class Manual {
   secrets = {};
   #seen = 0;
   #covered = new Set();
 
-  async start(page) {
-    this.page = page;
-    const pages = new Set(["incoming-webhooks.md", page]);
-    const config = [...pages].flatMap((name) => codeBlocks(name, "toml")).join("\n");
+  /** `part` names the examples to test: "presets" or "otherProviders". */
+  async start(part) {
+    const page = readPage();
+    this.text = page[part];
+    const texts = new Set([page.presets, this.text]);
+    const config = [...texts].flatMap((text) => codeBlocks(text, "toml")).join("\n");
     for (const [, name] of config.matchAll(/"env:(\w+)"/g)) {
       this.secrets[name] = `whsec_${randomBytes(24).toString("hex")}`;
     }
@@ -106,14 +115,14 @@ export class Manual {
     return result;
   }
 
-  /** Runs the page's shell example against this host, and compares its output with the page's. */
+  /** Runs the part's shell example against this host, and compares its output with the page's. */
   async runShellExample() {
-    const script = codeBlocks(this.page, "sh")[0]
+    const script = codeBlocks(this.text, "sh")[0]
       .replace(/^(export|sprag dev) .*$/gm, "")
       .replace("http://127.0.0.1:8080", this.host.address);
     const env = { PATH: process.env.PATH, ...this.secrets };
     const output = execFileSync("sh", ["-ec", script], { env, encoding: "utf8", stdio: "pipe" });
-    assert.equal(output, codeBlocks(this.page, "json")[0].trim());
+    assert.equal(output, codeBlocks(this.text, "json")[0].trim());
     return this.#newMessages();
   }
 
@@ -133,7 +142,7 @@ export class Manual {
   /** Stops the host. Every example must have stored an event, without a warning, a fallback or a logged secret. */
   async finish() {
     await this.host.stop();
-    const config = codeBlocks(this.page, "toml").join("\n");
+    const config = codeBlocks(this.text, "toml").join("\n");
     const names = Array.from(config.matchAll(/^\[\[ingress\]\]\nname = "(.*)"/gm), ([, name]) => name);
     assert.deepEqual([...this.#covered].sort(), names.sort());
     assert.doesNotMatch(this.host.log, /with a fallback|ingress \\?"/);

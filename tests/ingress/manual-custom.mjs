@@ -1,5 +1,5 @@
-// The examples of docs/connect/incoming-webhooks.md, read from the page. Twilio's library signs its requests; the others are signed
-// with node:crypto, as their providers' documentation describes.
+// The other providers in docs/connect/incoming-webhooks.md, read from the page. Twilio's library signs its requests;
+// the others are signed with node:crypto, as their providers' documentation describes.
 
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
@@ -13,7 +13,7 @@ const manual = new Manual();
 const { secrets } = manual;
 const hmac = (secret, text) => createHmac("sha256", secret).update(text).digest("hex");
 
-before(() => manual.start("custom-webhooks.md"));
+before(() => manual.start("otherProviders"));
 after(() => manual.host.stop());
 
 /** Returns the messages as [type, session, body], and requires that no two requests or events share an id. */

@@ -1,4 +1,4 @@
-// The examples of docs/connect/incoming-webhooks.md, read from the page, with each kind of event that the page names.
+// The presets in docs/connect/incoming-webhooks.md, read from the page, with each kind of event that the page names.
 // Shopify's and Slack's libraries cannot sign a webhook, so they verify the requests that the tests sign.
 
 import "@shopify/shopify-api/adapters/web-api";
@@ -19,7 +19,7 @@ const FORM = { "Content-Type": "application/x-www-form-urlencoded" };
 const manual = new Manual();
 const { secrets } = manual;
 
-before(() => manual.start("incoming-webhooks.md"));
+before(() => manual.start("presets"));
 after(() => manual.host.stop());
 
 test("the first example prints what the page shows", async () => {

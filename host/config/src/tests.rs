@@ -394,7 +394,7 @@ fn read_doc(name: &str) -> String {
 /// What the documentation shows of entities can be used as it is.
 #[test]
 fn the_entities_in_docs_are_right() {
-    let text = read_doc("queues.md");
+    let text = read_doc("connect/queues.md");
     let block = text.split("```toml\n").nth(2).and_then(|rest| rest.split("```").next()).expect("a block of TOML");
     let config = right(block);
     assert_eq!(config.topics[0].subscriptions[0].rules.len(), 2);

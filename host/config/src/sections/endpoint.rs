@@ -55,8 +55,8 @@ pub(crate) struct EndpointSection {
     /// Circuit breaker: pause the endpoint while too many runs fail. Default: off.
     #[schemars(example = json!({ "minimum_runs": 10, "open": "1m" }))]
     circuit: Option<circuit::CircuitSection>,
-    /// Maximum runs per second (`/s`), minute (`/m`) or hour (`/h`), over all hosts (docs/run/concurrency.md). Default: no
-    /// limit.
+    /// Maximum runs per second (`/s`), minute (`/m`) or hour (`/h`), over all hosts (docs/run/concurrency.md).
+    /// Default: no limit.
     #[schemars(example = &"50/s")]
     rate: Option<String>,
     /// Limits for each value of a property or JSON path, such as a tenant, over all hosts. Default: none.

@@ -27,7 +27,8 @@ pub(crate) struct HandlerSection {
     /// Values the handler can read; implies the `config` grant. `env:NAME` and `file:PATH` are resolved.
     #[schemars(example = json!({ "currency": "EUR" }))]
     config: Option<BTreeMap<String, Value>>,
-    /// Environment variables (docs/handlers/environment.md). `env:NAME` and `file:PATH` are resolved, and kept out of logs.
+    /// Environment variables (docs/handlers/environment.md). `env:NAME` and `file:PATH` are resolved, and kept out of
+    /// logs.
     #[schemars(example = json!({ "LOG_LEVEL": "info" }))]
     env: Option<BTreeMap<String, Value>>,
     /// Capabilities in addition to context, outgoing, log, clocks and random: state, config, sql:NAME (the endpoint's

@@ -53,7 +53,8 @@ pub struct Endpoint {
     /// Let `sprag run` use an in-memory store or inbox, whose data is lost when the host stops.
     #[schemars(extend("default" = false))]
     pub allow_volatile: bool,
-    /// Queues, topics and exchanges that handlers may publish to, on any broker (docs/connect/publishing.md). Default: all.
+    /// Queues, topics and exchanges that handlers may publish to, on any broker (docs/connect/publishing.md).
+    /// Default: all.
     #[schemars(transform = name, example = ["invoices"])]
     pub publish: Option<Vec<EntityName>>,
     /// Message types that clients may run as read-only queries (docs/api.md). Default: none.

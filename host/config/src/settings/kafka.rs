@@ -11,7 +11,7 @@ use sprag_kafka::{KeyFormat, PartitionSet, StartPosition};
 use super::schema_registry::{SchemaRegistry, UrlOrTable};
 use crate::{
     schema::{duration, name, one_of, secret, size},
-    secrets::SecretFile,
+    secrets::{SecretError, SecretFile},
 };
 
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
@@ -97,9 +97,9 @@ pub struct KafkaPassword {
 
 impl KafkaPassword {
     /// The current value.
-    pub fn read(&self) -> Result<String, String> {
+    pub fn read(&self) -> Result<String, SecretError> {
         match &self.file {
-            Some(file) => file.read().map_err(|error| error.to_string()),
+            Some(file) => file.read(),
             None => Ok(self.value.clone()),
         }
     }
@@ -148,9 +148,9 @@ pub struct KafkaSasl {
 
 impl KafkaSasl {
     /// The current password, token or client secret.
-    pub fn read_secret(&self) -> Result<String, String> {
+    pub fn read_secret(&self) -> Result<String, SecretError> {
         if let Some(file) = &self.secret_file {
-            return file.read().map_err(|error| error.to_string());
+            return file.read();
         }
         Ok(self
             .password
@@ -186,8 +186,8 @@ pub(crate) struct KafkaSourceKeys {
     #[serde(rename = "partitions")]
     #[schemars(with = "Option<String>", example = &"0-3,8", extend("type" = ["string", "array", "null"]))]
     _partitions: Option<IgnoredAny>,
-    /// Kafka only: how a key becomes a session (docs/connect/kafka-records.md). Changing it moves keys to other sessions.
-    /// Default: decoded for a new endpoint with a Schema Registry or a format of Kafka Connect, else raw.
+    /// Kafka only: how a key becomes a session (docs/connect/kafka-records.md). Changing it moves keys to other
+    /// sessions. Default: decoded for a new endpoint with a Schema Registry or a format of Kafka Connect, else raw.
     #[schemars(with = "Option<String>", transform = one_of(KeyFormat::NAMES), example = &"long")]
     pub(crate) key_format: Option<KeyFormat>,
 }

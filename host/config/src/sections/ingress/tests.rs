@@ -146,9 +146,7 @@ fn a_variable_can_hold_one_value_or_a_list() {
 #[test]
 fn the_manuals_examples_load_without_their_secrets() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
-    let page = ["incoming-webhooks.md", "custom-webhooks.md"]
-        .map(|name| fs::read_to_string(docs.join(name)).unwrap())
-        .concat();
+    let page = fs::read_to_string(docs.join("connect/incoming-webhooks.md")).unwrap();
     let blocks = page.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let text = blocks.collect::<String>()
         + "[[ingress]]\nname = 'from-variable'\nentity = 'events'\nverify = 'svix'\n\
