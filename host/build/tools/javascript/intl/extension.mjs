@@ -73,7 +73,7 @@ function applicationCode(bundle) {
   const scripts = String.raw`${basename(dirname(HERE))}/(intl/|\w+\.mjs)`;
   const packages = String.raw`javascript-\w+/node_modules/(unicode-|make-plural)`;
   const internal = new RegExp(
-    String.raw`^// (sprag-data:|(.*/)?(${scripts}|${packages}|${SDK_DIRECTORY}/[\w-]+\.js\n))`,
+    String.raw`^// (sprag-data:|(.*/)?(${scripts}|${packages}|${SDK_DIRECTORY}/(workflow/)?[\w-]+\.js\n))`,
   );
   const files = bundle.split(/^(?=\/\/ \S)/m).filter((file) => !internal.test(file));
   return { all: files.join(""), own: files.filter((file) => !/^.*node_modules\//.test(file)).join("") };

@@ -50,7 +50,7 @@ const POLYFILLS = Object.entries({
 });
 
 /** Starts the code of the prelude or of an SDK file. Both are written for the bare engine. */
-const BARE_FILE = new RegExp(String.raw`^// (.*/)?(scripts-\w+/[\w-]+\.mjs|${SDK_DIRECTORY}/[\w-]+\.js)\n`);
+const BARE_FILE = new RegExp(String.raw`^// (.*/)?(scripts-\w+/[\w-]+\.mjs|${SDK_DIRECTORY}/(workflow/)?[\w-]+\.js)\n`);
 
 /** @type {(code: string) => string[]} */
 export function neededGlobals(code) {

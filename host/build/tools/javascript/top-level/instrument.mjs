@@ -27,7 +27,7 @@ import { createFailures } from "./failures.mjs";
 const FILE_START = /(?<=\n\n)(?=\/\/ .+\n)/;
 /** The SDK, polyfills and translated WebAssembly keep no random values, and must stay fast. */
 const SPRAG_FILE = new RegExp(
-  String.raw`^// (sprag-|(.*/)?(javascript-[\da-f]{12}/|${SDK_DIRECTORY}/(pg/)?[\w-]+\.js\n))`,
+  String.raw`^// (sprag-|(.*/)?(javascript-[\da-f]{12}/|${SDK_DIRECTORY}/(pg/|workflow/)?[\w-]+\.js\n))`,
 );
 const PACKAGE_FILE = /^\/\/ (.*\/)?node_modules\//;
 const GLOBAL_OBJECT = /^(globalThis|self|spragGlobal|spragHidden)$/;
