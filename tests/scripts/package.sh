@@ -1,6 +1,7 @@
 # `./x package` and `./x docs`, and their tests.
 
 references="$target/references"
+site="$target/site"
 
 run_package() {
   case $#:${1:-} in
@@ -45,9 +46,17 @@ build_packages() {
 
 run_docs() {
   [ $# -eq 0 ] || die "usage: ./x docs"
+  install_tools mdbook
   build_references
-  log "Open $references/index.html"
+  step 'Write the site' write_site "$site" --references "$references"
+  log "Open $site/index.html"
 }
+
+# write_site DIRECTORY [OPTION...]: fails on a broken link or anchor, and on a page that docs/README.md omits.
+write_site() { host/sprag/package/site/build "$@" && host/sprag/package/site/check "$1"; }
+
+# Omits the SDK references, which take minutes. The caller installs mdbook.
+test_site() { write_site "$work/site"; }
 
 build_references() {
   install_tools compilers
