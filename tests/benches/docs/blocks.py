@@ -56,14 +56,19 @@ def memory(results: Results, name: str, field: str = "pss") -> str:
     return number(results[f"{name}_{field}_mib"].high)
 
 
+def release(results: Results) -> str:
+    run = results.run
+    commit = f" (commit `{run['commit']}`)" if run["commit"] else ""
+    return f"Sprag {run['version']}{commit}"
+
+
 def describe_run(results: Results) -> str:
     run = results.run
     machine = run["machine"]
-    commit = f" (commit `{run['commit']}`)" if run["commit"] else ""
     build = f"the Cargo profile `{run['profile']}`, as {BUILDS[run['profile']]}"
     return paragraph(
         f"Except for the [separate measurements](#separate-measurements), all figures are from one run of `./x bench`"
-        f" on {run['date']}, with Sprag {run['version']}{commit}. It used {build}."
+        f" on {run['date']}, with {release(results)}. It used {build}."
         f" Clients and servers shared {machine['cores']} cores"
         f" ({machine['processor']}) and {machine['memory_gib']:.0f} GiB of memory, on Linux {machine['linux']} and"
         f" {machine['file_system']}. Values are medians of {run['rounds']} rounds, with the range in parentheses."
@@ -86,9 +91,8 @@ def readme_ratios(results: Results) -> str:
             label = f"{it.workload}, against {it.peer}{' on PostgreSQL' if it.peer == 'DBOS' else ''}"
             rows.setdefault(label, {})[it.language] = spread(results[f"{it.ours}_ratio"], 1)
     cells = ([label, *(ratios.get(language, "") for language in LANGUAGES)] for label, ratios in rows.items())
-    return table(
-        [f"Times the peer's throughput, on {results.run['machine']['cores']} cores", *LANGUAGES.values()], cells
-    )
+    header = [f"Times the peer's throughput, on {results.run['machine']['cores']} cores", *LANGUAGES.values()]
+    return f"{table(header, cells)}\n\nMeasured with {release(results)}."
 
 
 def requests(results: Results) -> str:
