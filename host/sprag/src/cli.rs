@@ -234,8 +234,8 @@ Examples:
     Console(HostArgs),
     /// Follow events live
     Tail(TailArgs),
-    /// Explain an error code
-    #[command(after_help = "Example:\n  sprag explain SPR0104")]
+    /// Explain an error code or a failure kind
+    #[command(after_help = "Examples:\n  sprag explain SPR0104\n  sprag explain environment-changed")]
     Explain(ExplainArgs),
     /// Diagnose this machine and the running host
     Doctor(DoctorArgs),

@@ -126,6 +126,25 @@ fn explain_knows_every_code() {
 }
 
 #[test]
+fn explain_knows_failure_kinds_and_dead_letter_reasons() {
+    let folder = folder();
+    for (query, name) in [
+        ("environment-changed", "environment-changed"),
+        ("nosessionid", "NoSessionId"),
+        ("No SessionId", "No SessionId"),
+        ("timeout: the try took longer than 120s", "timeout"),
+        ("Permanent failure: RoutingKeyRejectedException: Routing key '02'", "RoutingKeyRejectedException"),
+    ] {
+        let entry = sprag(folder.path(), &["explain", query]);
+        assert!(entry.exit == 0 && entry.out.starts_with(&format!("# {name}\n")), "{entry:?}");
+    }
+    refused(&sprag(folder.path(), &["explain", "enviroment-changed"]), 2, &["did you mean environment-changed?"]);
+    refused(&sprag(folder.path(), &["explain", "card-declined"]), 2, &["no code or failure kind card-declined"]);
+    let listing = sprag(folder.path(), &["explain"]).out;
+    assert!(listing.starts_with("SPR0101  ") && listing.contains("\ngave-up  A step "), "{listing}");
+}
+
+#[test]
 fn doctor_says_what_is_here() {
     let folder = folder();
     let said = sprag(folder.path(), &["doctor", "--json"]);

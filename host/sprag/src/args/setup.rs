@@ -73,7 +73,7 @@ pub(crate) struct SchemaArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
-    /// Error code, such as SPR0104 [default: list all codes]
+    /// Error code, failure kind or dead-letter reason, such as SPR0104 or timeout [default: list all]
     pub code: Option<String>,
 }
 

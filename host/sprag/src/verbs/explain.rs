@@ -1,4 +1,10 @@
-//! What an error code means: the pages of `docs/errors`, compiled in.
+//! `sprag explain`: the pages of `docs/errors`, compiled in, and the catalogue of failure kinds.
+
+#[cfg(test)]
+mod coverage;
+mod kinds;
+#[cfg(test)]
+mod reference;
 
 use sprag_assembly::failure::{Exit, Failure, Outcome};
 use sprag_config::nearest;
@@ -22,25 +28,34 @@ pages!(
 );
 
 pub(crate) fn explain(args: &ExplainArgs) -> Outcome {
-    let Some(code) = &args.code else {
-        for (code, page) in PAGES {
-            output::line(&format!("{code}  {}", title(page)))?;
-        }
-        return Ok(Exit::Done);
-    };
-    let code = code.trim_matches(['[', ']']).to_ascii_uppercase();
-    match PAGES.iter().find(|(known, _)| *known == code) {
-        Some((_, page)) => {
-            output::line(page.trim_end())?;
-            Ok(Exit::Done)
-        }
-        None => {
-            let near = nearest(&code, PAGES.iter().map(|(code, _)| *code))
-                .map(|near| format!("; did you mean {near}?"))
-                .unwrap_or_default();
-            Err(Failure::usage(format!("there is no code {code}{near}")).help("`sprag explain` lists them"))
-        }
+    match &args.code {
+        Some(query) => output::line(&describe(query)?)?,
+        None => output::line(&listing().join("\n"))?,
     }
+    Ok(Exit::Done)
+}
+
+fn listing() -> Vec<String> {
+    let codes = PAGES.iter().map(|(code, page)| format!("{code}  {}", title(page)));
+    codes.chain(kinds::all().map(|kind| format!("{}  {}", kind.name, kind.summary()))).collect()
+}
+
+fn describe(query: &str) -> Result<String, Failure> {
+    let query = query.trim_matches(['[', ']']);
+    let code = query.to_ascii_uppercase();
+    if let Some((_, page)) = PAGES.iter().find(|(known, _)| *known == code) {
+        return Ok(page.trim_end().to_owned());
+    }
+    if let Some(entry) = kinds::describe(query) {
+        return Ok(entry);
+    }
+    let names = PAGES.iter().map(|(code, _)| *code).chain(kinds::all().map(|kind| kind.name));
+    let near = nearest(query, names).map(|near| format!("; did you mean {near}?")).unwrap_or_default();
+    if code.starts_with("SPR") {
+        return Err(Failure::usage(format!("there is no code {code}{near}")).help("`sprag explain` lists them"));
+    }
+    Err(Failure::usage(format!("there is no code or failure kind {query}{near}"))
+        .help("`sprag explain` lists Sprag's own; for a kind that a handler chose, see that handler's source"))
 }
 
 fn title(page: &str) -> &str {

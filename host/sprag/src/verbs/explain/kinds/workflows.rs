@@ -1,0 +1,122 @@
+//! The failure kinds and dead-letter reasons of workflows.
+
+use super::{Group, Kind};
+
+pub(super) const WORKFLOWS: Group = Group {
+    title: "Workflows",
+    page: "reference/workflows.md",
+    kinds: &[
+        Kind {
+            name: "step-failing",
+            meaning: "A step has failed at least three times, and is still being retried. Only operators see this \
+                      kind.",
+            advice: "Fix the cause in the step's error. The workflow continues when a try succeeds.",
+        },
+        Kind {
+            name: "gave-up",
+            meaning: "A step was still failing at the end of its `giveUpAfter`, or at the last of its `maxAttempts`.",
+            advice: "Catch the error in the workflow's function, or fix the cause and run `sprag workflows retry`.",
+        },
+        Kind {
+            name: "cancelled",
+            meaning: "The workflow, the operation or the called workflow was cancelled.",
+            advice: "Nothing, if that was intended. The error has the cancellation's reason.",
+        },
+        Kind {
+            name: "needs-step",
+            meaning: "The workflow's function used state, SQL, HTTP or another effect outside a step.",
+            advice: "Move that code into a step and deploy the handler, then run `sprag workflows retry`.",
+        },
+        Kind {
+            name: "nested-operation",
+            meaning: "A step used the workflow's context, or awaited one of its operations.",
+            advice: "Return a value from the step, and use the context in the workflow's function.",
+        },
+        Kind {
+            name: "rebound-variable",
+            meaning: "In Python, a variable that a step's function uses was assigned again after the step was opened.",
+            advice: "Pass the variable to the step as an argument.",
+        },
+        Kind {
+            name: "nondeterministic",
+            meaning: "The workflow's function did not repeat the operations in its journal. The error shows the first \
+                      difference.",
+            advice: "Restore the code or the values that produced the journal, then run `sprag workflows retry`. If \
+                     that is impossible, cancel the workflow with `--force`.",
+        },
+        Kind {
+            name: "environment-changed",
+            meaning: "The handler's `env` has changed, and an earlier step or call may now get other inputs. The \
+                      workflow could repeat or skip work.",
+            advice: "Restore the previous values, then run `sprag workflows retry`. If the change does not affect the \
+                     finished steps, retry without restoring them, which accepts the new values.",
+        },
+        Kind {
+            name: "unexpected-outcome",
+            meaning: "In Rust, an operation's recorded outcome does not fit the current code. For example, a new \
+                      version has removed a timeout that had already expired.",
+            advice: "Deploy a version that handles the recorded outcome, then run `sprag workflows retry`.",
+        },
+        Kind {
+            name: "workflow-invalid",
+            meaning: "The workflow's function requested an operation that is invalid. Examples are a receive's key \
+                      over 1 KiB, and a sleep of more than 3,650 days.",
+            advice: "Correct the operation that the error names and deploy the handler, then run `sprag workflows \
+                     retry`.",
+        },
+        Kind {
+            name: "workflow-limit",
+            meaning: "A workflow exceeded a limit on its journal, its open operations, its status or its unreceived \
+                      signals. A signal over the limit becomes a dead letter.",
+            advice: "Use `restart` to shorten a long journal, and open fewer operations at a time. Resubmit a signal \
+                     after the workflow has received the earlier ones.",
+        },
+        Kind {
+            name: "workflow-unavailable",
+            meaning: "The endpoint cannot run the workflow, or the workflow's stored version or data cannot be loaded. \
+                      A start message without a session fails in the same way.",
+            advice: "Restore the configuration that the error names, then resubmit the event.",
+        },
+        Kind {
+            name: "not-received",
+            meaning: "A signal became a dead letter, because its workflow ended without receiving it or did not start \
+                      in time.",
+            advice: "Check the signal's endpoint and session. Resubmit it once its workflow runs, or drop the dead \
+                     letter.",
+        },
+        Kind {
+            name: "still-running",
+            meaning: "A start message became a dead letter, because the session's workflow of that type was still \
+                      running and may have been about to end.",
+            advice: "Resubmit the event after that workflow has ended.",
+        },
+        Kind {
+            name: "dropped",
+            meaning: "An operator removed this signal from a failed workflow, which made it a dead letter.",
+            advice: "Drop the dead letter, or resubmit the signal with a corrected body.",
+        },
+        Kind {
+            name: "repair-refused",
+            meaning: "A repair or cancellation would change or repeat work that the workflow has already done.",
+            advice: "For a corrected signal, deploy a version that handles the original one, or cancel the workflow. \
+                     For a step that a cancellation would repeat, a resubmission confirms it.",
+        },
+        Kind {
+            name: "call-refused",
+            meaning: "A workflow's call cannot be sent. It has no destination or several, no endpoint reads its queue, \
+                      its session belongs to another Kafka cell, or calls are nested too deeply.",
+            advice: "Correct the call's destination or the topology, then run `sprag workflows retry`.",
+        },
+        Kind {
+            name: "call-removed",
+            meaning: "A call's message or its callee was removed, for example by an erasure. A call also fails this \
+                      way if its answer was lost and the callee's `inbox.retention` has passed.",
+            advice: "Check whether the callee did its work. Catch this kind in the caller to compensate.",
+        },
+        Kind {
+            name: "bad-reply",
+            meaning: "The reply to a workflow's call is not valid JSON.",
+            advice: "Make the callee reply with JSON.",
+        },
+    ],
+};
