@@ -33,23 +33,25 @@ pub(crate) struct Status {
 type WorkerCounter = (&'static str, &'static str, fn(&Counters) -> &AtomicU64);
 
 const WORKER_COUNTERS: [WorkerCounter; 18] = [
-    ("messaging_client_consumed_messages_total", "Deliveries received from the transport", |it| &it.received),
-    ("messaging_client_sent_messages_total", "Messages published to their destinations", |it| &it.sent),
+    ("messaging_client_consumed_messages_total", "Deliveries, including retries and operator actions", |it| {
+        &it.received
+    }),
+    ("messaging_client_sent_messages_total", "Handler messages sent by a commit or the relay", |it| &it.sent),
     ("sprag_runs_total", "Handler runs, including uncommitted ones", |it| &it.runs),
-    ("sprag_runs_undecided_total", "Attempts that ended without an outcome", |it| &it.transient),
-    ("sprag_state_conflicts_total", "Runs whose state was modified concurrently", |it| &it.state_conflicts),
+    ("sprag_runs_undecided_total", "Transient results and failed commits", |it| &it.transient),
+    ("sprag_state_conflicts_total", "Runs repeated after a concurrent state change", |it| &it.state_conflicts),
     ("sprag_locks_lost_total", "Locks of sessions and messages that were lost while they were held", |it| {
         &it.lock_lost
     }),
     ("sprag_locks_renewed_total", "Locks of sessions and messages that were renewed", |it| &it.lock_renewed),
     ("sprag_leases_lost_total", "Commits rejected because the lease had a new holder", |it| &it.lease_lost),
-    ("sprag_queries_completed_total", "Queries that completed", |it| &it.queries_completed),
+    ("sprag_queries_completed_total", "Queries that returned 200 or 204", |it| &it.queries_completed),
     ("sprag_queries_failed_total", "Queries that failed or found their handler or store unavailable", |it| {
         &it.queries_failed
     }),
     ("sprag_queries_rejected_total", "Queries that found no free slot", |it| &it.queries_rejected),
     ("sprag_store_errors_total", "Failed store or transport reads and commits", |it| &it.store_errors),
-    ("sprag_inbox_bypasses_total", "Deliveries whose id the inbox could not use", |it| &it.bypasses),
+    ("sprag_inbox_bypasses_total", "Deliveries not deduplicated, for lack of a usable id", |it| &it.bypasses),
     ("sprag_inbox_purged_rows_total", "Expired rows of the inbox that were deleted", |it| &it.purged),
     ("sprag_inbox_purge_errors_total", "Purges of the inbox that failed", |it| &it.purge_errors),
     ("sprag_outbox_sent_total", "Messages that the outbox relay has sent", |it| &it.outbox_sent),
@@ -146,7 +148,7 @@ pub(crate) fn status(out: &mut Snapshot, status: &Status, counters: &CountersByE
         let age = if it.parked? == 0 { 0.0 } else { now().since(it.oldest_parked_at?.0).as_secs_f64() };
         of_endpoint(&it.endpoint, Some(age))
     });
-    out.gauges("sprag_parked_oldest_age_seconds", "How long the oldest parked message has been parked", ages);
+    out.gauges("sprag_parked_oldest_age_seconds", "How long the oldest parked message has waited, or 0", ages);
     let running =
         status.endpoints.iter().filter_map(|it| of_endpoint(&it.endpoint, Some((it.state == "running").into())));
     out.gauges("sprag_endpoint_running", "1 while the endpoint receives messages, else 0", running);
@@ -161,11 +163,11 @@ pub(crate) fn status(out: &mut Snapshot, status: &Status, counters: &CountersByE
 
 pub(crate) fn hooks(out: &mut Snapshot, hooks: &[Hook]) {
     let results = |it: &Hook| by_label(("webhook", &it.name), "result", [("told", it.told), ("dropped", it.dropped)]);
-    out.counters("sprag_webhook_signals_total", "Webhook signals, by result", hooks.iter().flat_map(results));
+    out.counters("sprag_webhook_signals_total", "Notifications, by result", hooks.iter().flat_map(results));
     let failures = hooks.iter().map(|it| series(&[("webhook", &it.name)], it.failures));
     out.counters("sprag_webhook_failures_total", "Failed webhook delivery attempts", failures);
     let waiting = hooks.iter().map(|it| series(&[("webhook", &it.name)], it.waiting as f64));
-    out.gauges("sprag_webhook_waiting", "Signals that wait for a webhook", waiting);
+    out.gauges("sprag_webhook_waiting", "Notifications that wait for a webhook", waiting);
 }
 
 pub(crate) fn kafka(out: &mut Snapshot, sources: &[SourceOffsets]) {
@@ -195,10 +197,14 @@ pub(crate) fn engine(out: &mut Snapshot, it: &Engine) {
     out.gauge("sprag_engine_log_bytes", "Size of the engine's write-ahead log", it.log_bytes as f64);
     out.gauge("sprag_engine_used_bytes", "Part of the engine's file that holds data", it.used_bytes as f64);
     if let Some(limit) = it.limit_bytes {
-        out.gauge("sprag_engine_limit_bytes", "Used size at which the engine refuses sends", limit as f64);
+        out.gauge("sprag_engine_limit_bytes", "The engine's size limit, `[host] max_size`", limit as f64);
     }
     out.gauge("sprag_engine_full", "1 while the engine refuses sends for lack of space", it.is_full.into());
-    out.counter("sprag_engine_refused_sends_total", "Sends refused by a size limit", it.refused_sends);
+    out.counter(
+        "sprag_engine_refused_sends_total",
+        "Sends, forwards and publishes refused by a `max_size`",
+        it.refused_sends,
+    );
     out.gauge("sprag_engine_queued_commands", "Commands that wait for the writer", it.queued as f64);
     let last_commit = it.last_commit.as_secs_f64();
     out.gauge("sprag_engine_last_commit_seconds", "How long the last commit took, one fsync", last_commit);
@@ -213,7 +219,11 @@ pub(crate) fn storage(out: &mut Snapshot, it: &Storage) {
     out.gauges("sprag_storage_growth_bytes_per_second", "Net growth of the engine's data over up to a day", growth);
     let full_in = it.full_in.map(|time| series(&[], time.as_secs_f64()));
     out.gauges("sprag_storage_full_in_seconds", "Forecast time until the embedded engine is full", full_in);
-    out.counter("sprag_storage_dropped_events_total", "Completed events dropped to make room", it.dropped_events);
+    out.counter(
+        "sprag_storage_dropped_events_total",
+        "Completed events deleted by `drop_history_when_full`",
+        it.dropped_events,
+    );
 }
 
 pub(crate) fn host(out: &mut Snapshot, sources: &Sources, started_at: Timestamp) {

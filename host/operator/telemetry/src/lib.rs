@@ -12,6 +12,8 @@ mod collect;
 mod exports;
 mod meters;
 pub mod otlp;
+#[cfg(test)]
+mod reference;
 mod snapshot;
 mod sources;
 mod telemetry;

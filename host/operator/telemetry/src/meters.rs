@@ -98,13 +98,17 @@ pub(crate) struct Meters {
 impl Meters {
     pub(crate) fn collect(&self, out: &mut Snapshot) {
         if let Some(series) = self.processed.read(|count| count.load(Relaxed)) {
-            out.counters("sprag_messages_processed_total", "Processed messages, by committed outcome.", series);
+            out.counters(
+                "sprag_messages_processed_total",
+                "Committed outcomes, duplicates and released messages",
+                series,
+            );
         }
         for (name, help, family) in [
-            ("messaging_client_operation_duration_seconds", "Duration of transport operations.", &self.operations),
-            ("messaging_process_duration_seconds", "Duration of handler runs.", &self.run),
-            ("sprag_queue_time_seconds", "Latency from enqueueing to the start of the run.", &self.queue_time),
-            ("sprag_critical_time_seconds", "Latency from enqueueing to the final commit.", &self.critical_time),
+            ("messaging_client_operation_duration_seconds", "Duration of transport operations", &self.operations),
+            ("messaging_process_duration_seconds", "Duration of handler runs", &self.run),
+            ("sprag_queue_time_seconds", "Latency from enqueueing to the start of the run", &self.queue_time),
+            ("sprag_critical_time_seconds", "Latency from enqueueing to the final outcome", &self.critical_time),
         ] {
             let series = family.read(|histogram| histogram.lock().clone());
             out.0.extend(series.map(|series| Metric { name, help, series: Series::Histogram(series) }));

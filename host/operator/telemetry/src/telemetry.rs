@@ -55,7 +55,7 @@ impl Telemetry {
         }
         collect::storage(&mut out, &(self.sources.storage)());
         collect::host(&mut out, &self.sources, self.started_at);
-        let help = "Signals whose event type was beyond the cap and counted as other";
+        let help = "Events whose type was beyond the cap and labelled `other`";
         out.counter("sprag_telemetry_folded_total", help, self.meters.folded.load(Relaxed));
         let help = "Metric groups omitted from scrapes after a timeout";
         out.counter("sprag_telemetry_incomplete_total", help, self.omissions.load(Relaxed));

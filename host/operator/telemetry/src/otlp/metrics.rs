@@ -17,8 +17,8 @@ use sprag_core::time::Timestamp;
 use super::settings::{Broker, Settings, destination};
 use crate::snapshot::{self, Labels, Series, Snapshot};
 
-/// The Prometheus name, the OpenTelemetry name and the UCUM unit. `tests/tests/otlp.rs` checks them against the docs.
-const NAMES: [(&str, &str, &str); 76] = [
+/// The Prometheus name, the OpenTelemetry name and the UCUM unit, in the order of `docs/reference/metrics.md`.
+pub(crate) const NAMES: [(&str, &str, &str); 76] = [
     ("messaging_client_consumed_messages_total", "messaging.client.consumed.messages", "{message}"),
     ("messaging_client_sent_messages_total", "messaging.client.sent.messages", "{message}"),
     ("messaging_client_operation_duration_seconds", "messaging.client.operation.duration", "s"),

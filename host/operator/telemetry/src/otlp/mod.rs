@@ -31,6 +31,8 @@ use tracing::{info, warn};
 pub use crate::exports::Exports;
 use crate::telemetry::Telemetry;
 use client::Client;
+#[cfg(test)]
+pub(crate) use metrics::NAMES;
 pub use settings::{Collector, Server, Settings, Wrong, check_header, check_url};
 use settings::{Found, Target};
 use spans::Spans;
