@@ -12,7 +12,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_engine::{CommitError, commit_error};
-use sprag_runtime::{RequestGate, RunInput, RunOutput, RunSql, waiting};
+use sprag_runtime::{RequestGate, RunInput, RunOutput, RunSql, StateReader, waiting};
 use tracing::warn;
 
 use super::{admission, context::DeliveryContext, interruption, runner::Runner, store_errors};
@@ -20,6 +20,8 @@ use crate::{
     config::EndpointConfig,
     contention::LockingReader,
     context::Step,
+    endpoint::Endpoint,
+    facts::Facts,
     handlers::RunSummary,
     limits::Permit,
     outbox::outgoing,
@@ -97,78 +99,31 @@ async fn execute(
     runner: Runner<'_>,
     attempt: u32,
 ) -> Result<Result<Run, Obstacle>, CommitError> {
-    let (endpoint, batch) = (context.claim.endpoint, context.batch.as_deref());
-    let (config, arrival, started_at) = (&endpoint.config, context.facts.arrival(), endpoint.now());
-    if let Some(failure) = store_errors::verdict(endpoint, context.facts.provenance.key).await {
-        let output = timers::not_run(End::Failed { failure, retry_after: None });
-        return Ok(Ok(Run { output, summary: runner.summary(), reply: None, started_at, transaction: None }));
-    }
-    let rejection = config.nimbus.routing_keys.as_ref().and_then(|keys| keys.reject(&config.name, arrival));
-    if let Some(end) = rejection.or(discard(config, arrival).await?) {
-        // Without a version, the result counts against neither a canary nor the circuit breaker.
-        let summary = RunSummary { version: None, ..runner.summary() };
+    let started_at = context.claim.endpoint.now();
+    if let Some((end, summary)) = result_without_run(context.claim.endpoint, context.facts, runner).await? {
         return Ok(Ok(Run { output: timers::not_run(end), summary, reply: None, started_at, transaction: None }));
     }
-    let speculative = batch.is_some_and(|batch| !batch.is_empty());
+    let speculative = context.batch.as_ref().is_some_and(|batch| !batch.is_empty());
     if speculative && !runner.can_run_ahead() {
         return Ok(Err(Obstacle::Batch));
     }
     // After every wait, because the message may have been erased meanwhile.
     let fence = context.observer.fence;
     fence.confirm().await?;
-    let begin = |database| Transaction::new(Arc::clone(&config.store), config.name.clone(), database);
-    let transaction = config.sql.clone().map(|database| Arc::new(begin(database).after_conflicts(context.conflicts)));
-    let mut state = batch.map_or_else(|| Arc::clone(&endpoint.state), |batch| Arc::clone(&batch.state) as _);
-    if !speculative {
-        state = Arc::new(LockingReader { state, locks: Arc::clone(&context.locks) });
-    }
-    context.locks.begin_run(transaction.clone());
+
+    // Declared before `running`, so that an early return drops the run first and then rolls its SQL back.
+    let transaction = begin_run(context);
     let rollback = interruption::RollbackOnDrop(transaction.clone());
-    Counters::add(&endpoint.counters.runs);
+    Counters::add(&context.claim.endpoint.counters.runs);
     let request_gate = fence.claim.is_unflushed().then(Arc::<RequestGate>::default);
     context.runs += 1;
     let running = pin!(runner.run(
         fence,
-        RunResources {
-            locks: Arc::clone(&context.locks),
-            transaction: transaction.clone(),
-            follows_conflict: context.conflicts > 0
-        },
+        run_resources(context, transaction.clone()),
         context.runs > 1,
-        RunInput {
-            endpoint: config.name.clone(),
-            decoded: Arc::clone(&arrival.decoded),
-            message: Arc::clone(&arrival.message),
-            message_id: identity::usable(arrival.wire_id.as_ref()).ok().cloned(),
-            event_id: arrival.producer_id.clone(),
-            event_type: arrival.event_type.clone(),
-            session: arrival.session.clone(),
-            enqueued_at: arrival.enqueued_at,
-            attempt,
-            delivery_count: machine::delivery_count(arrival, &context.known),
-            source: arrival.source_text().to_owned(),
-            id_seed: Some(endpoint.rules.seal.id_seed(arrival.source_text())),
-            source_entity: config.source.clone(),
-            destinations: config.destinations_for(&arrival.message),
-            state,
-            sql: transaction.clone().map(|transaction| transaction as Arc<dyn RunSql>),
-            max_body: config.max_body,
-            trace: context.observer.trace().or_else(|| arrival.decoded.trace.clone()),
-            speculative,
-            clock_skew: config.transport.clock_skew(),
-            environment: None,
-            is_query: false,
-            record_success: machine::keeps_completed(&endpoint.rules, arrival),
-            request_gate: request_gate.clone(),
-            memos: Some(Arc::clone(&context.memos)),
-            step: None,
-            running_steps: match runner {
-                Runner::Turn(_) => crate::workflows::step_progress::of_session(config, arrival.session.as_ref()),
-                Runner::Handler(_) => None,
-            },
-        },
+        run_input(context, runner, attempt, speculative, transaction.as_ref(), request_gate.clone()),
     ));
-    let (mut output, summary) = match &request_gate {
+    let (output, summary) = match &request_gate {
         _ if speculative => match tokio::time::timeout(shared_commit::MAX_WAIT, running).await {
             Ok((output, summary)) if !output.external => (output, summary),
             _ => return Ok(Err(Obstacle::Batch)),
@@ -179,44 +134,130 @@ async fn execute(
         }
         None => running.await,
     };
+
+    if !end_run(context, &output, &summary) {
+        transaction.iter().for_each(|transaction| transaction.end());
+        return Ok(Err(if speculative { Obstacle::Batch } else { Obstacle::Lock }));
+    }
+    count_for_limits(context, &output, &summary);
+    report_run(context, &output, &summary, attempt);
+    rollback.disarm();
+    let run = Run { output, summary, reply: None, started_at, transaction };
+    Ok(Ok(run.prepare_commit(context.claim.endpoint, context.facts.arrival())))
+}
+
+/// The result of a message that must not run: the store keeps failing on it, or NimBus routing or the intake's filter
+/// rejects it.
+async fn result_without_run(
+    endpoint: &Endpoint,
+    facts: &Facts,
+    runner: Runner<'_>,
+) -> Result<Option<(End, RunSummary)>, CommitError> {
+    if let Some(failure) = store_errors::verdict(endpoint, facts.provenance.key).await {
+        return Ok(Some((End::Failed { failure, retry_after: None }, runner.summary())));
+    }
+    let config = &endpoint.config;
+    let arrival = facts.arrival();
+    let rejection = config.nimbus.routing_keys.as_ref().and_then(|keys| keys.reject(&config.name, arrival));
+    let end = rejection.or(discard(config, arrival).await?);
+    // Without a version, the result counts against neither a canary nor the circuit breaker.
+    Ok(end.map(|end| (end, RunSummary { version: None, ..runner.summary() })))
+}
+
+/// Registers the run with its locks. Returns its SQL transaction, if the endpoint has a database.
+fn begin_run(context: &DeliveryContext<'_, '_>) -> Option<Arc<Transaction>> {
+    let config = &context.claim.endpoint.config;
+    let begin = |database| Transaction::new(Arc::clone(&config.store), config.name.clone(), database);
+    let transaction = config.sql.clone().map(|database| Arc::new(begin(database).after_conflicts(context.conflicts)));
+    context.locks.begin_run(transaction.clone());
+    transaction
+}
+
+fn run_resources(context: &DeliveryContext<'_, '_>, transaction: Option<Arc<Transaction>>) -> RunResources {
+    RunResources { locks: Arc::clone(&context.locks), transaction, follows_conflict: context.conflicts > 0 }
+}
+
+fn run_input(
+    context: &DeliveryContext<'_, '_>,
+    runner: Runner<'_>,
+    attempt: u32,
+    speculative: bool,
+    transaction: Option<&Arc<Transaction>>,
+    request_gate: Option<Arc<RequestGate>>,
+) -> RunInput {
+    let endpoint = context.claim.endpoint;
+    let config = &endpoint.config;
+    let arrival = context.facts.arrival();
+    RunInput {
+        endpoint: config.name.clone(),
+        decoded: Arc::clone(&arrival.decoded),
+        message: Arc::clone(&arrival.message),
+        message_id: identity::usable(arrival.wire_id.as_ref()).ok().cloned(),
+        event_id: arrival.producer_id.clone(),
+        event_type: arrival.event_type.clone(),
+        session: arrival.session.clone(),
+        enqueued_at: arrival.enqueued_at,
+        attempt,
+        delivery_count: machine::delivery_count(arrival, &context.known),
+        source: arrival.source_text().to_owned(),
+        id_seed: Some(endpoint.rules.seal.id_seed(arrival.source_text())),
+        source_entity: config.source.clone(),
+        destinations: config.destinations_for(&arrival.message),
+        state: state_reader(context, speculative),
+        sql: transaction.map(|transaction| Arc::clone(transaction) as Arc<dyn RunSql>),
+        max_body: config.max_body,
+        trace: context.observer.trace().or_else(|| arrival.decoded.trace.clone()),
+        speculative,
+        clock_skew: config.transport.clock_skew(),
+        environment: None,
+        is_query: false,
+        record_success: machine::keeps_completed(&endpoint.rules, arrival),
+        request_gate,
+        memos: Some(Arc::clone(&context.memos)),
+        step: None,
+        running_steps: match runner {
+            Runner::Turn(_) => crate::workflows::step_progress::of_session(config, arrival.session.as_ref()),
+            Runner::Handler(_) => None,
+        },
+    }
+}
+
+/// Reads through the batch's uncommitted state, if there is a batch. A speculative run takes no locks for its reads.
+fn state_reader(context: &DeliveryContext<'_, '_>, speculative: bool) -> Arc<dyn StateReader> {
+    let batch = context.batch.as_deref();
+    let state = batch.map_or_else(|| Arc::clone(&context.claim.endpoint.state), |batch| Arc::clone(&batch.state) as _);
+    if speculative { state } else { Arc::new(LockingReader { state, locks: Arc::clone(&context.locks) }) }
+}
+
+/// Passes the run's effects to its locks. Returns false if the run has to be repeated.
+fn end_run(context: &DeliveryContext<'_, '_>, output: &RunOutput, summary: &RunSummary) -> bool {
     let has_succeeded =
         matches!(output.end, End::Done | End::Handoff { .. }) && summary.steps.iter().all(|step| step.error.is_none());
     let has_diverged = context.memos.take_divergence();
     let unit = (has_succeeded && !has_diverged).then_some(&output.unit);
-    if !context.locks.end_run(unit, &context.memos) || has_diverged {
-        transaction.iter().for_each(|transaction| transaction.end());
-        return Ok(Err(if speculative { Obstacle::Batch } else { Obstacle::Lock }));
-    }
-    if config.limiter.is_some() && summary.counts_for_limits() {
+    context.locks.end_run(unit, &context.memos) && !has_diverged
+}
+
+fn count_for_limits(context: &DeliveryContext<'_, '_>, output: &RunOutput, summary: &RunSummary) {
+    let endpoint = context.claim.endpoint;
+    if endpoint.config.limiter.is_some() && summary.counts_for_limits() {
         context.claim.permit.lock().iter_mut().for_each(Permit::count_run);
     }
     if let Some(end) = summary.observed_end(&output.end).filter(|_| !output.store_failed) {
         endpoint.capacity.record(&end, output.external);
     }
-    context.observer.ran(&summary, attempt, output.took);
+}
+
+fn report_run(context: &mut DeliveryContext<'_, '_>, output: &RunOutput, summary: &RunSummary, attempt: u32) {
+    context.observer.ran(summary, attempt, output.took);
     if output.log_dropped > 0 {
-        let log_dropped = output.log_dropped;
-        warn!(handler = %summary.handler, event = %arrival.event_id, log_dropped, "log lines over the handler's limit were dropped");
+        warn!(
+            handler = %summary.handler,
+            event = %context.facts.arrival().event_id,
+            log_dropped = output.log_dropped,
+            "log lines over the handler's limit were dropped"
+        );
     }
-    rollback.disarm();
-    let reply = Reply::take(&mut output.unit);
-    let mut run = Run { output, summary, reply, started_at, transaction };
-    if !matches!(run.output.end, End::Done | End::Handoff { .. }) {
-        // At once, because on the embedded engine the transaction holds the writer.
-        run.transaction.iter().for_each(|transaction| transaction.end());
-    } else if let Err(failure) = outgoing::prepare(endpoint, arrival, &mut run.output.unit) {
-        run = run.overruled(End::Failed { failure, retry_after: None });
-    }
-    // A run that shares nothing but these reads with other sessions is serialisable at the time of its last query.
-    if let Some(transaction) = &run.transaction
-        && transaction.is_suspended()
-        && !transaction.has_moved()
-        && !uses_shared_state(&run.output.unit)
-    {
-        transaction.end();
-    }
-    run.output.unit.transaction = run.transaction.as_ref().and_then(|transaction| transaction.id());
-    Ok(Ok(run))
 }
 
 fn uses_shared_state(unit: &UnitOfWork) -> bool {
@@ -242,6 +283,27 @@ impl Drop for Run {
 }
 
 impl Run {
+    /// Separates the reply, addresses the outgoing messages, and ends a transaction that the commit does not need.
+    fn prepare_commit(mut self, endpoint: &Endpoint, arrival: &Arrival) -> Self {
+        self.reply = Reply::take(&mut self.output.unit);
+        if !matches!(self.output.end, End::Done | End::Handoff { .. }) {
+            // At once, because on the embedded engine the transaction holds the writer.
+            self.transaction.iter().for_each(|transaction| transaction.end());
+        } else if let Err(failure) = outgoing::prepare(endpoint, arrival, &mut self.output.unit) {
+            self = self.overruled(End::Failed { failure, retry_after: None });
+        }
+        // A run that shares only these reads with other sessions is serialisable at the time of its last query.
+        if let Some(transaction) = &self.transaction
+            && transaction.is_suspended()
+            && !transaction.has_moved()
+            && !uses_shared_state(&self.output.unit)
+        {
+            transaction.end();
+        }
+        self.output.unit.transaction = self.transaction.as_ref().and_then(|transaction| transaction.id());
+        self
+    }
+
     /// The same run with another result and without its effects.
     pub(super) fn overruled(mut self, end: End) -> Self {
         self.transaction.take().iter().for_each(|transaction| transaction.end());
