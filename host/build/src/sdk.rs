@@ -1,11 +1,16 @@
 //! Installs and updates a project's own copy of the SDK and of the contract.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use crate::embedded::{self, CONTRACTS, Contract};
-use crate::files::{read, write};
+use crate::files::{mentions, read, remove, write};
 use crate::sources::source_files;
 use crate::{Error, Language, Project};
+
+/// Up to release 0.5.0, the JavaScript SDK had `workflow-NAME.js` in place of `workflow/NAME.js`.
+const MOVED_MODULES: &str = "arguments attention backlog cancellation chains closures combinators errors execution \
+                             operation preview promises queues report scheduler";
 
 /// The name of the directory in which a standalone project has its copy.
 pub(crate) fn own_directory(language: Language) -> &'static str {
@@ -18,7 +23,23 @@ pub(crate) fn own_copy(project: &Project) -> PathBuf {
 
 pub(crate) fn install(project: &Path, language: Language) -> Result<(), Error> {
     let directory = project.join(own_directory(language));
+    remove_moved_modules(&directory)?;
     embedded::sdk_files(language).try_for_each(|(path, text)| write(&directory.join(path), text))
+}
+
+/// Call this before the SDK in `directory` is overwritten. A file that this SDK does not import is the user's own.
+pub(crate) fn remove_moved_modules(directory: &Path) -> Result<(), Error> {
+    let mut importers = vec![directory.join("workflow.js")];
+    let mut moved = BTreeSet::new();
+    while let Some(importer) = importers.pop() {
+        for name in MOVED_MODULES.split(' ').map(|module| format!("workflow-{module}.js")) {
+            let file = directory.join(&name);
+            if file.is_file() && mentions(&importer, &format!("./{name}")) && moved.insert(file.clone()) {
+                importers.push(file);
+            }
+        }
+    }
+    moved.iter().try_for_each(|file| remove(file))
 }
 
 /// Overwrites the project's copy of the SDK and of the contract with the current ones.
@@ -57,4 +78,40 @@ pub(crate) fn update_wit(directory: &Path, (version, contract): Contract) -> Res
         write(file, &if is_contract { contract.to_owned() } else { text.split_inclusive(';').map(update).collect() })?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shared_sdk::SharedSdk;
+
+    #[test]
+    fn an_update_removes_the_moved_modules_and_keeps_the_users_files() {
+        let root = tempfile::tempdir().unwrap();
+        let shared = SharedSdk { root: root.path().to_owned(), language: Language::JavaScript };
+        let copies = [root.path().join("sprag"), shared.sources()];
+        let old_sdk = [
+            ("workflow.js", "import './workflow-execution.js';"),
+            ("workflow-execution.js", "import './workflow-errors.js';"),
+            ("workflow-errors.js", "import './workflow-execution.js';"),
+        ];
+        let own = [("workflow-helpers.js", "import './workflow-report.js';"), ("workflow-report.js", "// mine")];
+        for copy in &copies {
+            for (name, text) in old_sdk.iter().chain(&own) {
+                write(&copy.join(name), text).unwrap();
+            }
+        }
+
+        install(root.path(), Language::JavaScript).unwrap();
+        shared.install().unwrap();
+
+        for copy in &copies {
+            assert!(copy.join("workflow/execution.js").is_file());
+            assert!(!copy.join("workflow-execution.js").exists());
+            assert!(!copy.join("workflow-errors.js").exists());
+            for (name, text) in own {
+                assert_eq!(read(&copy.join(name)).unwrap(), text);
+            }
+        }
+    }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::files::{mentions, toml_at, toml_file, write};
-use crate::{Error, Language, embedded};
+use crate::{Error, Language, embedded, sdk};
 
 pub(crate) const DIRECTORY: &str = "sprag-sdk";
 /// The SDK's name for npm, pip and Cargo.
@@ -69,6 +69,7 @@ impl SharedSdk {
 
     /// Writes only the files that differ, because builds compare modification times.
     pub(crate) fn install(&self) -> Result<(), Error> {
+        sdk::remove_moved_modules(&self.sources())?;
         for (file, text) in self.outdated_files()? {
             write(&file, &text)?;
         }
