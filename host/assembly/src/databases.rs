@@ -292,7 +292,7 @@ pub(crate) fn target(config: &Config, name: &str) -> Option<String> {
 }
 
 fn url_source(database: &Database) -> Option<UrlSource> {
-    database.url_file.clone().map(|file| UrlSource(Arc::new(move || file.read().map_err(|error| error.to_string()))))
+    database.url_file.clone().map(|file| UrlSource(Arc::new(move || Ok(file.read()?))))
 }
 
 fn tokens(database: &Database) -> Option<Arc<dyn Tokens>> {

@@ -72,8 +72,17 @@ impl EntityStore for Inventory {
     }
 }
 
+/// Why the engine's entities cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    #[error(transparent)]
+    Embedded(#[from] sprag_embedded::LoadError),
+    #[error(transparent)]
+    Postgres(#[from] sprag_postgres::OpenError),
+}
+
 /// A warning for each removed entity. Changes nothing, and works whether or not a host is running.
-pub async fn check(config: &Config) -> Result<Vec<String>, String> {
+pub async fn check(config: &Config) -> Result<Vec<String>, CheckError> {
     let declared = declared(config);
     let stored = match &config.host.engine {
         None => {
@@ -82,7 +91,7 @@ pub async fn check(config: &Config) -> Result<Vec<String>, String> {
         }
         Some(name) => {
             let options = databases::postgres_options(config, name, &config.stores[name]);
-            PostgresEngine::read_inventory(&options).await.map_err(|error| error.to_string())?
+            PostgresEngine::read_inventory(&options).await?
         }
     };
     Ok(warnings(&declared, &stored))

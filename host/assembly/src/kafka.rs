@@ -43,7 +43,7 @@ pub(crate) fn cluster(name: &str, section: &Kafka) -> Result<Arc<dyn Cluster>, F
 }
 
 fn tls(section: &Kafka) -> TlsOptions {
-    let source = |password: KafkaPassword| -> SecretSource { Box::new(move || password.read()) };
+    let source = |password: KafkaPassword| -> SecretSource { Box::new(move || Ok(password.read()?)) };
     let (identity, identity_password) = match section.keystore.clone() {
         Some(store) => (Some((store.file.clone(), store.file)), store.password),
         None => (section.certificate_file.clone().zip(section.key_file.clone()), section.key_password.clone()),
@@ -59,7 +59,7 @@ fn tls(section: &Kafka) -> TlsOptions {
 
 fn sasl(section: &KafkaSasl) -> Sasl {
     let secrets = section.clone();
-    let secret: SecretSource = Box::new(move || secrets.read_secret());
+    let secret: SecretSource = Box::new(move || Ok(secrets.read_secret()?));
     let KafkaSasl { mechanism, username, token_url, client_id, scope, .. } = section.clone();
     match (username, token_url.zip(client_id)) {
         (Some(username), _) => Sasl::Password { mechanism: mechanism.to_uppercase(), username, password: secret },

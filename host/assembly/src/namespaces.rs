@@ -36,7 +36,7 @@ pub fn transport(
         connection_source: namespace
             .connection_file
             .clone()
-            .map(|file| Arc::new(move || file.read().map_err(|error| error.to_string())) as _),
+            .map(|file| -> sprag_servicebus::ConnectionSource { Arc::new(move || Ok(file.read()?)) }),
         entities: entities.collect(),
         nimbus: endpoints(config, name)
             .filter(|(_, remote)| remote.topology == config::Topology::Nimbus)

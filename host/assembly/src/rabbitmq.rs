@@ -9,7 +9,8 @@ use sprag_core::message::Message;
 use sprag_engine::Ingress;
 use sprag_macros::async_trait;
 use sprag_rabbitmq::{
-    Broker, BrokerOptions, Destination, DestinationOptions, Publisher, QueueSource, SourceOptions, Url, run_connector,
+    Broker, BrokerOptions, Destination, DestinationOptions, Publisher, QueueSource, SourceOptions, Url, UrlSource,
+    run_connector,
 };
 use sprag_worker::{Sink, Sinks, Stop, handlers::Handlers};
 
@@ -21,9 +22,9 @@ use crate::{
 
 pub fn broker(name: &str, section: &RabbitMq) -> Result<Broker, Failure> {
     let RabbitMq { url, url_file, ca_files, heartbeat, .. } = section.clone();
-    let url = Box::new(move || match &url_file {
-        Some(file) => Url::parse(&file.read().map_err(|error| error.to_string())?),
-        None => Url::parse(&url),
+    let url: UrlSource = Box::new(move || match &url_file {
+        Some(file) => Ok(Url::parse(&file.read()?)?),
+        None => Ok(Url::parse(&url)?),
     });
     Broker::new(BrokerOptions { url, ca_files, heartbeat })
         .map_err(|error| Failure::new(Exit::Configuration, format!("[rabbitmq.{name}]: {error}")).code("SPR0104"))

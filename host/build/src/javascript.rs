@@ -131,8 +131,8 @@ impl Componentizer {
         })?;
         let template = files::read_binary(&engine.join("component.wasm"))?;
         let snapshot = files::read_binary(&scratch.path().join("snapshot.wasm"))?;
-        let mut component =
-            sprag_runtime::replace_snapshot(&template, &snapshot).map_err(|output| Error::Step { step, output })?;
+        let mut component = sprag_runtime::replace_snapshot(&template, &snapshot)
+            .map_err(|error| Error::Step { step, output: error.to_string() })?;
         let needs = read(&scratch.path().join("initialization.txt"))?;
         if needs != "nothing" {
             sprag_runtime::mark_initialization(&mut component, needs == "code");

@@ -167,7 +167,7 @@ impl Componentizer {
             }
             extensions.remember()?;
             let failed = |output| without_backtrace(Error::Step { step: step.clone(), output });
-            let mut component = component.map_err(failed)?;
+            let mut component = component.map_err(|error| failed(error.to_string()))?;
             for warning in found.warnings {
                 report(Progress::Warning(&format!("{name}: {warning}")));
             }
@@ -230,7 +230,12 @@ fn componentize(tools: &Path, wit: &Wit, python_path: &[&PathBuf], module: &str,
     command
 }
 
-fn import_handler(name: &str, interpreter: &[u8], mounts: [&Path; 4], toolbox: &Toolbox) -> Result<Vec<u8>, String> {
+fn import_handler(
+    name: &str,
+    interpreter: &[u8],
+    mounts: [&Path; 4],
+    toolbox: &Toolbox,
+) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
     let mount = |(guest, path): (&str, &Path)| Folder {
         path: path.to_owned(),
         guest: guest.to_owned(),
@@ -244,7 +249,7 @@ fn import_handler(name: &str, interpreter: &[u8], mounts: [&Path; 4], toolbox: &
     // This is the host's cache, and the finished handler has the same code, so the host need not compile it again.
     let cache_dir = sprag_runtime::default_cache_dir();
     let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 0, ..RuntimeConfig::default() });
-    runtime.map_err(|error| error.to_string())?.preinitialize(interpreter, config, || toolbox.is_over())
+    Ok(runtime?.preinitialize(interpreter, config, || toolbox.is_over())?)
 }
 
 /// Keeps the handler's own traceback. componentize-py wraps it in its own, repeats it, and adds a native backtrace.

@@ -61,7 +61,7 @@ pub use self::{
     },
     memo::RunMemos,
     registry::{Registry, Resolution},
-    snapshot::replace_snapshot,
+    snapshot::{SnapshotError, replace_snapshot},
     sql::EMBEDDED,
     watch::ControlError,
 };

@@ -105,13 +105,23 @@ impl<'a> Data<'a> {
     }
 }
 
+/// Why a component cannot be given a new snapshot.
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotError {
+    #[error(transparent)]
+    Load(#[from] crate::LoadError),
+    /// The message includes the whole chain of causes, so this variant reports no source.
+    #[error("{0:#}")]
+    Engine(wasmtime::Error),
+}
+
 /// Returns `component` with the memory of `module`, which must be another snapshot of the same interpreter.
-pub fn replace_snapshot(component: &[u8], module: &[u8]) -> Result<Vec<u8>, String> {
+pub fn replace_snapshot(component: &[u8], module: &[u8]) -> Result<Vec<u8>, SnapshotError> {
     let replace = || match Data::from_module(module)? {
         Some(data) => data.write_into(component),
         None => bail!("the snapshot has no memory"),
     };
-    replace().map_err(|error| format!("{error:#}"))
+    replace().map_err(SnapshotError::Engine)
 }
 
 /// A component, separated into code and data.

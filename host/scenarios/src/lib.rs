@@ -31,7 +31,11 @@ use std::{
 };
 
 use crate::{file::Scenario, schedule::Schedule};
-pub use crate::{journal::Warnings, problem::Problem, project::Project};
+pub use crate::{
+    journal::Warnings,
+    problem::Problem,
+    project::{Project, ProjectError},
+};
 
 pub struct Report {
     pub file: PathBuf,

@@ -8,6 +8,9 @@ use sprag_postgres::scratch::ScratchTables;
 use sprag_runtime::Registry;
 use sprag_worker::EndpointConfig;
 
+/// Why the application cannot be set up.
+pub type ProjectError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Supplies the handlers, entities and endpoints of each execution.
 #[async_trait]
 pub trait Project: Sync {
@@ -18,13 +21,13 @@ pub trait Project: Sync {
     fn schedules(&self) -> &[sprag_schedules::Schedule];
 
     /// Creates the queues, topics and tables on an empty engine.
-    async fn prepare(&self, engine: &Engine) -> Result<(), String>;
+    async fn prepare(&self, engine: &Engine) -> Result<(), ProjectError>;
 
     /// The endpoints, all on `engine`. Called again after each simulated crash.
-    async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, String>;
+    async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, ProjectError>;
 
     /// Newly migrated tables for one execution, if handlers' SQL does not run on the embedded engine.
-    async fn postgres(&self) -> Result<Option<ScratchTables>, String> {
+    async fn postgres(&self) -> Result<Option<ScratchTables>, ProjectError> {
         Ok(None)
     }
 }

@@ -4,14 +4,14 @@ use std::sync::OnceLock;
 
 use sprag_config::Database;
 use sprag_macros::async_trait;
-use sprag_servicebus::Identity;
+use sprag_servicebus::{Identity, IdentityError};
 use sprag_sql::{TokenError, Tokens};
 
 pub(super) struct EntraTokens {
     credential: String,
     ca_files: Vec<std::path::PathBuf>,
     /// Created on first use, so that offline commands need no identity.
-    identity: OnceLock<Result<Identity, String>>,
+    identity: OnceLock<Result<Identity, IdentityError>>,
 }
 
 impl EntraTokens {
@@ -27,8 +27,11 @@ impl EntraTokens {
 #[async_trait]
 impl Tokens for EntraTokens {
     async fn token(&self, scope: &str) -> Result<String, TokenError> {
-        let create = || Identity::from_name(&self.credential, &self.ca_files).map_err(|error| error.to_string());
-        let identity = self.identity.get_or_init(create).clone().map_err(TokenError::Configuration)?;
+        let create = || Identity::from_name(&self.credential, &self.ca_files);
+        let identity = match self.identity.get_or_init(create) {
+            Ok(identity) => identity.clone(),
+            Err(error) => return Err(TokenError::Configuration(error.to_string())),
+        };
         let scope = scope.to_owned();
         // In its own task, a slow request still fills the cache after the caller has timed out.
         match tokio::spawn(async move { identity.token_for(&scope).await }).await {

@@ -117,7 +117,7 @@ impl Config {
 }
 
 /// Reads the current connection string. It may block, and its errors must not contain the secret.
-pub type ConnectionSource = Arc<dyn Fn() -> Result<String, String> + Send + Sync>;
+pub type ConnectionSource = Arc<dyn Fn() -> Result<String, Box<dyn std::error::Error + Send + Sync>> + Send + Sync>;
 
 type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn Wire>>> + Send>>;
 

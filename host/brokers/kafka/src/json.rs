@@ -16,7 +16,7 @@ const MAX_DECIMAL_BYTES: usize = 64 << 10;
 const MAX_PLAIN_SCALE: u64 = 1_000;
 
 /// JSON text, or why a value has none.
-pub type Json = Result<String, String>;
+pub type Json<E = String> = Result<String, E>;
 
 pub fn string(text: &str) -> String {
     serde_json::Value::from(text).to_string()
@@ -48,15 +48,15 @@ pub fn decimal(unscaled: &[u8], scale: i64) -> Json {
     Ok(string(&BigDecimal::new(digits, scale).with_scale(scale.max(0)).to_plain_string()))
 }
 
-pub fn array(items: impl IntoIterator<Item = Json>) -> Json {
+pub fn array<E: From<String>>(items: impl IntoIterator<Item = Json<E>>) -> Json<E> {
     join('[', items, ']')
 }
 
-pub fn object(members: impl IntoIterator<Item = (impl AsRef<str>, Json)>) -> Json {
-    join('{', members.into_iter().map(|(name, value)| Ok(format!("{}:{}", string(name.as_ref()), value?))), '}')
+pub fn object<E: From<String>>(members: impl IntoIterator<Item = (impl AsRef<str>, Json<E>)>) -> Json<E> {
+    join('{', members.into_iter().map(|(name, value)| value.map(|it| format!("{}:{it}", string(name.as_ref())))), '}')
 }
 
-fn join(open: char, parts: impl IntoIterator<Item = Json>, close: char) -> Json {
+fn join<E: From<String>>(open: char, parts: impl IntoIterator<Item = Json<E>>, close: char) -> Json<E> {
     let mut text = String::from(open);
     for part in parts {
         if text.len() > 1 {
@@ -64,7 +64,7 @@ fn join(open: char, parts: impl IntoIterator<Item = Json>, close: char) -> Json 
         }
         text += &part?;
         if text.len() > MAX_DECODED_BYTES {
-            return Err(format!("it has more than {} MiB as JSON", MAX_DECODED_BYTES >> 20));
+            return Err(format!("it has more than {} MiB as JSON", MAX_DECODED_BYTES >> 20).into());
         }
     }
     text.push(close);

@@ -1,6 +1,6 @@
 //! What Sprag needs from a Schema Registry client.
 
-use std::{fmt, sync::Arc};
+use std::{error::Error, fmt, sync::Arc};
 
 use sprag_core::message::uuid_text;
 use sprag_macros::async_trait;
@@ -8,13 +8,16 @@ use sprag_macros::async_trait;
 /// Enough for the most deeply nested schema or value, also in an unoptimised build.
 pub const STACK_BYTES: usize = 32 << 20;
 
+/// An error of the client, or of a library that decodes a schema's format.
+pub type ClientError = Box<dyn Error + Send + Sync>;
+
 #[async_trait]
 pub trait SchemaRegistry: fmt::Debug + Send + Sync {
     /// Makes no request for a schema that it has returned recently.
     async fn schema(&self, id: SchemaId) -> Result<Arc<dyn Schema>, SchemaError>;
 
     /// Checks the address and the login.
-    async fn probe(&self) -> Result<(), String>;
+    async fn probe(&self) -> Result<(), ClientError>;
 
     fn url(&self) -> &str;
 
@@ -24,7 +27,7 @@ pub trait SchemaRegistry: fmt::Debug + Send + Sync {
 
 pub trait Schema: Send + Sync {
     /// Decodes the bytes that follow the schema's id. Needs a stack of [`STACK_BYTES`].
-    fn decode(&self, payload: &[u8], part: RecordPart) -> Result<Document, String>;
+    fn decode(&self, payload: &[u8], part: RecordPart) -> Result<Document, ClientError>;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,12 +63,12 @@ pub struct Document {
 #[derive(Debug, thiserror::Error)]
 pub enum SchemaError {
     /// The registry is down or refuses the request. Reading must wait.
-    #[error("{0}")]
-    Unavailable(String),
+    #[error(transparent)]
+    Unavailable(ClientError),
     /// The registry has no schema with this id.
     #[error("{0}")]
     Unknown(String),
     /// The schema is invalid.
-    #[error("{0}")]
-    Unusable(String),
+    #[error(transparent)]
+    Unusable(ClientError),
 }

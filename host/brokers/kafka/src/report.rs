@@ -50,7 +50,7 @@ pub async fn inspect(options: &SourceOptions, client: &dyn TopicClient) -> Sourc
     if let Some(registry) = options.registry.as_ref().filter(|_| options.decodes_values())
         && let Err(reason) = registry.probe().await
     {
-        report.problems.push(Problem::Failed(Error::Registry(reason)).describe(options));
+        report.problems.push(Problem::Failed(Error::Registry(reason.to_string())).describe(options));
     }
     report
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 /// Called again every few seconds, so that a rotated secret takes effect. Its error never holds the secret.
-pub type SecretSource = Box<dyn Fn() -> Result<String, String> + Send + Sync>;
+pub type SecretSource = Box<dyn Fn() -> Result<String, Box<dyn std::error::Error + Send + Sync>> + Send + Sync>;
 
 pub struct ClusterOptions {
     /// `HOST:PORT` of one or more brokers.

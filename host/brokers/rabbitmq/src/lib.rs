@@ -22,6 +22,6 @@ pub mod topology;
 
 pub use connection::Broker;
 pub use error::Error;
-pub use options::{BrokerOptions, DestinationOptions, SourceOptions, Url};
+pub use options::{BrokerOptions, DestinationOptions, SourceOptions, Url, UrlSource};
 pub use publisher::{Destination, Publisher};
 pub use source::{QueueSource, run_connector};

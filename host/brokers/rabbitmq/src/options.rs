@@ -64,9 +64,11 @@ impl fmt::Debug for Url {
     }
 }
 
+pub type UrlSource = Box<dyn Fn() -> Result<Url, Box<dyn std::error::Error + Send + Sync>> + Send + Sync>;
+
 pub struct BrokerOptions {
     /// Called for every connection, so that a rotated password takes effect.
-    pub url: Box<dyn Fn() -> Result<Url, String> + Send + Sync>,
+    pub url: UrlSource,
     /// PEM files with CA certificates to trust in addition to the system's.
     pub ca_files: Vec<PathBuf>,
     /// RabbitMQ disconnects a frozen host, and requeues its messages, after two to three of these.

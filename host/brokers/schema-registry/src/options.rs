@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use sprag_kafka::registry::ClientError;
+
 pub struct RegistryOptions {
     /// Has no login, so errors can show it.
     pub url: String,
@@ -14,5 +16,5 @@ pub struct Login {
     /// Without one, the secret is a bearer token.
     pub username: Option<String>,
     /// Called for each lookup, so that the secret can be rotated.
-    pub secret: Box<dyn Fn() -> Result<String, String> + Send + Sync>,
+    pub secret: Box<dyn Fn() -> Result<String, ClientError> + Send + Sync>,
 }

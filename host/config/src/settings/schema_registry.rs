@@ -5,7 +5,10 @@ use std::{fmt, path::PathBuf};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
-use crate::{schema::secret, secrets::SecretFile};
+use crate::{
+    schema::secret,
+    secrets::{SecretError, SecretFile},
+};
 
 #[derive(Clone, Default, Deserialize, JsonSchema)]
 pub struct SchemaRegistry {
@@ -37,9 +40,9 @@ impl SchemaRegistry {
     }
 
     /// The current password or token.
-    pub fn read_secret(&self) -> Result<String, String> {
+    pub fn read_secret(&self) -> Result<String, SecretError> {
         match &self.secret_file {
-            Some(file) => file.read().map_err(|error| error.to_string()),
+            Some(file) => file.read(),
             None => Ok(self.password.clone().or_else(|| self.token.clone()).unwrap_or_default()),
         }
     }

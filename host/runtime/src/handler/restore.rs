@@ -9,6 +9,7 @@ use wasmtime::{ResourceLimiter as _, Result, Store, bail, component::ResourceTab
 
 use super::Handler;
 use crate::{
+    SnapshotError,
     bindings::Everything,
     config::HandlerConfig,
     engine::{Mode, Runtime},
@@ -143,10 +144,9 @@ impl Runtime {
         component: &[u8],
         config: HandlerConfig,
         is_cancelled: impl Fn() -> bool + Sync,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<u8>, SnapshotError> {
         let limit = config.limits.time;
-        let handler = self.prepare(component, config, |_, _, _| Ok(()), true, &|_| {});
-        let handler = handler.map_err(|error| error.to_string())?;
+        let handler = self.prepare(component, config, |_, _, _| Ok(()), true, &|_| {})?;
         let cancelled = async || {
             while !is_cancelled() {
                 tokio::time::sleep(CANCEL_POLL).await;
@@ -165,7 +165,7 @@ impl Runtime {
         // The caller may be a task, which must not block on another executor.
         let result = std::thread::scope(|scope| scope.spawn(run).join());
         let result = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        let memory = result.map_err(|error| format!("{error:#}"))?;
-        Data::from_memory(&memory).write_into(component).map_err(|error| format!("{error:#}"))
+        let memory = result.map_err(SnapshotError::Engine)?;
+        Data::from_memory(&memory).write_into(component).map_err(SnapshotError::Engine)
     }
 }

@@ -130,7 +130,7 @@ impl Folder {
             Some(entry) => roster.entries.insert(name.clone(), entry),
             None => roster.entries.remove(name),
         };
-        roster.save().map_err(ControlError::Unavailable)?;
+        roster.save().map_err(|error| ControlError::Unavailable(error.to_string()))?;
         self.config.roster = roster;
         Ok(())
     }

@@ -37,7 +37,7 @@ impl Folder {
             self.reported_unavailable = unavailable;
         }
 
-        let error = self.config.roster.save().err();
+        let error = self.config.roster.save().err().map(|error| error.to_string());
         if let Some(text) = error.as_ref().filter(|_| error != self.save_error) {
             tracing::error!("{text}; until this succeeds, a handler that is missing after a restart may go unnoticed");
         }

@@ -12,6 +12,13 @@ use std::{
 use serde::{Deserialize, Serialize};
 use sprag_core::ids::{Digest, EventType, HandlerName};
 
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write {}: {source}", path.display())]
+pub(super) struct SaveError {
+    path: PathBuf,
+    source: io::Error,
+}
+
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum Entry {
@@ -64,11 +71,11 @@ impl Roster {
     }
 
     /// Replaces the file atomically if the entries have changed.
-    pub(super) fn save(&mut self) -> Result<(), String> {
+    pub(super) fn save(&mut self) -> Result<(), SaveError> {
         let Some(path) = self.file.as_ref().filter(|_| self.entries != self.saved) else { return Ok(()) };
         let write =
             || sprag_files::replace(path, &serde_json::to_vec_pretty(&self.entries)?, sprag_files::Readers::All);
-        write().map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        write().map_err(|source| SaveError { path: path.clone(), source })?;
         self.saved = self.entries.clone();
         Ok(())
     }

@@ -15,7 +15,7 @@ use std::{
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::{Serialize, de::DeserializeOwned};
-use sprag_sql::rotation::{Connector, Rotating};
+use sprag_sql::rotation::{Connector, Rotating, SettingsError};
 use tokio::{
     sync::Semaphore,
     time::{Instant, timeout_at},
@@ -150,12 +150,12 @@ struct Login {
 }
 
 impl Connector for Login {
-    fn rebuild(&self, url: Option<&str>) -> Result<Self, String> {
+    fn rebuild(&self, url: Option<&str>) -> Result<Self, SettingsError> {
         let mut options = self.options.clone();
         if let Some(url) = url {
-            options.account = Account::parse_with(url, options.account.tokens()).map_err(|error| error.to_string())?;
+            options.account = Account::parse_with(url, options.account.tokens())?;
         }
-        Ok(Self { agent: agent(&options).map_err(|error| error.to_string())?, options })
+        Ok(Self { agent: agent(&options)?, options })
     }
 
     fn target(&self) -> String {

@@ -59,6 +59,7 @@ impl CallSupport for Engine {
 
     async fn sync_calls(&self) -> Result<(), Error> {
         self.shared.wal.sync().await.map_err(|error| {
+            let error = error.to_string();
             tracing::error!(error, "syncing the log failed; writes are disabled until the host restarts");
             self.shared.close(error.clone());
             Error::Unavailable(format!("the call may not be on disk: {error}"))

@@ -61,7 +61,7 @@ use sprag_store::{codec, decision};
 pub use admin::backup::{Beside, Present, RestoreError, restore};
 pub use admin::entities::{EntityCounts, EntityView, RuleView};
 pub use admin::history::HistoryCursor;
-pub use admin::inventory::read_inventory;
+pub use admin::{entities::LoadError, inventory::read_inventory};
 pub use engine::{Engine, FILE};
 pub use export::StoppedEngine;
 pub use memory::capacity::{Capacity, FULL_ADVICE, Usage};

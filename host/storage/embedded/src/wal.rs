@@ -19,7 +19,7 @@ use tokio::sync::Mutex;
 pub(crate) struct Wal {
     /// Open from the start, because a descriptor does not see the write errors from before it was opened. SQLite has no
     /// locks on this file, so closing it releases none. The system reports an error only once, so it replaces the file.
-    file: Arc<Mutex<Result<File, String>>>,
+    file: Arc<Mutex<Result<File, Arc<io::Error>>>>,
     /// How many provisional commits have begun, have been written, and have been synced.
     begun: AtomicU64,
     written: AtomicU64,
@@ -64,7 +64,7 @@ impl Wal {
 
     /// Makes all visible commits durable, without waiting for the writer, which a handler's SQL can occupy. Concurrent
     /// callers share an `fsync`.
-    pub(crate) async fn sync(&self) -> Result<(), String> {
+    pub(crate) async fn sync(&self) -> Result<(), Arc<io::Error>> {
         let needed = self.begun.load(SeqCst);
         let mut file = Arc::clone(&self.file).lock_owned().await;
         if self.synced.load(SeqCst) >= needed {
@@ -73,12 +73,12 @@ impl Wal {
         let covered = self.written.load(SeqCst);
         let syncing = tokio::task::spawn_blocking(move || {
             if let Some(error) = file.as_ref().ok().and_then(|file| file.sync_data().err()) {
-                *file = Err(error.to_string());
+                *file = Err(Arc::new(error));
             }
             file
         });
-        let file = syncing.await.map_err(|error| error.to_string())?;
-        file.as_ref().map_err(String::clone)?;
+        let file = syncing.await.map_err(io::Error::other)?;
+        file.as_ref().map_err(Arc::clone)?;
         self.synced.fetch_max(covered, SeqCst);
         Ok(())
     }

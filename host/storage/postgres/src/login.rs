@@ -35,7 +35,7 @@ use crate::{
     failover::{Failover, OpenConnection},
     fault::{Peer, chain},
     options::{OpenError, Options},
-    pooler::{self, Probe, Verdict},
+    pooler::{self, Probe, ProbeError, Verdict},
     tls,
     wire::{
         connect::{self, ConnectError, Connected},
@@ -245,8 +245,8 @@ impl Login {
         }
         let open_witness = || async {
             let opened = timeout(self.timeout(), self.open(config)).await;
-            let opened = opened.map_err(|_| "the connection timed out".to_owned())?;
-            opened.map(|(session, _)| session.client.driver).map_err(|error| chain(&error))
+            let opened = opened.map_err(|_| ProbeError::ConnectTimeout)?;
+            opened.map(|(session, _)| session.client.driver).map_err(ProbeError::Connect)
         };
         match (Probe { client, is_relayed, is_first, timeout: self.timeout() }).run(open_witness).await {
             Verdict::Shared => {

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tokio_postgres::{Client, Error, SimpleQueryMessage, config::Host, error::SqlState};
 
 pub(crate) use self::backend_key::announced_pid;
-use crate::{address::Target, fault::chain, options::OpenError};
+use crate::{address::Target, fault::chain, options::OpenError, wire::connect::ConnectError};
 
 /// The process id alone can repeat across the servers behind one pooler.
 const BACKEND: &str = "SELECT pg_backend_pid() || ' ' || extract(epoch FROM pg_postmaster_start_time())";
@@ -29,7 +29,20 @@ pub(crate) enum Verdict {
     Exclusive,
     Shared,
     /// The probe could not finish, for this reason.
-    Unknown(String),
+    Unknown(ProbeError),
+}
+
+/// The messages include the whole chain of causes, so the variants report no source.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProbeError {
+    #[error("the connection timed out")]
+    ConnectTimeout,
+    #[error("{}", chain(.0))]
+    Connect(ConnectError),
+    #[error("a statement timed out")]
+    StatementTimeout,
+    #[error("{}", chain(.0))]
+    Statement(Error),
 }
 
 pub(crate) struct Probe<'a> {
@@ -53,7 +66,7 @@ impl Probe<'_> {
     /// `connect` opens a witness at the client's address.
     pub(crate) async fn run<F>(&self, connect: impl Fn() -> F) -> Verdict
     where
-        F: Future<Output = Result<ClientWrapper, String>>,
+        F: Future<Output = Result<ClientWrapper, ProbeError>>,
     {
         match self.is_shared(connect).await {
             Ok(true) => Verdict::Shared,
@@ -64,9 +77,9 @@ impl Probe<'_> {
 
     /// A pooler that reuses the latest backend gives two clients the same one. A pooler that rotates its backends, or
     /// is busy, changes a client's backend between statements.
-    async fn is_shared<F>(&self, connect: impl Fn() -> F) -> Result<bool, String>
+    async fn is_shared<F>(&self, connect: impl Fn() -> F) -> Result<bool, ProbeError>
     where
-        F: Future<Output = Result<ClientWrapper, String>>,
+        F: Future<Output = Result<ClientWrapper, ProbeError>>,
     {
         let own = self.limited(backend(self.client)).await?;
         let wanted = if self.is_relayed && self.is_first { MOST_WITNESSES } else { 1 };
@@ -75,7 +88,7 @@ impl Probe<'_> {
             let attempt = async {
                 let witness = connect().await?;
                 let assignment = self.assignment(&witness).await?;
-                Ok::<_, String>((witness, assignment))
+                Ok::<_, ProbeError>((witness, assignment))
             };
             match attempt.await {
                 Ok((witness, Assignment::Backend(id))) => {
@@ -107,22 +120,22 @@ impl Probe<'_> {
         Ok(self.is_relayed && self.limited(interferes_with_statements(self.client)).await?)
     }
 
-    async fn assignment(&self, witness: &Client) -> Result<Assignment, String> {
+    async fn assignment(&self, witness: &Client) -> Result<Assignment, ProbeError> {
         let mut answer = pin!(backend(witness));
         if let Ok(id) = timeout(QUEUE_WAIT, &mut answer).await {
-            return id.map(Assignment::Backend).map_err(|error| chain(&error));
+            return id.map(Assignment::Backend).map_err(ProbeError::Statement);
         }
         // A busy transaction pooler serves its queue in order, so it answers the witness before this statement.
         self.limited(backend(self.client)).await?;
         match timeout(QUEUE_WAIT, answer).await {
-            Ok(id) => id.map(Assignment::Backend).map_err(|error| chain(&error)),
+            Ok(id) => id.map(Assignment::Backend).map_err(ProbeError::Statement),
             Err(_) => Ok(Assignment::Queued),
         }
     }
 
-    async fn limited<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
-        let result = timeout(self.timeout, work).await.map_err(|_| "a statement timed out".to_owned())?;
-        result.map_err(|error| chain(&error))
+    async fn limited<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, ProbeError> {
+        let result = timeout(self.timeout, work).await.map_err(|_| ProbeError::StatementTimeout)?;
+        result.map_err(ProbeError::Statement)
     }
 }
 

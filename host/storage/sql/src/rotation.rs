@@ -5,15 +5,17 @@
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
-use futures_util::TryFutureExt as _;
 use parking_lot::Mutex;
 
 /// A file system that hangs must not stop new connections.
 const READ_LIMIT: Duration = Duration::from_secs(5);
 
-/// Reads the current connection string. It may block, and its errors must not contain the secret.
+/// Why changed settings cannot be used. It must not contain a secret.
+pub type SettingsError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Reads the current connection string. It may block.
 #[derive(Clone)]
-pub struct UrlSource(pub Arc<dyn Fn() -> Result<String, String> + Send + Sync>);
+pub struct UrlSource(pub Arc<dyn Fn() -> Result<String, SettingsError> + Send + Sync>);
 
 impl fmt::Debug for UrlSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -24,7 +26,7 @@ impl fmt::Debug for UrlSource {
 /// Everything that is needed to open a connection.
 pub trait Connector: Sized + Send + Sync + 'static {
     /// Builds a connector from the current CA files and, if given, a new connection string.
-    fn rebuild(&self, url: Option<&str>) -> Result<Self, String>;
+    fn rebuild(&self, url: Option<&str>) -> Result<Self, SettingsError>;
     /// Identifies the server and database. Contains no secret.
     fn target(&self) -> String;
     fn ca_files(&self) -> &[PathBuf];
@@ -35,10 +37,10 @@ pub trait Connector: Sized + Send + Sync + 'static {
 macro_rules! impl_connector {
     ($login:ty) => {
         impl $crate::rotation::Connector for $login {
-            fn rebuild(&self, url: Option<&str>) -> Result<Self, String> {
+            fn rebuild(&self, url: Option<&str>) -> Result<Self, $crate::rotation::SettingsError> {
                 let mut options = self.options.clone();
                 options.url = url.map_or(options.url, $crate::url::Url::new);
-                Self::new(options).map_err(|error| error.to_string())
+                Ok(Self::new(options)?)
             }
 
             fn target(&self) -> String {
@@ -89,14 +91,14 @@ impl<T: Connector> Rotating<T> {
         attempt: impl Fn(Arc<Version<T>>) -> F,
     ) -> Result<R, E> {
         let current = self.current();
-        match self.try_changed(&current, |new| attempt(new).map_err(|error| error.to_string())).await {
+        match self.try_changed(&current, &attempt).await {
             Some(connection) => Ok(connection),
             None => attempt(current).await,
         }
     }
 
     /// If the files differ from `known`, runs `attempt` with their content and adopts it on success.
-    pub async fn try_changed<R, F: Future<Output = Result<R, String>>>(
+    pub async fn try_changed<R, E: ToString, F: Future<Output = Result<R, E>>>(
         &self,
         known: &Arc<Version<T>>,
         attempt: impl FnOnce(Arc<Version<T>>) -> F,
@@ -107,11 +109,14 @@ impl<T: Connector> Rotating<T> {
         let (source, previous) = (self.source.clone(), Arc::clone(known));
         let read = tokio::task::spawn_blocking(move || previous.reread(source.as_ref()));
         let read = tokio::time::timeout(READ_LIMIT, read).await;
-        let read = read.unwrap_or_else(|_| Ok(Err("reading the files timed out".to_owned())));
-        let result = match read.unwrap_or_else(|error| Err(error.to_string())) {
+        let read = read.unwrap_or_else(|_| Ok(Err("reading the files timed out".into())));
+        let result = match read.unwrap_or_else(|error| Err(error.into())) {
             Ok(None) => Ok(None),
-            Ok(Some(version)) => attempt(Arc::clone(&version)).await.map(|result| Some((version, result))),
-            Err(error) => Err(error),
+            Ok(Some(version)) => match attempt(Arc::clone(&version)).await {
+                Ok(result) => Ok(Some((version, result))),
+                Err(error) => Err(error.to_string()),
+            },
+            Err(error) => Err(error.to_string()),
         };
         let database = known.connector.target();
         let reported = std::mem::replace(&mut *self.reported.lock(), result.as_ref().err().cloned());
@@ -132,7 +137,7 @@ impl<T: Connector> Rotating<T> {
 }
 
 impl<T: Connector> Version<T> {
-    fn reread(&self, source: Option<&UrlSource>) -> Result<Option<Arc<Self>>, String> {
+    fn reread(&self, source: Option<&UrlSource>) -> Result<Option<Arc<Self>>, SettingsError> {
         let url = source.map(|source| source.0()).transpose()?.or_else(|| self.url.clone());
         let certificates = read_certificates(&self.connector);
         if url == self.url && certificates == self.certificates {
@@ -141,7 +146,7 @@ impl<T: Connector> Version<T> {
         let connector = self.connector.rebuild(url.as_deref())?;
         // Open connections would keep writing to the old database, and the new one's schema has not been checked.
         if connector.target() != self.connector.target() {
-            return Err("changing the server or database requires a restart".to_owned());
+            return Err("changing the server or database requires a restart".into());
         }
         Ok(Some(Arc::new(Self { connector, url, certificates })))
     }

@@ -6,8 +6,20 @@ use parking_lot::Mutex;
 
 use crate::{
     config::ConnectionSource,
-    connection_string::{ConnectionString, Credential},
+    connection_string::{ConnectionString, Credential, Malformed},
 };
+
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Source(Box<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    #[error("changing the namespace or entity requires a restart")]
+    OtherTarget,
+}
 
 pub(crate) struct Rotation {
     source: ConnectionSource,
@@ -28,17 +40,17 @@ impl Rotation {
     /// Returns the credential in the file, or the accepted one if the file cannot be used.
     pub(crate) async fn latest(&self) -> Credential {
         self.read().await.unwrap_or_else(|error| {
-            self.report(error);
+            self.report(error.to_string());
             self.accepted()
         })
     }
 
-    async fn read(&self) -> Result<Credential, String> {
+    async fn read(&self) -> Result<Credential, ReadError> {
         let source = Arc::clone(&self.source);
-        let text = tokio::task::spawn_blocking(move || source()).await.map_err(|error| error.to_string())??;
-        let new = ConnectionString::parse(&text).map_err(|error| error.to_string())?;
+        let text = tokio::task::spawn_blocking(move || source()).await?.map_err(ReadError::Source)?;
+        let new = ConnectionString::parse(&text)?;
         if !new.has_same_target(&self.accepted.lock()) {
-            return Err("changing the namespace or entity requires a restart".to_owned());
+            return Err(ReadError::OtherTarget);
         }
         Ok(new.credential)
     }

@@ -348,7 +348,7 @@ async fn serve(
         let decoded = match delivery {
             Ok(delivery) => {
                 let (info, message) = delivery.into_parts();
-                decode(info.clone(), message).map_err(|problem| (info, problem))
+                decode(info.clone(), message).map_err(|error| (info, error.to_string()))
             }
             Err(RecvError::MessageDecode(error)) => Err((error.info, error.source.to_string())),
             Err(RecvError::TransferLimitExceeded) if buffer.state.lock().is_revoked => {
@@ -436,18 +436,18 @@ async fn dispose(receiver: &Receiver, info: DeliveryInfo, settlement: Settlement
 }
 
 /// Encodes the library's message again, which loses nothing, and reads it with Sprag's own decoder.
-fn decode(info: DeliveryInfo, mut message: Message<Body<RawValue>>) -> Result<Arrival, String> {
+fn decode(info: DeliveryInfo, mut message: Message<Body<RawValue>>) -> Result<Arrival, Box<dyn std::error::Error>> {
     let at = Instant::now();
     let (footer, has_no_body) = (message.footer.take(), message.body.is_empty());
-    let mut bytes = serde_amqp::to_vec(&Serializable(message)).map_err(|error| error.to_string())?;
+    let mut bytes = serde_amqp::to_vec(&Serializable(message))?;
     if has_no_body {
         // The library encodes a missing body as null.
         bytes.truncate(bytes.strip_suffix(&NULL_BODY).ok_or("unexpected encoding of an empty body")?.len());
     }
     if let Some(footer) = footer {
-        bytes.extend(serde_amqp::to_vec(&footer).map_err(|error| error.to_string())?);
+        bytes.extend(serde_amqp::to_vec(&footer)?);
     }
-    let received = Received::read(Bytes::from(bytes)).map_err(|error| error.to_string())?;
+    let received = Received::read(Bytes::from(bytes))?;
     let lock = lock_token(info.delivery_tag()).ok_or("its delivery tag is not a lock token")?;
     Ok(Arrival { received, lock, info, at })
 }

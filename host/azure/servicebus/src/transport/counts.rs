@@ -56,17 +56,28 @@ enum NoCounts {
     Failed(Fault),
 }
 
+/// Why there is no client for the administration API.
+#[derive(Debug, thiserror::Error)]
+enum NoClient {
+    #[error("`administration_port` is not set")]
+    NoPort,
+    #[error("{0}")]
+    Outage(String),
+    #[error(transparent)]
+    Build(#[from] crate::BuildError),
+}
+
 impl Api {
-    fn administration(&mut self, client: &Client) -> Result<Administration, String> {
+    fn administration(&mut self, client: &Client) -> Result<Administration, NoClient> {
         let (config, credential) = (&client.config, client.credential());
         // The default port could belong to another broker on the same machine.
         if config.administration_port.is_none() && (config.connector.is_some() || !config.connection.has_default_port())
         {
-            return Err("`administration_port` is not set".to_owned());
+            return Err(NoClient::NoPort);
         }
         if let Some((_, administration)) = self.client.as_ref().filter(|(used, _)| *used == credential) {
             return match &self.outage {
-                Some((until, reason)) if Instant::now() < *until => Err(reason.clone()),
+                Some((until, reason)) if Instant::now() < *until => Err(NoClient::Outage(reason.clone())),
                 _ => Ok(administration.clone()),
             };
         }
@@ -80,8 +91,7 @@ impl Api {
             tries: NonZeroU32::new(3).expect("not zero"),
             longest_wait: REQUEST_TIMEOUT,
             ..administration::Config::new(connection)
-        });
-        let administration = administration.map_err(|error| error.to_string())?;
+        })?;
         (self.client, self.outage) = (Some((credential, administration.clone())), None);
         Ok(administration)
     }
@@ -96,7 +106,7 @@ impl Api {
         if let Some((_, counts)) = self.counts.get(entity).filter(|(at, _)| at.elapsed() < max_age) {
             return Ok(*counts);
         }
-        let administration = self.administration(client).map_err(NoCounts::Unavailable)?;
+        let administration = self.administration(client).map_err(|error| NoCounts::Unavailable(error.to_string()))?;
         let failed = |condition, text: String| NoCounts::Failed(Fault::broker(condition, text));
         let (pause, reason) = match administration.get(&Path::of_source(entity)).await.map(|it| it.counts()) {
             Ok(Some(counts)) => {

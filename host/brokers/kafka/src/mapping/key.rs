@@ -93,7 +93,7 @@ fn decode_document(record: &Record, key: &[u8], schemas: &Schemas) -> Result<Opt
     let json = if matches!(key.first(), Some(b'{' | b'"')) {
         connect::payload(key).transpose()?.or_else(|| json::parse(key).map(str::to_owned))
     } else {
-        struct_field(key).map(|(name, value)| json::object([(name, Ok(json::string(value)))])).transpose()?
+        struct_field(key).map(|(name, value)| json::object::<String>([(name, Ok(json::string(value)))])).transpose()?
     };
     Ok(json.map(DecodedKey::new))
 }

@@ -9,7 +9,7 @@ use crate::{
     client::Record,
     naming::Naming,
     options::SourceOptions,
-    registry::{Document, RecordPart, Schema, SchemaError, SchemaId, SchemaRegistry},
+    registry::{ClientError, Document, RecordPart, Schema, SchemaError, SchemaId, SchemaRegistry},
     tests::options,
 };
 
@@ -28,7 +28,7 @@ impl SchemaRegistry for FakeRegistry {
         if id == SchemaId::Number(0x20) { Ok(Arc::new(Self)) } else { Err(SchemaError::Unknown("unknown".into())) }
     }
 
-    async fn probe(&self) -> Result<(), String> {
+    async fn probe(&self) -> Result<(), ClientError> {
         Ok(())
     }
 
@@ -42,7 +42,7 @@ impl SchemaRegistry for FakeRegistry {
 }
 
 impl Schema for FakeRegistry {
-    fn decode(&self, payload: &[u8], _: RecordPart) -> Result<Document, String> {
+    fn decode(&self, payload: &[u8], _: RecordPart) -> Result<Document, ClientError> {
         let document = Document { json: "{}".into(), session_json: None, type_name: None };
         if payload == b"{}" { Ok(document) } else { Err("mismatch".into()) }
     }

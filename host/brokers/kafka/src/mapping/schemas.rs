@@ -63,7 +63,7 @@ impl Schemas {
         for id in ids {
             let schema = registry.schema(id).await;
             if let Err(SchemaError::Unavailable(reason)) = schema {
-                return Err(Error::Registry(reason));
+                return Err(Error::Registry(reason.to_string()));
             }
             schemas.by_id.insert(id, schema);
         }
@@ -81,13 +81,13 @@ impl Schemas {
         matches!(self.by_id.get(&id), Some(Err(SchemaError::Unknown(_))))
     }
 
-    /// `None` if the source has no registry.
+    /// `None` if the source has no registry. The error is the description of a dead letter.
     pub(super) fn decode(&self, frame: &Frame<'_>) -> Result<Option<Document>, String> {
-        let decoded = match self.by_id.get(&frame.id) {
-            Some(Ok(schema)) => schema.decode(&frame.payload, frame.part),
-            Some(Err(error)) => Err(error.to_string()),
-            None => return Ok(None),
-        };
-        decoded.map(Some).map_err(|reason| format!("Schema Registry's schema {}: {reason}", frame.id))
+        let describe = |error: &dyn std::error::Error| format!("Schema Registry's schema {}: {error}", frame.id);
+        match self.by_id.get(&frame.id) {
+            Some(Ok(schema)) => schema.decode(&frame.payload, frame.part).map(Some).map_err(|error| describe(&*error)),
+            Some(Err(error)) => Err(describe(error)),
+            None => Ok(None),
+        }
     }
 }

@@ -24,7 +24,8 @@ impl Credentials {
             Some(Sasl::ClientCredentials { client_secret, .. }) => Some(client_secret()),
             None => None,
         };
-        let mut this = Self { password: password.transpose().map_err(Error::LoginRefused)?, ..Self::default() };
+        let password = password.transpose().map_err(|error| Error::LoginRefused(error.to_string()))?;
+        let mut this = Self { password, ..Self::default() };
         let Some(tls) = &options.tls else { return Ok(this) };
         for file in &tls.ca_files {
             this.trusted.push(TlsFile::read(file, None)?);

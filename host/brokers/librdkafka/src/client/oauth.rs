@@ -20,17 +20,37 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const ASSUMED_LIFETIME: Duration = Duration::from_secs(60);
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'*');
 
-pub(super) fn fetch_token(options: &ClusterOptions) -> Result<OAuthToken, String> {
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TokenError {
+    #[error("OAuth is not configured")]
+    NotConfigured,
+    #[error(transparent)]
+    Secret(Box<dyn Error + Send + Sync>),
+    #[error(transparent)]
+    Certificates(#[from] sprag_http::Error),
+    #[error("cannot reach the token endpoint: {0}")]
+    Unreachable(#[source] Box<dyn Error + Send + Sync>),
+    #[error("the token endpoint responded with {0}")]
+    Refused(String),
+    /// Has no source, because the parser's message can quote the token.
+    #[error("the token endpoint's response is not JSON")]
+    NotJson,
+    #[error("the token endpoint sent no `access_token`")]
+    NoToken,
+}
+
+pub(super) fn fetch_token(options: &ClusterOptions) -> Result<OAuthToken, TokenError> {
     let (token, lifetime) = match &options.sasl {
-        Some(Sasl::Token(token)) => (token()?, ASSUMED_LIFETIME),
+        Some(Sasl::Token(token)) => (token().map_err(TokenError::Secret)?, ASSUMED_LIFETIME),
         Some(Sasl::ClientCredentials { token_url, client_id, client_secret, scope }) => {
-            let response = request(options, token_url, (client_id, &client_secret()?), scope.as_deref())?;
-            let token = response["access_token"].as_str().ok_or("the token endpoint sent no `access_token`")?;
+            let secret = client_secret().map_err(TokenError::Secret)?;
+            let response = request(options, token_url, (client_id, &secret), scope.as_deref())?;
+            let token = response["access_token"].as_str().ok_or(TokenError::NoToken)?;
             // Some providers send the number as a string.
             let seconds = response["expires_in"].as_u64().or_else(|| response["expires_in"].as_str()?.parse().ok());
             (token.to_owned(), seconds.map_or(ASSUMED_LIFETIME, Duration::from_secs))
         }
-        _ => return Err("OAuth is not configured".to_owned()),
+        _ => return Err(TokenError::NotConfigured),
     };
     Ok(OAuthToken { token, principal_name: "sprag".to_owned(), lifetime_ms: sprag_clock::now().after(lifetime).0 })
 }
@@ -74,24 +94,20 @@ fn request(
     url: &str,
     (id, secret): (&str, &str),
     scope: Option<&str>,
-) -> Result<Value, String> {
+) -> Result<Value, TokenError> {
     let ca_files = options.tls.as_ref().map_or(&[][..], |tls| &tls.ca_files);
-    let agent = if url.starts_with("https:") {
-        sprag_http::secure(TIMEOUT, ca_files).map_err(|error| error.to_string())?
-    } else {
-        sprag_http::plain(TIMEOUT)
-    };
+    let agent =
+        if url.starts_with("https:") { sprag_http::secure(TIMEOUT, ca_files)? } else { sprag_http::plain(TIMEOUT) };
     let login = format!("{}:{}", utf8_percent_encode(id, ESCAPED), utf8_percent_encode(secret, ESCAPED));
     let form = [("grant_type", "client_credentials")].into_iter().chain(scope.map(|scope| ("scope", scope)));
     let request = agent.build().post(url).header("authorization", format!("Basic {}", BASE64_STANDARD.encode(login)));
-    let mut response = request.send_form(form).map_err(|error| format!("cannot reach the token endpoint: {error}"))?;
+    let mut response = request.send_form(form).map_err(|error| TokenError::Unreachable(error.into()))?;
     let status = response.status();
     let body = response.body_mut().read_json::<Value>();
     if !status.is_success() {
         // Only the error code, because a description can quote the request.
         let code = body.ok().and_then(|body| Some(format!(" ({:.40})", body["error"].as_str()?)));
-        return Err(format!("the token endpoint responded with {status}{}", code.unwrap_or_default()));
+        return Err(TokenError::Refused(format!("{status}{}", code.unwrap_or_default())));
     }
-    // The parser's message can quote the token.
-    body.map_err(|_| "the token endpoint's response is not JSON".to_owned())
+    body.map_err(|_| TokenError::NotJson)
 }

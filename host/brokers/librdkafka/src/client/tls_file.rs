@@ -27,7 +27,8 @@ pub(super) struct TlsFile {
 impl TlsFile {
     pub(super) fn read(path: &Path, password: Option<&SecretSource>) -> Result<Self, Error> {
         let bytes = fs::read(path).map_err(|error| unreadable(path, error))?;
-        let password = password.map(|read| read()).transpose().map_err(Error::LoginRefused)?;
+        let password =
+            password.map(|read| read()).transpose().map_err(|error| Error::LoginRefused(error.to_string()))?;
         Ok(Self { path: path.to_owned(), bytes, password })
     }
 

@@ -9,6 +9,7 @@ use serde_json::Value;
 use sprag_kafka::registry::{SchemaError, SchemaId};
 use ureq::{Agent, http::StatusCode};
 
+use super::error::RequestError;
 use crate::options::{Login, RegistryOptions};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,21 +45,13 @@ struct Response {
 }
 
 impl Response {
-    /// Omits the body, which can quote the request's login.
-    fn refusal(&self) -> String {
-        let advice = match self.status.as_u16() {
-            401 => "; check `username` and `password`, or `token`, in `schema_registry`",
-            403 => "; allow this login to read the topic's subjects and those that they refer to",
-            200..=299 => ", but not as a registry does; check the URL of `schema_registry`",
-            300..=399 | 404 => "; check the URL of `schema_registry`",
-            _ => "",
-        };
-        format!("{} responded with {}{advice}", self.url, self.status)
+    fn refusal(self) -> RequestError {
+        RequestError::Refused { url: self.url, status: self.status }
     }
 
     fn into_schema(self) -> Result<RegisteredSchema, SchemaError> {
         let schema = RegisteredSchema::deserialize(&self.body).ok().filter(|_| self.status.is_success());
-        schema.ok_or_else(|| SchemaError::Unavailable(self.refusal()))
+        schema.ok_or_else(|| self.refusal().into())
     }
 }
 
@@ -69,24 +62,27 @@ pub(super) struct Api {
 }
 
 impl Api {
-    pub(super) fn new(options: &RegistryOptions) -> Result<Self, String> {
+    pub(super) fn new(options: &RegistryOptions) -> Result<Self, RequestError> {
         let builder = if options.url.starts_with("https:") {
-            sprag_http::secure(TIMEOUT, &options.ca_files).map_err(|error| error.to_string())?
+            sprag_http::secure(TIMEOUT, &options.ca_files)?
         } else {
             sprag_http::plain(TIMEOUT)
         };
         let authorization = match &options.login {
-            Some(Login { username: Some(username), secret }) => {
-                Some(format!("Basic {}", BASE64_STANDARD.encode(format!("{username}:{}", secret()?))))
+            Some(Login { username, secret }) => {
+                let secret = secret().map_err(RequestError::Secret)?;
+                Some(match username {
+                    Some(username) => format!("Basic {}", BASE64_STANDARD.encode(format!("{username}:{secret}"))),
+                    None => format!("Bearer {secret}"),
+                })
             }
-            Some(Login { username: None, secret }) => Some(format!("Bearer {}", secret()?)),
             None => None,
         };
         Ok(Self { url: options.url.trim_end_matches('/').to_owned(), agent: builder.build(), authorization })
     }
 
     /// A login that may only read its subjects can be forbidden to make this request.
-    pub(super) fn probe(&self) -> Result<(), String> {
+    pub(super) fn probe(&self) -> Result<(), RequestError> {
         let response = self.get("schemas/types")?;
         if response.body.is_array() || response.status == StatusCode::FORBIDDEN {
             return Ok(());
@@ -96,7 +92,7 @@ impl Api {
 
     pub(super) fn schema(&self, id: SchemaId) -> Result<RegisteredSchema, SchemaError> {
         let collection = if matches!(id, SchemaId::Guid(_)) { "guids" } else { "ids" };
-        let response = self.get(&format!("schemas/{collection}/{id}")).map_err(SchemaError::Unavailable)?;
+        let response = self.get(&format!("schemas/{collection}/{id}"))?;
         if response.body["error_code"] == SCHEMA_NOT_FOUND {
             return Err(SchemaError::Unknown(format!("{} has no such schema", self.url)));
         }
@@ -120,30 +116,26 @@ impl Api {
                 continue;
             }
             if seen.len() > MAX_REFERENCES {
-                return Err(SchemaError::Unusable(format!("it has more than {MAX_REFERENCES} references")));
+                return Err(SchemaError::Unusable(format!("it has more than {MAX_REFERENCES} references").into()));
             }
             // Old records still need a version that has been soft-deleted.
             let path = format!("subjects/{}/versions/{version}?deleted=true", utf8_percent_encode(subject, ESCAPED));
-            let referenced = self.get(&path).map_err(SchemaError::Unavailable)?.into_schema()?;
+            let referenced = self.get(&path)?.into_schema()?;
             self.add_references(&referenced, seen, references)?;
             references.push((name.clone(), referenced.schema));
         }
         Ok(())
     }
 
-    fn get(&self, path: &str) -> Result<Response, String> {
+    fn get(&self, path: &str) -> Result<Response, RequestError> {
         let url = format!("{}/{path}", self.url);
         let mut request = self.agent.get(&url).header("accept", ACCEPT);
         if let Some(authorization) = &self.authorization {
             request = request.header("authorization", authorization);
         }
-        let explain = |error: ureq::Error| {
-            let is_untrusted = error.to_string().contains("UnknownIssuer");
-            let advice = if is_untrusted { "; add its CA to `ca_files` in `schema_registry`" } else { "" };
-            format!("the request to {} failed: {error}{advice}", self.url)
-        };
-        let mut response = request.call().map_err(explain)?;
-        let body = response.body_mut().read_to_vec().map_err(explain)?;
+        let failed = |source| RequestError::Transport { url: self.url.clone(), source };
+        let mut response = request.call().map_err(failed)?;
+        let body = response.body_mut().read_to_vec().map_err(failed)?;
         Ok(Response { url, status: response.status(), body: serde_json::from_slice(&body).unwrap_or_default() })
     }
 }

@@ -12,7 +12,7 @@ use apache_avro::{
 use serde_json::{Value as JsonValue, json};
 use sprag_kafka::{
     json::{self, Json},
-    registry::{Document, RecordPart, Schema},
+    registry::{ClientError, Document, RecordPart, Schema},
 };
 
 use super::api::References;
@@ -28,7 +28,7 @@ pub(super) struct AvroSchema {
 }
 
 impl AvroSchema {
-    pub(super) fn compile(root: &str, references: &References) -> Result<Self, String> {
+    pub(super) fn compile(root: &str, references: &References) -> Result<Self, ClientError> {
         util::max_allocation_bytes(json::MAX_DECODED_BYTES);
         util::max_decode_recursion_depth(MAX_DEPTH);
         // A schema can also repeat the definitions that it refers to.
@@ -36,16 +36,16 @@ impl AvroSchema {
         Self::parse(&[root]).or_else(|_| Self::parse(&Vec::from_iter(all)))
     }
 
-    fn parse(texts: &[&str]) -> Result<Self, String> {
+    fn parse(texts: &[&str]) -> Result<Self, ClientError> {
         let mut fields = Vec::new();
         for (index, text) in texts.iter().enumerate() {
-            let mut schema = serde_json::from_str(text).map_err(|error| error.to_string())?;
+            let mut schema = serde_json::from_str(text)?;
             remove_annotations(&mut schema);
             fields.push(json!({ "name": format!("schema{index}"), "type": schema }));
         }
         let record = json!({ "type": "record", "name": "SpragDefinitions", "fields": fields });
-        let definitions = Type::parse(record).map_err(|error| error.to_string())?;
-        ResolvedSchema::new(&definitions).map_err(|error| error.to_string())?;
+        let definitions = Type::parse(record)?;
+        ResolvedSchema::new(&definitions)?;
         let Type::Record(record) = &definitions else { unreachable!("it was written as a record") };
         Ok(Self { root: record.fields[texts.len() - 1].schema.clone(), definitions })
     }
@@ -68,17 +68,17 @@ fn remove_annotations(schema: &mut JsonValue) {
 }
 
 impl Schema for AvroSchema {
-    fn decode(&self, mut payload: &[u8], _: RecordPart) -> Result<Document, String> {
+    fn decode(&self, mut payload: &[u8], _: RecordPart) -> Result<Document, ClientError> {
         // Confluent's serializers write this one schema without a length.
         if matches!(self.root, Type::Bytes) {
             return Ok(Document { json: json::bytes(payload), session_json: None, type_name: None });
         }
-        let resolved = ResolvedSchema::new(&self.definitions).map_err(|error| error.to_string())?;
+        let resolved = ResolvedSchema::new(&self.definitions)?;
         let names = resolved.get_names().clone();
         let reader = GenericDatumReader::builder(&self.root).resolved_writer_schemata(resolved).build();
-        let value = reader.and_then(|reader| reader.read_value(&mut payload)).map_err(|error| describe(&error))?;
+        let value = reader.and_then(|reader| reader.read_value(&mut payload)).map_err(ReadError)?;
         if !payload.is_empty() {
-            return Err(format!("{} bytes follow the end of the value", payload.len()));
+            return Err(format!("{} bytes follow the end of the value", payload.len()).into());
         }
         let type_name = match resolve(&value, &self.root, &names)? {
             (_, Type::Record(record)) => Some(record.name.fullname(None)),
@@ -87,6 +87,10 @@ impl Schema for AvroSchema {
         Ok(Document { json: to_json(&value, &self.root, &names)?, session_json: None, type_name })
     }
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("{}", describe(.0))]
+struct ReadError(#[source] apache_avro::Error);
 
 /// Omits the library's advice for programmers.
 fn describe(error: &apache_avro::Error) -> String {
@@ -102,13 +106,13 @@ fn resolve<'a>(value: &'a Value, schema: &'a Type, names: &NamesRef<'a>) -> Resu
     }
 }
 
-fn to_json(value: &Value, schema: &Type, names: &NamesRef<'_>) -> Json {
+fn to_json(value: &Value, schema: &Type, names: &NamesRef<'_>) -> Json<ClientError> {
     match resolve(value, schema, names)? {
         (Value::Record(values), Type::Record(record)) => {
             if let [(_, Value::Int(scale)), (_, Value::Bytes(unscaled))] = &values[..]
                 && record.name.fullname(None) == VARIABLE_SCALE_DECIMAL
             {
-                return json::decimal(unscaled, (*scale).into());
+                return Ok(json::decimal(unscaled, (*scale).into())?);
             }
             let fields = values.iter().zip(&record.fields);
             json::object(fields.map(|((name, value), field)| (name, to_json(value, &field.schema, names))))
@@ -121,12 +125,12 @@ fn to_json(value: &Value, schema: &Type, names: &NamesRef<'_>) -> Json {
             json::object(sorted.into_iter().map(|(key, value)| (key, to_json(value, &map.types, names))))
         }
         (Value::Decimal(number), Type::Decimal(decimal)) => {
-            let unscaled = Vec::<u8>::try_from(number).map_err(|error| error.to_string())?;
-            json::decimal(&unscaled, i64::try_from(decimal.scale).map_err(|error| error.to_string())?)
+            let unscaled = Vec::<u8>::try_from(number)?;
+            Ok(json::decimal(&unscaled, i64::try_from(decimal.scale)?)?)
         }
         (Value::BigDecimal(number), _) => {
             let (unscaled, scale) = number.as_bigint_and_exponent();
-            json::decimal(&unscaled.to_signed_bytes_be(), scale)
+            Ok(json::decimal(&unscaled.to_signed_bytes_be(), scale)?)
         }
         (Value::Duration(time), _) => {
             let parts: [(_, u32); 3] =
@@ -136,6 +140,6 @@ fn to_json(value: &Value, schema: &Type, names: &NamesRef<'_>) -> Json {
         (Value::Bytes(bytes) | Value::Fixed(_, bytes), _) => Ok(json::bytes(bytes)),
         (Value::Float(number), _) => Ok(json::float(*number)),
         (Value::Double(number), _) => Ok(json::float(*number)),
-        (scalar, _) => Ok(JsonValue::try_from(scalar.clone()).map_err(|error| error.to_string())?.to_string()),
+        (scalar, _) => Ok(JsonValue::try_from(scalar.clone())?.to_string()),
     }
 }

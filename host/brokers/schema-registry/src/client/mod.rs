@@ -2,17 +2,18 @@
 
 mod api;
 mod avro;
+mod error;
 mod json_schema;
 mod proto_files;
 mod protobuf;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use sprag_kafka::registry::{STACK_BYTES, Schema, SchemaError, SchemaId, SchemaRegistry};
+use sprag_kafka::registry::{ClientError, STACK_BYTES, Schema, SchemaError, SchemaId, SchemaRegistry};
 use sprag_macros::async_trait;
 use tokio::sync::{Mutex, oneshot};
 
-use self::{api::Api, avro::AvroSchema, json_schema::JsonSchema, protobuf::ProtobufSchema};
+use self::{api::Api, avro::AvroSchema, error::RequestError, json_schema::JsonSchema, protobuf::ProtobufSchema};
 use crate::options::RegistryOptions;
 
 /// Beyond this, the schema with the lowest id is evicted, and is fetched again if a record needs it.
@@ -30,12 +31,15 @@ impl Client {
     }
 
     /// Uses a thread of its own, because a host that stops would wait for one of Tokio's.
-    async fn request<T: Send + 'static>(&self, work: impl FnOnce(Api) -> T + Send + 'static) -> Result<T, String> {
+    async fn request<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Api) -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
         let options = Arc::clone(&self.options);
         let (sender, receiver) = oneshot::channel();
         let thread = std::thread::Builder::new().name("schema-registry".to_owned()).stack_size(STACK_BYTES);
-        thread.spawn(move || drop(sender.send(Api::new(&options).map(work)))).map_err(|error| error.to_string())?;
-        receiver.await.map_err(|error| format!("the lookup ended without a result: {error}"))?
+        thread.spawn(move || drop(sender.send(Api::new(&options).map(work)))).map_err(RequestError::Thread)?;
+        receiver.await.map_err(RequestError::Aborted)?
     }
 }
 
@@ -51,7 +55,7 @@ impl SchemaRegistry for Client {
         if let Some(schema) = self.cache.lock().await.get(&id) {
             return Ok(Arc::clone(schema));
         }
-        let schema = self.request(move |api| load(&api, id)).await.map_err(SchemaError::Unavailable)??;
+        let schema = self.request(move |api| load(&api, id)).await??;
         let mut cache = self.cache.lock().await;
         if cache.len() == CACHE_SIZE {
             cache.pop_first();
@@ -60,8 +64,8 @@ impl SchemaRegistry for Client {
         Ok(schema)
     }
 
-    async fn probe(&self) -> Result<(), String> {
-        self.request(|api| api.probe()).await?
+    async fn probe(&self) -> Result<(), ClientError> {
+        Ok(self.request(|api| api.probe()).await??)
     }
 
     fn url(&self) -> &str {
@@ -73,9 +77,16 @@ impl SchemaRegistry for Client {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("cannot compile the schema: {0}")]
+struct CompileError(#[source] ClientError);
+
+fn invalid(cause: impl Into<ClientError>) -> SchemaError {
+    SchemaError::Unusable(CompileError(cause.into()).into())
+}
+
 fn load(api: &Api, id: SchemaId) -> Result<Arc<dyn Schema>, SchemaError> {
     let root = api.schema(id)?;
-    let invalid = |reason| SchemaError::Unusable(format!("cannot compile the schema: {reason}"));
     Ok(match root.schema_type.as_deref().unwrap_or("AVRO") {
         "AVRO" => Arc::new(AvroSchema::compile(&root.schema, &api.references(&root)?).map_err(invalid)?),
         "PROTOBUF" => Arc::new(ProtobufSchema::compile(&root.schema, api.references(&root)?).map_err(invalid)?),

@@ -8,7 +8,7 @@ use prost_reflect::{
 };
 use sprag_kafka::{
     json::{self, Json},
-    registry::{Document, RecordPart, Schema},
+    registry::{ClientError, Document, RecordPart, Schema},
 };
 
 use super::{api::References, proto_files::ProtoFiles};
@@ -18,10 +18,10 @@ const ROOT: &str = "sprag/root.proto";
 pub(super) struct ProtobufSchema(FileDescriptor);
 
 impl ProtobufSchema {
-    pub(super) fn compile(root: &str, references: References) -> Result<Self, String> {
+    pub(super) fn compile(root: &str, references: References) -> Result<Self, protox::Error> {
         let files = references.into_iter().chain([(ROOT.to_owned(), root.to_owned())]);
         let mut compiler = protox::Compiler::with_file_resolver(ProtoFiles(files.collect()));
-        compiler.open_file(ROOT).map_err(|error| error.to_string())?;
+        compiler.open_file(ROOT)?;
         Ok(Self(compiler.descriptor_pool().get_file_by_name(ROOT).expect("the file was compiled")))
     }
 
@@ -42,10 +42,10 @@ impl ProtobufSchema {
 }
 
 impl Schema for ProtobufSchema {
-    fn decode(&self, mut payload: &[u8], part: RecordPart) -> Result<Document, String> {
+    fn decode(&self, mut payload: &[u8], part: RecordPart) -> Result<Document, ClientError> {
         let descriptor = self.read_message_type(&mut payload).ok_or("the payload names no message of the schema")?;
         let type_name = Some(descriptor.full_name().to_owned());
-        let message = DynamicMessage::decode(descriptor, payload).map_err(|error| error.to_string())?;
+        let message = DynamicMessage::decode(descriptor, payload)?;
         let session_json = (part == RecordPart::Key).then(|| message_json(&message, part)).transpose()?;
         Ok(Document { json: message_json(&message, RecordPart::Value)?, session_json, type_name })
     }

@@ -17,7 +17,7 @@ use sprag_postgres::{
     scratch::{Layout, Scratch, ScratchError, ScratchTables},
 };
 use sprag_runtime::Registry;
-use sprag_scenarios::Project;
+use sprag_scenarios::{Project, ProjectError};
 use sprag_worker::EndpointConfig;
 use tokio::{
     runtime::Runtime,
@@ -145,19 +145,19 @@ impl Project for OnPostgres<'_> {
         self.sandbox.schedules()
     }
 
-    async fn prepare(&self, engine: &Engine) -> Result<(), String> {
-        HostEngine::Embedded(engine.clone()).declare(&self.sandbox.config).await.map_err(|failure| failure.text)
+    async fn prepare(&self, engine: &Engine) -> Result<(), ProjectError> {
+        HostEngine::Embedded(engine.clone()).declare(&self.sandbox.config).await.map_err(|failure| failure.text.into())
     }
 
-    async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, String> {
+    async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, ProjectError> {
         self.sandbox.endpoints(engine).await
     }
 
-    async fn postgres(&self) -> Result<Option<ScratchTables>, String> {
+    async fn postgres(&self) -> Result<Option<ScratchTables>, ProjectError> {
         let scratch = Arc::clone(&self.server.scratch);
         let layout = self.layout.clone();
         let created = self.server.runtime.spawn(async move { scratch.lock().await.recreate(layout).await });
-        let empty = created.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        empty.migrate(&self.migrations).await.map(Some).map_err(|error| error.to_string())
+        let empty = created.await??;
+        Ok(Some(empty.migrate(&self.migrations).await?))
     }
 }

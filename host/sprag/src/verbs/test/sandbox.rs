@@ -15,7 +15,7 @@ use sprag_core::{ids::EntityName, limits::Violation, message::Message, retry::Ji
 use sprag_embedded::{Engine, FilterSpec, Tier};
 use sprag_macros::async_trait;
 use sprag_runtime::{Destinations, Registry, ResolvedDestination, watch::Roster};
-use sprag_scenarios::{Project, Variables};
+use sprag_scenarios::{Project, ProjectError, Variables};
 use sprag_worker::EndpointConfig;
 
 /// Locks expire in real time, so they get the longest duration that the engine allows.
@@ -240,16 +240,16 @@ impl Project for Sandbox {
         &self.config.schedules
     }
 
-    async fn prepare(&self, engine: &Engine) -> Result<(), String> {
+    async fn prepare(&self, engine: &Engine) -> Result<(), ProjectError> {
         for target in &self.migrations {
             target.apply_quietly(engine).await.map_err(|failure| {
                 format!("{}\nscenarios use SQLite; NAME.sqlite.sql replaces NAME.sql there", failure.text)
             })?;
         }
-        HostEngine::Embedded(engine.clone()).declare(&self.config).await.map_err(|failure| failure.text)
+        HostEngine::Embedded(engine.clone()).declare(&self.config).await.map_err(|failure| failure.text.into())
     }
 
-    async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, String> {
+    async fn endpoints(&self, engine: &Engine) -> Result<Vec<EndpointConfig>, ProjectError> {
         let parts = Resources::build(
             &HostEngine::Embedded(engine.clone()),
             sprag_store::membership::Membership::generate(),

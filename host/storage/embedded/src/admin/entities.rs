@@ -509,37 +509,45 @@ fn remove(tx: &Tx<'_>, gone: &[EntityIndex]) -> Result<(), Stop> {
     Ok(())
 }
 
+/// Why the entities cannot be read from the engine's file.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Sqlite(#[from] rusqlite::Error),
+    #[error("entity {name}: {source}")]
+    Entity { name: String, source: Box<dyn std::error::Error + Send + Sync> },
+}
+
 /// The topology, from the file.
-pub(crate) fn load(connection: &rusqlite::Connection) -> Result<Topology, String> {
-    let text = |error: rusqlite::Error| error.to_string();
+pub(crate) fn load(connection: &rusqlite::Connection) -> Result<Topology, LoadError> {
     let mut entities = Vec::new();
-    let mut statement = connection
-        .prepare("SELECT id, name, spec, declared, created_at, updated_at FROM entity ORDER BY id")
-        .map_err(text)?;
-    let mut rules =
-        connection.prepare("SELECT spec, created_at FROM rule WHERE entity = ?1 ORDER BY name").map_err(text)?;
-    let mut rows = statement.query([]).map_err(text)?;
-    while let Some(row) = rows.next().map_err(text)? {
-        let name: String = row.get(1).map_err(text)?;
-        let wrong = |error: &dyn std::fmt::Display| format!("entity {name}: {error}");
-        let spec = |column: usize| -> Result<Option<EntitySpec>, String> {
-            let json: Option<String> = row.get(column).map_err(text)?;
-            json.map(|json| serde_json::from_str(&json).map_err(|error| wrong(&error))).transpose()
+    let mut statement =
+        connection.prepare("SELECT id, name, spec, declared, created_at, updated_at FROM entity ORDER BY id")?;
+    let mut rules = connection.prepare("SELECT spec, created_at FROM rule WHERE entity = ?1 ORDER BY name")?;
+    let mut rows = statement.query([])?;
+    while let Some(row) = rows.next()? {
+        let name: String = row.get(1)?;
+        let wrong = |source: Box<dyn std::error::Error + Send + Sync>| LoadError::Entity { name: name.clone(), source };
+        let spec = |column: usize| -> Result<Option<EntitySpec>, LoadError> {
+            let json: Option<String> = row.get(column)?;
+            json.map(|json| serde_json::from_str(&json).map_err(|error| wrong(error.into()))).transpose()
         };
-        let effective = spec(2)?.ok_or_else(|| wrong(&"it has no settings"))?;
-        let mut entity = Entity::new(effective, Timestamp(row.get(4).map_err(text)?));
-        entity.id = row.get(0).map_err(text)?;
+        let effective = spec(2)?.ok_or_else(|| wrong("it has no settings".into()))?;
+        let mut entity = Entity::new(effective, Timestamp(row.get(4)?));
+        entity.id = row.get(0)?;
         entity.declared = spec(3)?;
-        entity.updated_at = Timestamp(row.get(5).map_err(text)?);
+        entity.updated_at = Timestamp(row.get(5)?);
         let last_use = "SELECT value FROM counter WHERE name = 'accessed:' || ?1";
-        if let Some(last) = connection.query_row(last_use, [entity.id], |row| row.get(0)).optional().map_err(text)? {
+        if let Some(last) = connection.query_row(last_use, [entity.id], |row| row.get(0)).optional()? {
             entity.live.remember(Timestamp(last));
         }
-        let mut found = rules.query([entity.id]).map_err(text)?;
-        while let Some(row) = found.next().map_err(text)? {
-            let (json, at): (String, i64) = (row.get(0).map_err(text)?, row.get(1).map_err(text)?);
-            let rule: RuleSpec = serde_json::from_str(&json).map_err(|error| wrong(&error))?;
-            let compiled = rule.compile(Timestamp(at)).map_err(|error: FilterError| wrong(&error))?;
+        let mut found = rules.query([entity.id])?;
+        while let Some(row) = found.next()? {
+            let (json, at): (String, i64) = (row.get(0)?, row.get(1)?);
+            let rule: RuleSpec = serde_json::from_str(&json).map_err(|error| wrong(error.into()))?;
+            let compiled = rule.compile(Timestamp(at)).map_err(|error: FilterError| wrong(error.into()))?;
             entity.rules.push(compiled);
         }
         entities.push(entity);

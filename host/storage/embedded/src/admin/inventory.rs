@@ -5,7 +5,7 @@ use std::{fmt::Write as _, os::unix::ffi::OsStrExt as _, path::Path};
 use rusqlite::{Connection, OpenFlags};
 use sprag_entities::StoredEntity;
 
-use super::entities;
+use super::entities::{self, LoadError};
 use crate::{Engine, FILE, messages};
 
 impl Engine {
@@ -27,19 +27,22 @@ impl Engine {
 }
 
 /// Reads the entities that `select` accepts from a data directory, whether or not a host is using it. Changes nothing.
-pub fn read_inventory(directory: &Path, select: impl Fn(&StoredEntity) -> bool) -> Result<Vec<StoredEntity>, String> {
+pub fn read_inventory(
+    directory: &Path,
+    select: impl Fn(&StoredEntity) -> bool,
+) -> Result<Vec<StoredEntity>, LoadError> {
     let file = directory.join(FILE);
-    if !file.try_exists().map_err(|error| error.to_string())? {
+    if !file.try_exists()? {
         return Ok(Vec::new());
     }
-    let connection = open(&file).map_err(|error| error.to_string())?;
+    let connection = open(&file)?;
     let mut found = Vec::new();
     for entity in entities::load(&connection)?.entities {
         let stored = StoredEntity::new(entity.spec.clone(), entity.declared.is_some());
         found.extend(select(&stored).then_some((entity.id, stored)));
     }
     if !found.is_empty() {
-        count_messages(&connection, &mut found).map_err(|error| error.to_string())?;
+        count_messages(&connection, &mut found)?;
     }
     Ok(found.into_iter().map(|(_, stored)| stored).collect())
 }

@@ -61,7 +61,7 @@ impl StoppedEngine {
         if found < OLDEST_SCHEMA {
             return Err(bad_file(format!("its schema has version {found}; start a host on it once to migrate it")));
         }
-        let topology = entities::load(&connection).map_err(bad_file)?;
+        let topology = entities::load(&connection).map_err(|error| bad_file(error.to_string()))?;
         let mut skipped = Vec::new();
         for name in skipped_endpoints {
             let id = connection.query_row("SELECT id FROM endpoint WHERE name = ?1", [name], |row| row.get(0));
@@ -103,7 +103,7 @@ impl StoppedEngine {
         &self,
         table: &Table,
         columns: &[Column],
-        convert: impl Fn(&sql::Converter, ValueRef<'_>) -> std::result::Result<T, String>,
+        convert: impl Fn(&sql::Converter, ValueRef<'_>) -> std::result::Result<T, sql::ConvertError>,
         mut on_row: impl FnMut(u64, Vec<T>) -> Result<()>,
     ) -> Result<()> {
         let mut statement = self.connection.prepare(&tables::select_all(table)).map_err(unreadable)?;
@@ -128,7 +128,11 @@ impl StoppedEngine {
         Ok(())
     }
 
-    fn compare(&self, converter: &sql::Converter, stored: ValueRef<'_>) -> std::result::Result<Comparison, String> {
+    fn compare(
+        &self,
+        converter: &sql::Converter,
+        stored: ValueRef<'_>,
+    ) -> std::result::Result<Comparison, sql::ConvertError> {
         let Some(after) = converter.changed(stored)? else {
             return Ok(if stored == ValueRef::Null { Comparison::Null } else { Comparison::Kept });
         };
@@ -136,7 +140,7 @@ impl StoppedEngine {
         if let ValueRef::Real(number) = stored {
             let sql = "SELECT CAST(?1 AS REAL) = ?2";
             let is_same = self.connection.query_row(sql, (&after, number), |row| row.get(0));
-            if is_same.map_err(|error| error.to_string())? {
+            if is_same? {
                 return Ok(Comparison::Kept);
             }
         }

@@ -14,4 +14,4 @@ pub(crate) mod transaction;
 mod typed;
 
 pub(crate) use migrations::history as migration_history;
-pub(crate) use typed::{Converter, stored_text};
+pub(crate) use typed::{ConvertError, Converter, stored_text};

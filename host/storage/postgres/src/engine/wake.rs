@@ -144,11 +144,15 @@ impl Hints {
         }
     }
 
-    async fn listen(&self, connections: &Connections, backoff: &mut Backoff) -> Result<(), String> {
+    async fn listen(
+        &self,
+        connections: &Connections,
+        backoff: &mut Backoff,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         // With the lock on two connections, the loss of one does not look like the death of the host.
         let lock = hold_host_lock(connections.host_number());
         let listening = connections.dedicated(&format!("SET synchronous_commit = off; LISTEN sprag; {lock}")).await;
-        let Session { client, mut notifications } = listening.map_err(|error| error.to_string())?;
+        let Session { client, mut notifications } = listening?;
         let connection = connections.wrap(&client);
         let own = std::sync::OnceLock::new();
         let receive = async {
@@ -187,7 +191,7 @@ impl Hints {
             result = receive => result,
             result = send => result,
         };
-        result.map_err(|error| error.to_string())
+        Ok(result?)
     }
 }
 

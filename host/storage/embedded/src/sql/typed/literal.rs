@@ -1,12 +1,25 @@
 //! Converts stored values to PostgreSQL's input syntax.
 
 use rusqlite::types::ValueRef;
-use sprag_core::sql::Value;
+use sprag_core::sql::{StatementError, Value};
 
 use super::{
     changes, convert,
     types::{Kind, Type},
 };
+
+/// Why a stored value cannot be converted to its column's PostgreSQL type.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConvertError {
+    #[error("PostgreSQL cannot store the character U+0000")]
+    Nul,
+    #[error("it is not valid UTF-8")]
+    NotUtf8,
+    #[error(transparent)]
+    Value(#[from] StatementError),
+    #[error(transparent)]
+    Sqlite(#[from] rusqlite::Error),
+}
 
 /// Reads values as a typed statement would from a column of one PostgreSQL type.
 pub(crate) struct Converter {
@@ -42,33 +55,33 @@ impl Converter {
         declared == target || is_wider
     }
 
-    pub(crate) fn literal(&self, stored: ValueRef<'_>) -> Result<Option<String>, String> {
+    pub(crate) fn literal(&self, stored: ValueRef<'_>) -> Result<Option<String>, ConvertError> {
         match self.convert(stored)?.to_literal() {
-            Some(literal) if literal.contains('\0') => Err("PostgreSQL cannot store the character U+0000".to_owned()),
+            Some(literal) if literal.contains('\0') => Err(ConvertError::Nul),
             literal => Ok(literal.map(std::borrow::Cow::into_owned)),
         }
     }
 
     /// The text that PostgreSQL would return, if it is not the stored value.
-    pub(crate) fn changed(&self, stored: ValueRef<'_>) -> Result<Option<String>, String> {
+    pub(crate) fn changed(&self, stored: ValueRef<'_>) -> Result<Option<String>, ConvertError> {
         let value = self.convert(stored)?;
         if changes::is_kept(stored, &value, self.ty) {
             return Ok(None);
         }
-        convert::to_output(&value, self.ty).map(Some).map_err(|error| error.to_string())
+        Ok(Some(convert::to_output(&value, self.ty)?))
     }
 
-    fn convert(&self, stored: ValueRef<'_>) -> Result<Value, String> {
+    fn convert(&self, stored: ValueRef<'_>) -> Result<Value, ConvertError> {
         let is_binary = self.ty.scalar() == Some(Kind::Bytes) && matches!(stored, ValueRef::Blob(_));
         // `load` would replace the invalid bytes.
         if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = stored
             && !is_binary
             && str::from_utf8(bytes).is_err()
         {
-            return Err("it is not valid UTF-8".to_owned());
+            return Err(ConvertError::NotUtf8);
         }
-        let value = convert::load(stored, self.ty).map_err(|error| error.to_string())?;
+        let value = convert::load(stored, self.ty)?;
         // The server would refuse most of these too, but only after the whole table has been sent.
-        convert::constrain(value, self.ty, false).map_err(|error| error.to_string())
+        Ok(convert::constrain(value, self.ty, false)?)
     }
 }

@@ -39,7 +39,10 @@ use sqlparser::{
 };
 
 pub(super) use self::functions::register;
-pub(crate) use self::{changes::stored_text, literal::Converter};
+pub(crate) use self::{
+    changes::stored_text,
+    literal::{ConvertError, Converter},
+};
 use self::{
     error::{Result, failure, from_sqlite, refusal, unsupported},
     translator::Translator,
