@@ -10,7 +10,8 @@
 //! | Commands | `messages`, on `writer` |
 //! | State in memory | `memory`, `index` |
 //!
-//! Only the writer writes. A caller gets a result, and the index learns of a message, only after the commit.
+//! Only the writer writes. A caller gets a result, and the index learns of a message, only after the commit. The
+//! writer runs on its own thread, or as a Tokio task under `Options::inline`.
 
 mod actions;
 mod admin;
@@ -60,7 +61,7 @@ use sprag_store::{codec, decision};
 pub use admin::backup::{Beside, Present, RestoreError, restore};
 pub use admin::entities::{EntityCounts, EntityView, RuleView};
 pub use admin::history::HistoryCursor;
-pub use admin::inventory::read_inventory;
+pub use admin::{entities::LoadError, inventory::read_inventory};
 pub use engine::{Engine, FILE};
 pub use export::StoppedEngine;
 pub use memory::capacity::{Capacity, FULL_ADVICE, Usage};

@@ -1,4 +1,6 @@
 //! Handlers' SQL and migrations in the engine's own file.
+//!
+//! `typed` translates PostgreSQL's SQL for SQLite.
 
 mod guard;
 mod handlers;
@@ -12,4 +14,4 @@ pub(crate) mod transaction;
 mod typed;
 
 pub(crate) use migrations::history as migration_history;
-pub(crate) use typed::{Converter, stored_text};
+pub(crate) use typed::{ConvertError, Converter, stored_text};
