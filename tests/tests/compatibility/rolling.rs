@@ -19,7 +19,7 @@ use sprag_tests::{
 };
 
 use super::fixtures::{Release, next_number, read, released_command};
-use crate::workflows::provider::Provider;
+use crate::services::workflows::provider::Provider;
 
 #[test]
 #[ignore = "needs the binary of release 0.4.0"]

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use sprag_tests::host::{PATIENCE, until};
 
 use super::cluster::{Binary, Cluster};
-use crate::compatibility::{
+use crate::core::compatibility::{
     fixtures::next_number,
     interruption::{embedded_number, kill_embedded_insert, kill_stalled, migrate_without_host, stall_postgres_writes},
 };

@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 use sprag_tests::host::{Ended, Host, PATIENCE, Place, until, until_none_is_left};
 
 use crate::{
-    compatibility::{
+    core::compatibility::{
         fixtures::{Postgres, Release, read, released_command},
         operator::assert_includes,
         sessions::wait_for_labels,
     },
-    workflows::provider::Provider,
+    services::workflows::provider::Provider,
 };
 
 const ADDED_CONFIG: &str = r#"

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::cluster::{Binary, Cluster};
-use crate::compatibility::{fixtures::next_number, sessions::wait_for_labels};
+use crate::core::compatibility::{fixtures::next_number, sessions::wait_for_labels};
 
 #[test]
 #[ignore = "needs the binary of release 0.4.0"]

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use sprag_tests::host::Place;
 use tokio::{net::TcpListener, runtime::Runtime};
 
-use crate::compatibility::fixtures::read;
+use crate::core::compatibility::fixtures::read;
 
 /// Pairs of `SESSION/STEP` and idempotency key.
 pub(super) type Requests = Vec<(String, String)>;
