@@ -1,5 +1,8 @@
 //! The suite that every transport passes, on the alternative client.
 
+// With `required-features` instead, Cargo would refuse `--test '*'`.
+#![cfg(feature = "azservicebus")]
+
 mod support;
 
 use std::sync::Arc;
