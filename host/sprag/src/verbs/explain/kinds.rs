@@ -51,6 +51,6 @@ pub(super) fn describe(query: &str) -> Option<String> {
 fn describe_name(name: &str) -> Option<String> {
     GROUPS.iter().find_map(|group| {
         let Kind { name, meaning, advice } = group.kinds.iter().find(|kind| kind.name.eq_ignore_ascii_case(name))?;
-        Some(format!("# {name}\n\n{meaning}\n\n{advice}\n\nSee docs/{}.", group.page))
+        Some(format!("# {name}\n\n{meaning}\n\n{advice}\n\n{}: see docs/{}.", group.title, group.page))
     })
 }
