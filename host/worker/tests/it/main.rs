@@ -66,7 +66,7 @@ mod waiting;
 mod warnings;
 mod world;
 
-use self::core::{simulation, workflows};
+use self::core::simulation;
 
 #[path = "."]
 mod core {
