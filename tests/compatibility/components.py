@@ -1,4 +1,4 @@
-"""Builds handlers with a release's own SDKs, into the directory `handlers`."""
+"""Creates projects with a release's own SDKs, and builds them into the directory `handlers`."""
 
 import json
 import os
@@ -26,15 +26,21 @@ def build_orders(sprag: Path) -> None:
     run(sprag, "build", "orders", "--out", "handlers")
 
 
-def build_checkout(sprag: Path, language: str) -> Path:
-    # With the imports of guests/workflows, the tests find JavaScript's native code in their cache. Python's is compiled
-    # again, because each preparation of that interpreter leaves a different address in a global variable.
-    run(sprag, "new", "checkout", "--lang", language, "--with", "state,config,http")
-    entry = Path("checkout", ENTRY_FILES[language])
-    shutil.copyfile(HERE / "checkout" / entry.name, entry)
-    if language == "rust":
-        configure_cargo()
-        features = ("--no-default-features", "--features=thread_rng")
-        run("cargo", "add", "--quiet", "--manifest-path=checkout/Cargo.toml", "rand@0.10", *features)
+def build_checkout(sprag: Path) -> Path:
+    configure_cargo()
+    run(sprag, "new", "checkout", "--lang", "rust", "--with", "state,config,http")
+    shutil.copyfile(HERE / "checkout/lib.rs", "checkout/src/lib.rs")
+    features = ("--no-default-features", "--features=thread_rng")
+    run("cargo", "add", "--quiet", "--manifest-path=checkout/Cargo.toml", "rand@0.10", *features)
     run(sprag, "build", "checkout", "--out", "handlers")
     return Path("handlers/checkout.wasm").resolve()
+
+
+def create_approval(sprag: Path, language: str) -> None:
+    """Creates the project `approval`, without building it."""
+    # With the imports of guests/workflows, the tests find the prepared interpreter and its native code in their caches.
+    run(sprag, "new", "approval", "--lang", language, "--with", "state,config,http")
+    entry = Path("approval", ENTRY_FILES[language])
+    shutil.copyfile(HERE / "approval" / entry.name, entry)
+    if language == "rust":
+        run("cargo", "add", "--quiet", "--manifest-path=approval/Cargo.toml", "futures@0.3", "--no-default-features")

@@ -8,8 +8,6 @@ from pathlib import Path
 
 from release import psql, run
 
-# Sprag stores a component in values of this size.
-CHUNK_BYTES = 512 << 10
 STORE = """
 [store.main]
 kind = "postgres"
@@ -32,34 +30,20 @@ def temporary_database() -> Iterator[None]:
         psql("DROP ROLE fixture_handlers")
 
 
-def configure_postgres(embedded_configuration: Path) -> None:
-    """Writes sprag.toml and database.txt."""
+def configure_postgres(sprag: Path, embedded_configuration: Path) -> None:
+    """Writes sprag.toml and database.txt, and creates Sprag's tables."""
     configuration = embedded_configuration.read_text().replace("embedded", "main") + STORE
     if "sql:main" in configuration:
         configuration += 'sql_role = "fixture_handlers"\n'
     Path("sprag.toml").write_text(configuration)
     url = "postgres://{PGUSER}:{PGPASSWORD}@{PGHOST}:{PGPORT}/{PGDATABASE}?sslmode=disable"
     Path("database.txt").write_text(url.format_map(os.environ))
+    # A host would create them while the clock is shifted, and bind a column's default to that temporary function.
+    Path("schema.sql").write_text(run(sprag, "schema", "main"))
+    run("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--file=schema.sql")
 
 
 def write_dump() -> None:
     dump = run("pg_dump", "--inserts", "--no-owner")
     # The tests load the dump without psql, so psql's backslash commands are removed.
     Path("dump.sql").write_text(re.sub(r"^\\.*\n", "", dump, flags=re.MULTILINE))
-
-
-def split_component_from_dump(component: bytes, directory: Path) -> None:
-    """Moves the component's rows to component.sql, in order, with `$1` in place of each chunk of component.wasm.
-
-    The dump has the bytes in hexadecimal, which xz would not recognize as a copy of those in the embedded engine.
-    """
-    lines = (directory / "dump.sql").read_text().splitlines(keepends=True)
-    inserts = []
-    for start in range(0, len(component), CHUNK_BYTES):
-        literal = f"'\\x{component[start : start + CHUNK_BYTES].hex()}'"
-        [line] = [line for line in lines if literal in line]
-        lines.remove(line)
-        inserts.append(line.replace(literal, "$1"))
-    (directory / "dump.sql").write_text("".join(lines))
-    (directory / "component.sql").write_text("".join(inserts))
-    (directory / "component.wasm").write_bytes(component)

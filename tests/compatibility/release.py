@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -83,24 +83,13 @@ def shifted_database_clock(seconds: int) -> Iterator[None]:
 
 
 @contextmanager
-def running_host(sprag: Path, year: int, outages: Sequence[str] = ()) -> Iterator[Host]:
-    """Runs a host whose clock, like the database's, starts on 1 January of `year`.
-
-    `outages` names the handlers that simulate an outage.
-    """
-    shift = int(datetime(year, 1, 1, tzinfo=UTC).timestamp() - time.time())
-    run("cc", "-shared", "-fPIC", "-o", "shifted_clock.so", Path(__file__).with_name("shifted_clock.c"))
-    variables = {
-        "LD_PRELOAD": "./shifted_clock.so",
-        "CLOCK_SHIFT": str(shift),
-        # As in tests/scripts/identity.sh.
-        "IDENTITY_ENDPOINT": "http://127.0.0.1:0/",
-        "IDENTITY_HEADER": "unused",
-        **{f"SPRAG_HANDLER__{handler.upper()}__CONFIG__OUTAGE": "yes" for handler in outages},
-    }
+def started_host(sprag: Path, variables: Mapping[str, str]) -> Iterator[Host]:
+    """Runs a host with these additional environment variables."""
+    # As in tests/scripts/identity.sh.
+    identity = {"IDENTITY_ENDPOINT": "http://127.0.0.1:0/", "IDENTITY_HEADER": "unused"}
     host_file = Path(".sprag/host.json")
     host_file.unlink(missing_ok=True)
-    with shifted_database_clock(shift), subprocess.Popen([sprag, "run"], env=os.environ | variables) as process:
+    with subprocess.Popen([sprag, "run"], env={**os.environ, **identity, **variables}) as process:
         try:
             wait_until("the host to start", lambda: host_file.exists() or process.poll() is not None)
             if process.returncode is not None:
@@ -114,3 +103,20 @@ def running_host(sprag: Path, year: int, outages: Sequence[str] = ()) -> Iterato
                 sys.exit("the host did not stop cleanly")
         finally:
             process.kill()
+
+
+@contextmanager
+def running_host(sprag: Path, year: int, outages: Sequence[str] = ()) -> Iterator[Host]:
+    """Runs a host whose clock, like the database's, starts on 1 January of `year`.
+
+    `outages` names the handlers that simulate an outage.
+    """
+    shift = int(datetime(year, 1, 1, tzinfo=UTC).timestamp() - time.time())
+    run("cc", "-shared", "-fPIC", "-o", "shifted_clock.so", Path(__file__).with_name("shifted_clock.c"))
+    variables = {
+        "LD_PRELOAD": "./shifted_clock.so",
+        "CLOCK_SHIFT": str(shift),
+        **{f"SPRAG_HANDLER__{handler.upper()}__CONFIG__OUTAGE": "yes" for handler in outages},
+    }
+    with shifted_database_clock(shift), started_host(sprag, variables) as host:
+        yield host

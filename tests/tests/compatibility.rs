@@ -1,13 +1,16 @@
 //! Data, components and names of earlier releases still work. `tests/compatibility/generate` recorded them.
 
 mod calls;
+mod connector;
 mod effects;
 mod fixtures;
 mod indexes;
 mod interface;
 mod interruption;
+mod jobs;
 mod moving;
 mod operator;
+mod projects;
 mod rolling;
 mod schedules;
 mod sessions;
@@ -83,6 +86,13 @@ fn resume_orders_and_calls(release: Release, place: &Place, store: &str) -> Host
     host
 }
 
+fn resume_from_moved_backup(release: Release) {
+    let place = release.unpack("backup");
+    place.sprag(&["restore", "backup.db"]).done();
+    let _postgres = moving::move_to_postgres(&place);
+    resume_orders_and_calls(release, &place, "embedded");
+}
+
 #[test]
 fn work_resumes_from_a_released_data_directory() {
     resume_0_1_0(&interrupted_directory(Release::V0_1));
@@ -98,21 +108,6 @@ fn work_resumes_from_released_postgresql_tables() {
 #[test]
 fn work_resumes_from_a_0_2_0_data_directory() {
     resume_0_2_0(&interrupted_directory(Release::V0_2), "embedded");
-}
-
-#[test]
-fn work_resumes_after_moving_a_0_1_0_data_directory() {
-    let place = Release::V0_1.unpack("embedded");
-    let _postgres = moving::move_to_postgres(&place);
-    resume_0_1_0(&place);
-}
-
-#[test]
-fn work_resumes_after_moving_a_0_2_0_data_directory() {
-    let place = Release::V0_2.unpack("embedded");
-    let _postgres = moving::move_to_postgres(&place);
-    // The handler keeps the store's old name.
-    resume_0_2_0(&place, "embedded");
 }
 
 #[test]
@@ -146,14 +141,6 @@ fn work_resumes_from_a_0_3_0_data_directory() {
 }
 
 #[test]
-fn work_resumes_after_restoring_and_moving_a_0_3_0_backup() {
-    let place = Release::V0_3.unpack("backup");
-    place.sprag(&["restore", "backup.db"]).done();
-    let _postgres = moving::move_to_postgres(&place);
-    resume_orders_and_calls(Release::V0_3, &place, "embedded");
-}
-
-#[test]
 fn work_resumes_from_a_0_3_0_postgresql_engine() {
     let place = Release::V0_3.unpack("postgres");
     let _postgres = interrupted_database(&place);
@@ -166,16 +153,55 @@ fn work_resumes_from_a_0_4_0_data_directory() {
 }
 
 #[test]
-fn work_resumes_after_restoring_and_moving_a_0_4_0_backup() {
-    let place = Release::V0_4.unpack("backup");
-    place.sprag(&["restore", "backup.db"]).done();
-    let _postgres = moving::move_to_postgres(&place);
-    resume_orders_and_calls(Release::V0_4, &place, "embedded");
-}
-
-#[test]
 fn work_resumes_from_a_0_4_0_postgresql_engine() {
     let place = Release::V0_4.unpack("postgres");
     let _postgres = interrupted_database(&place);
     resume_orders_and_calls(Release::V0_4, &place, "main").outcome("sql-1", "completed");
+}
+
+/// The schema has not changed since 0.5.0, so there is no migration to interrupt.
+#[test]
+fn work_resumes_from_a_0_5_0_data_directory() {
+    resume_orders_and_calls(Release::V0_5, &Release::V0_5.unpack("embedded"), "embedded");
+}
+
+#[test]
+fn work_resumes_after_restoring_and_moving_a_0_5_0_backup() {
+    resume_from_moved_backup(Release::V0_5);
+}
+
+#[test]
+fn work_resumes_from_a_0_5_0_postgresql_engine() {
+    let place = Release::V0_5.unpack("postgres");
+    let _postgres = Postgres::restore(&place);
+    resume_orders_and_calls(Release::V0_5, &place, "main").outcome("sql-1", "completed");
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    fn work_resumes_after_moving_a_0_1_0_data_directory() {
+        let place = Release::V0_1.unpack("embedded");
+        let _postgres = moving::move_to_postgres(&place);
+        resume_0_1_0(&place);
+    }
+
+    #[test]
+    fn work_resumes_after_moving_a_0_2_0_data_directory() {
+        let place = Release::V0_2.unpack("embedded");
+        let _postgres = moving::move_to_postgres(&place);
+        // The handler keeps the store's old name.
+        resume_0_2_0(&place, "embedded");
+    }
+
+    #[test]
+    fn work_resumes_after_restoring_and_moving_a_0_3_0_backup() {
+        resume_from_moved_backup(Release::V0_3);
+    }
+
+    #[test]
+    fn work_resumes_after_restoring_and_moving_a_0_4_0_backup() {
+        resume_from_moved_backup(Release::V0_4);
+    }
 }

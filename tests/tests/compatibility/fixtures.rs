@@ -18,6 +18,7 @@ pub(super) enum Release {
     V0_2,
     V0_3,
     V0_4,
+    V0_5,
 }
 
 pub(super) fn fixture(name: &str) -> PathBuf {
@@ -53,7 +54,7 @@ pub(super) fn released_command(place: &Place, arguments: &[&str]) -> Command {
 }
 
 impl Release {
-    pub(super) const ALL: [Self; 4] = [Self::V0_1, Self::V0_2, Self::V0_3, Self::V0_4];
+    pub(super) const ALL: [Self; 5] = [Self::V0_1, Self::V0_2, Self::V0_3, Self::V0_4, Self::V0_5];
 
     fn file(self, name: &str) -> PathBuf {
         let version = match self {
@@ -61,6 +62,7 @@ impl Release {
             Self::V0_2 => "0.2.0",
             Self::V0_3 => "0.3.0",
             Self::V0_4 => "0.4.0",
+            Self::V0_5 => "0.5.0",
         };
         fixture(version).join(name)
     }
@@ -85,6 +87,21 @@ impl Release {
     pub(super) fn unpack_workflows(self, language: &str, storage: &str) -> Place {
         let place = Place::new("", &[]);
         self.extract(&format!("workflows-{language}.tar.xz"), &["--strip-components=1", storage], &place);
+        place
+    }
+
+    /// A directory with the handler `orders`, and the data of `jobs` or `servicebus` on `embedded` or `postgres`.
+    pub(super) fn unpack_part(self, part: &str, engine: &str) -> Place {
+        let place = Place::new("", &[]);
+        self.extract("handlers.tar.gz", &["handlers/orders.wasm"], &place);
+        self.extract(&format!("{part}.tar.xz"), &["--strip-components=1", engine], &place);
+        place
+    }
+
+    /// A directory with the source of the project `approval`, and its running workflows without their component.
+    pub(super) fn unpack_project(self, language: &str) -> Place {
+        let place = Place::new("", &[]);
+        self.extract(&format!("project-{language}.tar.xz"), &[], &place);
         place
     }
 
@@ -128,7 +145,8 @@ impl Postgres {
         postgres
     }
 
-    /// Inserts the rows that `split_component_from_dump` in `database.py` took out of the dump.
+    /// The dumps of 0.4.0's workflows omit the component, because xz would not recognise its hexadecimal copy.
+    /// `component.sql` has those rows in order, with `$1` in place of each chunk of `component.wasm`.
     pub(super) fn restore_component(&self, place: &Place) {
         const CHUNK_BYTES: usize = 512 << 10;
         let component = fs::read(place.path().join("component.wasm")).expect("a recorded component");

@@ -69,7 +69,7 @@ fn released_configuration_keys_are_accepted() {
 
 #[test]
 fn released_routes_are_served() {
-    let place = Release::V0_4.unpack("embedded");
+    let place = Release::V0_5.unpack("embedded");
     let host = place.run();
     let file: Value = serde_json::from_slice(&fs::read(place.path().join(".sprag/host.json")).unwrap()).unwrap();
     let authorization = format!("Bearer {}", file["token"].as_str().unwrap());
@@ -86,7 +86,7 @@ fn released_routes_are_served() {
 
 #[test]
 fn released_metrics_keep_their_names_and_types() {
-    let place = Release::V0_4.unpack("embedded");
+    let place = Release::V0_5.unpack("embedded");
     let host = place.run();
     // Some metrics appear only after a message has been processed.
     host.send("orders", &[json!({ "id": "new", "session": "new", "type": "Order", "body": { "label": "1" } })]);

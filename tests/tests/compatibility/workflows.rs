@@ -1,4 +1,4 @@
-//! The workflows that `workflows.py` left in the data of 0.4.0 finish on the component that 0.4.0 built and stored.
+//! The workflows that `workflows.py` left in a release's data finish on the component that it built and stored.
 //!
 //! A step returns the provider's response, which was `old NAME` during the recording and is `new NAME` now. A
 //! workflow's result therefore shows which of its steps came from the journal.
@@ -64,7 +64,7 @@ fn detail(host: &Host, session: &str) -> Value {
     host.get(&format!("/api/workflows/detail?session={session}"))
 }
 
-fn wait_for_status(host: &Host, session: &str, status: &str) -> Value {
+pub(super) fn wait_for_status(host: &Host, session: &str, status: &str) -> Value {
     until(&format!("the workflow {session} is {status}"), PATIENCE, || {
         let workflow = detail(host, session);
         (workflow["status"] == status).then_some(workflow)
@@ -185,34 +185,31 @@ fn resume(place: &Place, provider: &Provider) {
     check_steps_run_one_at_a_time(&host, provider);
 }
 
-fn resume_from_data_directory(language: &str) {
-    let place = Release::V0_4.unpack_workflows(language, "embedded");
+fn resume_from_data_directory(release: Release, language: &str) {
+    let place = release.unpack_workflows(language, "embedded");
     resume(&place, &Provider::start(&place));
 }
 
-fn resume_from_moved_backup(language: &str) {
-    let place = Release::V0_4.unpack_workflows(language, "backup");
+fn resume_from_moved_backup(release: Release, language: &str) {
+    let place = release.unpack_workflows(language, "backup");
     let provider = Provider::start(&place);
     place.sprag(&["restore", "backup.db"]).done();
     let _postgres = move_to_postgres(&place);
     resume(&place, &provider);
 }
 
-fn resume_from_postgresql(language: &str) {
-    let place = Release::V0_4.unpack_workflows(language, "postgres");
+fn resume_from_postgresql(release: Release, language: &str) {
+    let place = release.unpack_workflows(language, "postgres");
     let postgres = Postgres::restore(&place);
-    postgres.restore_component(&place);
+    if release == Release::V0_4 {
+        postgres.restore_component(&place);
+    }
     resume(&place, &Provider::start(&place));
 }
 
 #[test]
 fn rust_resumes_from_a_0_4_0_data_directory() {
-    resume_from_data_directory("rust");
-}
-
-#[test]
-fn rust_resumes_after_restoring_and_moving_a_0_4_0_backup() {
-    resume_from_moved_backup("rust");
+    resume_from_data_directory(Release::V0_4, "rust");
 }
 
 #[test]
@@ -228,30 +225,54 @@ fn rust_resumes_from_a_0_4_0_postgresql_engine_after_a_kill_during_the_backfills
 
 #[test]
 fn javascript_resumes_from_a_0_4_0_data_directory() {
-    resume_from_data_directory("javascript");
+    resume_from_data_directory(Release::V0_4, "javascript");
 }
 
 #[test]
-fn javascript_resumes_after_restoring_and_moving_a_0_4_0_backup() {
-    resume_from_moved_backup("javascript");
+fn rust_resumes_from_a_0_5_0_data_directory() {
+    resume_from_data_directory(Release::V0_5, "rust");
 }
 
 #[test]
-fn javascript_resumes_from_a_0_4_0_postgresql_engine() {
-    resume_from_postgresql("javascript");
+fn rust_resumes_after_restoring_and_moving_a_0_5_0_backup() {
+    resume_from_moved_backup(Release::V0_5, "rust");
 }
 
 #[test]
-fn python_resumes_from_a_0_4_0_data_directory() {
-    resume_from_data_directory("python");
+fn rust_resumes_from_a_0_5_0_postgresql_engine() {
+    resume_from_postgresql(Release::V0_5, "rust");
 }
 
-#[test]
-fn python_resumes_after_restoring_and_moving_a_0_4_0_backup() {
-    resume_from_moved_backup("python");
-}
+mod soak {
+    use super::*;
 
-#[test]
-fn python_resumes_from_a_0_4_0_postgresql_engine() {
-    resume_from_postgresql("python");
+    #[test]
+    fn rust_resumes_after_restoring_and_moving_a_0_4_0_backup() {
+        resume_from_moved_backup(Release::V0_4, "rust");
+    }
+
+    #[test]
+    fn javascript_resumes_after_restoring_and_moving_a_0_4_0_backup() {
+        resume_from_moved_backup(Release::V0_4, "javascript");
+    }
+
+    #[test]
+    fn javascript_resumes_from_a_0_4_0_postgresql_engine() {
+        resume_from_postgresql(Release::V0_4, "javascript");
+    }
+
+    #[test]
+    fn python_resumes_from_a_0_4_0_data_directory() {
+        resume_from_data_directory(Release::V0_4, "python");
+    }
+
+    #[test]
+    fn python_resumes_after_restoring_and_moving_a_0_4_0_backup() {
+        resume_from_moved_backup(Release::V0_4, "python");
+    }
+
+    #[test]
+    fn python_resumes_from_a_0_4_0_postgresql_engine() {
+        resume_from_postgresql(Release::V0_4, "python");
+    }
 }

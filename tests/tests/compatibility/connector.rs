@@ -1,0 +1,49 @@
+//! The Service Bus connector's position that `connector.py` left in the data of 0.5.0.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use sprag_tests::host::{Host, Place};
+
+use super::fixtures::{Postgres, Release, read, read_json};
+
+/// Starts the recorded broker, and points the directory's configuration to it.
+fn start_broker(place: &Place) -> Host {
+    let directory = Place::of(&place.path().join("broker"));
+    let broker = directory.run();
+    let addresses: Value = read_json(&directory, ".sprag/host.json");
+    let amqp = addresses["amqp"].as_str().expect("an address");
+    let key = read(&directory.path().join("key.txt"));
+    let connection =
+        format!("Endpoint=sb://{amqp};SharedAccessKeyName=admin;SharedAccessKey={key};UseDevelopmentEmulator=true");
+    fs::write(place.path().join("connection.txt"), connection).expect("a writable directory");
+
+    let (_, port) = addresses["administration"].as_str().and_then(|it| it.rsplit_once(':')).expect("an address");
+    let configuration = place.path().join("sprag.toml");
+    fs::write(&configuration, read(&configuration).replace("ADMINISTRATION_PORT", port)).expect("a writable directory");
+    broker
+}
+
+/// Both the broker and the engine have message 3. Without an inbox, only the position keeps it from running twice.
+fn resume(place: &Place) {
+    let broker = start_broker(place);
+    assert_eq!(broker.items("/api/peek?entity=orders").len(), 1);
+    broker.send("orders", &[json!({ "id": "4", "session": "remote", "type": "Order", "body": { "label": "4" } })]);
+
+    let host = place.run();
+    place.sprag(&["endpoints", "resume", "orders"]).done();
+    host.outcome("4", "completed");
+    assert_eq!(host.get("/api/state/value?endpoint=orders&key=remote")["value"], r#"["1","2","3","4"]"#);
+}
+
+#[test]
+fn reading_resumes_from_a_0_5_0_data_directory() {
+    resume(&Release::V0_5.unpack_part("servicebus", "embedded"));
+}
+
+#[test]
+fn reading_resumes_from_a_0_5_0_postgresql_engine() {
+    let place = Release::V0_5.unpack_part("servicebus", "postgres");
+    let _postgres = Postgres::restore(&place);
+    resume(&place);
+}
