@@ -177,7 +177,7 @@ fn work_resumes_from_a_0_5_0_postgresql_engine() {
     resume_orders_and_calls(Release::V0_5, &place, "main").outcome("sql-1", "completed");
 }
 
-mod soak {
+mod variants {
     use super::*;
 
     #[test]

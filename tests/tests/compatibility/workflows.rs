@@ -224,11 +224,6 @@ fn rust_resumes_from_a_0_4_0_postgresql_engine_after_a_kill_during_the_backfills
 }
 
 #[test]
-fn javascript_resumes_from_a_0_4_0_data_directory() {
-    resume_from_data_directory(Release::V0_4, "javascript");
-}
-
-#[test]
 fn rust_resumes_from_a_0_5_0_data_directory() {
     resume_from_data_directory(Release::V0_5, "rust");
 }
@@ -243,7 +238,7 @@ fn rust_resumes_from_a_0_5_0_postgresql_engine() {
     resume_from_postgresql(Release::V0_5, "rust");
 }
 
-mod soak {
+mod variants {
     use super::*;
 
     #[test]
@@ -274,5 +269,14 @@ mod soak {
     #[test]
     fn python_resumes_from_a_0_4_0_postgresql_engine() {
         resume_from_postgresql(Release::V0_4, "python");
+    }
+}
+
+mod services {
+    use super::*;
+
+    #[test]
+    fn javascript_resumes_from_a_0_4_0_data_directory() {
+        resume_from_data_directory(Release::V0_4, "javascript");
     }
 }
