@@ -1,4 +1,4 @@
-"""Reading continues at the offsets that release 0.4.0 stored. tests/compatibility/offsets.py recorded them.
+"""Reading continues at the offsets that a release stored. tests/compatibility/offsets.py recorded them.
 
 Each test creates the recorded topic again, with the same records. Kafka gives it a random id, which replaces the id in
 the recording. The consumer group has no offsets, so a host can only get them from its engine.
@@ -16,7 +16,7 @@ from hosts import Host
 from java_client import record
 from servers import DIRECTORY, create_database, shared_kafka, sql
 
-RELEASE = Path(__file__).resolve().parents[1] / "compatibility/0.4.0"
+RELEASES = Path(__file__).resolve().parents[1] / "compatibility"
 # In the order of their partitions.
 KEYS = ["completed", "blocked", "queued", "empty"]
 
@@ -30,24 +30,43 @@ class Compatibility(unittest.TestCase):
         self.host = Host(DIRECTORY / self.id(), "")
         self.addCleanup(self.host.kill)
 
+    def test_reading_resumes_from_a_0_5_0_data_directory(self) -> None:
+        self.resume_from_data_directory("0.5.0")
+
+    def test_reading_resumes_from_a_0_5_0_postgresql_engine(self) -> None:
+        self.resume_from_postgresql("0.5.0")
+
+    def soak_reading_resumes_after_restoring_and_moving_a_0_5_0_backup(self) -> None:
+        self.resume_from_moved_backup("0.5.0")
+
     def test_reading_resumes_from_a_0_4_0_data_directory(self) -> None:
-        self.unpack("embedded")
+        self.resume_from_data_directory("0.4.0")
+
+    def soak_reading_resumes_from_a_0_4_0_postgresql_engine(self) -> None:
+        self.resume_from_postgresql("0.4.0")
+
+    def soak_reading_resumes_after_restoring_and_moving_a_0_4_0_backup(self) -> None:
+        self.resume_from_moved_backup("0.4.0")
+
+    def resume_from_data_directory(self, release: str) -> None:
+        self.unpack(release, "embedded")
         self.replace_topic_id(".sprag/engine.db")
         self.resume()
 
-    def soak_reading_resumes_after_restoring_and_moving_a_0_4_0_backup(self) -> None:
-        self.unpack("backup")
+    def resume_from_moved_backup(self, release: str) -> None:
+        self.unpack(release, "backup")
         self.replace_topic_id("backup.db")
         self.run_command("restore", "backup.db")
-        self.configure_postgres("moved")
+        self.configure_postgres(f"moved_{release.replace('.', '_')}")
         self.run_command("move")
         shutil.rmtree(self.host.directory / ".sprag")
         self.resume()
 
-    def test_reading_resumes_from_a_0_4_0_postgresql_engine(self) -> None:
-        self.unpack("postgres")
-        url = self.configure_postgres("released")
-        dump = (self.host.directory / "dump.sql").read_text().replace("fixture_handlers", "released")
+    def resume_from_postgresql(self, release: str) -> None:
+        self.unpack(release, "postgres")
+        name = f"released_{release.replace('.', '_')}"
+        url = self.configure_postgres(name)
+        dump = (self.host.directory / "dump.sql").read_text().replace("fixture_handlers", name)
         recorded_id = self.recorded["topic_id"].encode().hex()
         self.assertIn(recorded_id, dump)
         dump = dump.replace(recorded_id, self.topic_id.encode().hex())
@@ -56,7 +75,7 @@ class Compatibility(unittest.TestCase):
         self.resume()
 
     def soak_a_replaced_consumers_expired_offsets_stop_the_upgrade(self) -> None:
-        self.unpack("embedded")
+        self.unpack("0.4.0", "embedded")
         self.replace_topic_id(".sprag/engine.db")
         self.host.edit('"earliest"', '"committed"')
         self.java.produce("orders", [record("empty", "{}", partition=3)])
@@ -80,9 +99,11 @@ class Compatibility(unittest.TestCase):
         self.host.until("the queued record has run", lambda: self.labels()["queued"] == ["1", "2"])
 
     def extract(self, archive: str, *arguments: str) -> None:
-        subprocess.run(["tar", "-xf", RELEASE / archive, *arguments], cwd=self.host.directory, check=True)
+        file = RELEASES / self.release / archive
+        subprocess.run(["tar", "-xf", file, *arguments], cwd=self.host.directory, check=True)
 
-    def unpack(self, storage: str) -> None:
+    def unpack(self, release: str, storage: str) -> None:
+        self.release = release
         shutil.rmtree(self.host.directory / "handlers")
         self.extract("handlers.tar.gz", "handlers/orders.wasm")
         self.extract("kafka.tar.xz", "--strip-components=1", storage)
