@@ -51,7 +51,7 @@ def host_with_offsets(sprag: Path, handlers: Path) -> Iterator[Host]:
     with Cluster(Path.cwd()) as kafka, JavaClient(kafka.address, Path("java.log")) as java:
         java.create("orders", len(KEYS))
         java.produce("orders", BEFORE_PAUSE)
-        with configured("BROKER", kafka.address), running_host(sprag, PAST, outages=["orders"]) as host:
+        with configured("broker.invalid:9092", kafka.address), running_host(sprag, PAST, outages=["orders"]) as host:
             wait_for_outcomes(host, completed=6, failed=1, deferred=1)
             run(sprag, "endpoints", "pause", "orders", "--reason", "upgrade")
             java.produce("orders", AFTER_PAUSE)

@@ -101,7 +101,7 @@ class Compatibility(unittest.TestCase):
     def extract(self, archive: str, *arguments: str) -> None:
         file = RELEASES / self.release / archive
         subprocess.run(["tar", "-xf", file, *arguments], cwd=self.host.directory, check=True)
-
+        self.host.edit("BROKER" if self.release == "0.4.0" else "broker.invalid:9092", self.kafka.address)
     def unpack(self, release: str, storage: str) -> None:
         self.release = release
         shutil.rmtree(self.host.directory / "handlers")
