@@ -56,15 +56,17 @@ test_services() {
   local status=0
   nextest services "${test_programs[@]}" -E "$service_tests" || status=$?
   # All test binaries are compiled now.
-  list_all_tests --message-format json | tests/scripts/find-targets --check
+  list_all_tests | tests/scripts/find-targets --check
   tests/scripts/planted-bugs --check
   return "$status"
 }
 
-# list_all_tests NEXTEST_OPTION...: one list of unit tests, and one of integration tests.
+# Prints a line of JSON with the unit tests, and one with the integration tests.
 list_all_tests() {
-  cargo nextest list --workspace --cargo-quiet "$@"
-  cargo nextest list --workspace --cargo-quiet "${test_programs[@]}" "$@"
+  local list=(cargo nextest list --workspace --cargo-quiet --message-format json)
+  "${list[@]}"
+  echo
+  "${list[@]}" "${test_programs[@]}"
 }
 
 # Separate Cargo workspaces.
