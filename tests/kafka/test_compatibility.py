@@ -101,13 +101,13 @@ class Compatibility(unittest.TestCase):
     def extract(self, archive: str, *arguments: str) -> None:
         file = RELEASES / self.release / archive
         subprocess.run(["tar", "-xf", file, *arguments], cwd=self.host.directory, check=True)
-        self.host.edit("BROKER" if self.release == "0.4.0" else "broker.invalid:9092", self.kafka.address)
+
     def unpack(self, release: str, storage: str) -> None:
         self.release = release
         shutil.rmtree(self.host.directory / "handlers")
         self.extract("handlers.tar.gz", "handlers/orders.wasm")
         self.extract("kafka.tar.xz", "--strip-components=1", storage)
-        self.host.edit("BROKER", self.kafka.address)
+        self.host.edit("BROKER" if release == "0.4.0" else "broker.invalid:9092", self.kafka.address)
         self.recorded = json.loads((self.host.directory / "recorded.json").read_text())
         self.java.produce("orders", self.recorded["records"])
 
