@@ -74,9 +74,10 @@ pub(super) const DELIVERY: Group = Group {
     kinds: &[
         Kind {
             name: "no-handler",
-            meaning: "No handler accepts the message's type. In JavaScript, a workflow's signal also fails this way on \
-                      an endpoint without sessions.",
-            advice: "Deploy a handler that claims the type and resubmit the event, or skip it.",
+            meaning: "No handler accepts the message's type. A workflow's signal also fails this way on an endpoint \
+                      without sessions.",
+            advice: "Deploy a handler that claims the type and resubmit the event, or skip it. Send signals to an \
+                     endpoint with sessions.",
         },
         Kind {
             name: "deliveries-exhausted",
@@ -96,8 +97,8 @@ pub(super) const DELIVERY: Group = Group {
         },
         Kind {
             name: "too-large-to-move",
-            meaning: "The message cannot be parked or retried, because its copy with Sprag's properties exceeds the \
-                      entity's size limit.",
+            meaning: "The message cannot be parked, or its retry or handoff deadline cannot be scheduled. The copy \
+                      with Sprag's properties exceeds the entity's size limit.",
             advice: "Resubmit the event with a smaller `--body`, or raise the entity's size limit.",
         },
         Kind {

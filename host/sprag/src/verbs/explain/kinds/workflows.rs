@@ -8,8 +8,8 @@ pub(super) const WORKFLOWS: Group = Group {
     kinds: &[
         Kind {
             name: "step-failing",
-            meaning: "A step has failed at least three times, and is still being retried. Only operators see this \
-                      kind.",
+            meaning: "A step has failed, and is still being retried. A workflow's timeline shows this kind from the \
+                      first failed try, and notifications from the third. Only operators see it.",
             advice: "Fix the cause in the step's error. The workflow continues when a try succeeds.",
         },
         Kind {
@@ -115,7 +115,7 @@ pub(super) const WORKFLOWS: Group = Group {
         },
         Kind {
             name: "bad-reply",
-            meaning: "The reply to a workflow's call is not valid JSON.",
+            meaning: "In JavaScript or Python, the reply to a workflow's call is not valid JSON.",
             advice: "Make the callee reply with JSON.",
         },
     ],
