@@ -97,12 +97,19 @@ fn assert_unchanged(host: &Host, recorded: &Recorded, session: &str) {
     assert_includes(&detail(host, session), &expected, session);
 }
 
-fn check_paused_workflows(host: &Host, recorded: &Recorded) {
-    let waiting = ["child", "early", "future", "interrupted", "long", "parent", "random", "signal", "timeout", "timer"];
+fn check_paused_workflows(release: Release, host: &Host, recorded: &Recorded) {
+    let mut waiting = vec!["child", "early", "future", "long", "parent", "random", "signal", "timeout", "timer"];
+    let mut running = Vec::new();
+    // Release 0.4.0 would have committed the signal of `interrupted` only with the step during which it was killed.
+    let (interrupted, waiting_for_approval) =
+        if release == Release::V0_4 { (&mut waiting, 6) } else { (&mut running, 5) };
+    interrupted.push("interrupted");
+    waiting.sort_unstable();
     assert_listed(
         host,
         &[
             ("waiting", &waiting),
+            ("running", &running),
             ("failing", &["join", "retrying"]),
             ("failed", &["failed"]),
             ("not-started", &["unstarted"]),
@@ -111,7 +118,7 @@ fn check_paused_workflows(host: &Host, recorded: &Recorded) {
     );
     assert_eq!(host.items("/api/workflows/failing")[0]["count"], 2);
     assert_eq!(host.items("/api/groups?outcome=failed")[0]["count"], 1);
-    assert_eq!(host.get("/api/workflows/counts?waiting_for=Approved")["total"], 6);
+    assert_eq!(host.get("/api/workflows/counts?waiting_for=Approved")["total"], waiting_for_approval);
     for session in recorded.workflows.keys() {
         assert_unchanged(host, recorded, session);
     }
@@ -165,29 +172,32 @@ fn check_commits(host: &Host) {
     }
 }
 
-/// If the steps of a join overlapped, the workflow would fail only after the second had sent its request.
-fn check_steps_run_one_at_a_time(host: &Host, provider: &Provider) {
+/// The first step of the join fails. With the SDK of 0.4.0, steps run one at a time, so the second sends no request.
+fn check_overlap_of_steps(release: Release, host: &Host, provider: &Provider) {
     let earlier = provider.requests().len();
     host.send("checkout", &[json!({ "session": "declined", "type": "Checkout", "body": ["join"] })]);
     until("the workflow has failed", PATIENCE, || host.items("/api/workflows?session=declined&status=failed").pop());
-    let steps = Vec::from_iter(provider.requests().into_iter().skip(earlier).map(|(step, _)| step));
-    assert_eq!(steps, ["declined/charge"]);
+    let mut steps = Vec::from_iter(provider.requests().into_iter().skip(earlier).map(|(step, _)| step));
+    steps.sort_unstable();
+    let expected: &[&str] =
+        if release == Release::V0_4 { &["declined/charge"] } else { &["declined/charge", "declined/reserve"] };
+    assert_eq!(steps, expected);
 }
 
-fn resume(place: &Place, provider: &Provider) {
+fn resume(release: Release, place: &Place, provider: &Provider) {
     let recorded: Recorded = read_json(place, "recorded.json");
     let host = place.run();
-    check_paused_workflows(&host, &recorded);
+    check_paused_workflows(release, &host, &recorded);
     unblock_workflows(place, &host);
     check_results(&host, &recorded);
     check_requests(&recorded.requests, &provider.requests());
     check_commits(&host);
-    check_steps_run_one_at_a_time(&host, provider);
+    check_overlap_of_steps(release, &host, provider);
 }
 
 fn resume_from_data_directory(release: Release, language: &str) {
     let place = release.unpack_workflows(language, "embedded");
-    resume(&place, &Provider::start(&place));
+    resume(release, &place, &Provider::start(&place));
 }
 
 fn resume_from_moved_backup(release: Release, language: &str) {
@@ -195,7 +205,7 @@ fn resume_from_moved_backup(release: Release, language: &str) {
     let provider = Provider::start(&place);
     place.sprag(&["restore", "backup.db"]).done();
     let _postgres = move_to_postgres(&place);
-    resume(&place, &provider);
+    resume(release, &place, &provider);
 }
 
 fn resume_from_postgresql(release: Release, language: &str) {
@@ -204,7 +214,7 @@ fn resume_from_postgresql(release: Release, language: &str) {
     if release == Release::V0_4 {
         postgres.restore_component(&place);
     }
-    resume(&place, &Provider::start(&place));
+    resume(release, &place, &Provider::start(&place));
 }
 
 #[test]
@@ -214,13 +224,14 @@ fn rust_resumes_from_a_0_4_0_data_directory() {
 
 #[test]
 fn rust_resumes_from_a_0_4_0_postgresql_engine_after_a_kill_during_the_backfills() {
-    let place = Release::V0_4.unpack_workflows("rust", "postgres");
+    let release = Release::V0_4;
+    let place = release.unpack_workflows("rust", "postgres");
     let postgres = Postgres::restore(&place);
     postgres.restore_component(&place);
     let provider = Provider::start(&place);
     migrate_without_host(&place, &postgres);
     kill_stalled(stall_postgres_writes(&place, &postgres, &[("sprag_failure", 0), ("sprag_workflow", 0)]), &postgres);
-    resume(&place, &provider);
+    resume(release, &place, &provider);
 }
 
 #[test]
