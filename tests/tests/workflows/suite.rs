@@ -20,6 +20,11 @@ fn python_passes_the_suite() {
     run_suite(&["workflows-python", "workflows-python-sql"], &["signals"], "steps/sequence.toml");
 }
 
+#[test]
+fn rust_passes_the_suite() {
+    run_suite(&["workflows-rust"], &["calls", "results", "waits"], "cancellation/child.toml");
+}
+
 /// CI repeats the scenario `with_faults` with duplicates and crashes. The soak repeats all of them.
 fn run_suite(components: &[&str], own_folders: &[&str], with_faults: &str) {
     let suite = Path::new(env!("CARGO_MANIFEST_DIR")).join("../guests/workflows");
@@ -68,13 +73,4 @@ fn run_scenarios(place: &Place, paths: &[PathBuf], options: &[&str]) {
     arguments.extend(paths.iter().map(|path| path.to_str().expect("the repository's path is UTF-8")));
     let ended = place.sprag(&arguments);
     assert_eq!(ended.code, Some(0), "{}{}", ended.stdout, ended.stderr);
-}
-
-mod variants {
-    use super::*;
-
-    #[test]
-    fn rust_passes_the_suite() {
-        run_suite(&["workflows-rust"], &["calls", "results", "waits"], "cancellation/child.toml");
-    }
 }
