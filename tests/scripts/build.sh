@@ -44,6 +44,11 @@ load_released_workflows() {
   "$sprag" check --config "$project/sprag.toml"
 }
 
+load_released_interpreters() {
+  load_released_workflows javascript
+  load_released_workflows python
+}
+
 # Loading a JavaScript handler compiles its engine to native code. That is done here, so that no test has to do it.
 # Building a Python handler has the same effect.
 build_core_handlers() {

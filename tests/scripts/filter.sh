@@ -8,7 +8,8 @@ list_tests() { cargo nextest list --message-format oneline "$@"; }
 find_builds() {
   local argument names=()
   if [[ $1 == -* ]]; then
-    printf '%s\n' --workspace "--workspace ${test_programs[*]}"
+    echo --workspace
+    [[ " $* " =~ \ --(lib|bins?|tests?|all-targets)[\ =] ]] || echo "--workspace ${test_programs[*]}"
     return
   fi
   for argument; do [[ $argument == -* ]] || names+=("$argument"); done
@@ -38,7 +39,7 @@ prepare_needs() {
   compile_sprag
   [[ $wanted != *' samples '* ]] || start_step 'Build the sample handlers' build_sample_handlers
   try_step 'Build the test handlers' build_test_handlers
-  [[ $wanted != *' released '* ]] || try_step 'Load the released Python handler' load_released_workflows python
+  [[ $wanted != *' released '* ]] || try_step 'Load the released interpreters' load_released_interpreters
   finish_steps
   exit_if_failed
 }

@@ -11,7 +11,7 @@ run_variant_slice() {
   local matches=$work/matching-tests.txt needs
   list_tests_into "$matches" --workspace --cargo-quiet "${slice[@]}"
   needs=$(set -e; find_needs "$matches" --workspace "${test_programs[@]}")
-  [[ $needs != *released* ]] || load_released_workflows python
+  [[ $needs != *released* ]] || load_released_interpreters
   nextest short-soak "${slice[@]}"
 }
 

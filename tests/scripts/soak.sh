@@ -6,7 +6,7 @@ simulation    thousands of seeds of the fault simulation
 model         20,000 seeds of generated workflows under faults, against the reference model
 engines       long forms of the tests of the worker, the engines, the runtime and the other crates
 kills         long forms of the process tests: hundreds of kills, reloads and database outages
-cluster       several hosts under hundreds of faults, and idle hosts on Service Bus
+cluster       several hosts under hundreds of faults, on PostgreSQL, RabbitMQ and Service Bus
 workflows     the workflow suite in each language, with duplicates and a crash at every point
 signals       workflows that are sent more signals than they may keep
 retention     steady traffic through twelve retention periods, on both engines
@@ -80,9 +80,8 @@ soak_model() {
 
 soak_engines() {
   prepare_needs postgresql handlers example services
-  # A filter can match in only one of the two runs.
-  try_step 'Unit tests' run_long_forms 'all()' --no-tests pass "$@"
-  run_long_forms "${soak_filters[engines]}" "${test_programs[@]}" --no-tests pass "$@"
+  [ $# -gt 0 ] || try_step 'Unit tests' run_long_forms 'all()'
+  run_long_forms "${soak_filters[engines]}" "${test_programs[@]}" "$@"
 }
 
 soak_kills() {

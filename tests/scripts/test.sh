@@ -34,9 +34,12 @@ tools_of[short-soak]=${tools_of[services]}
 # nextest PROFILE ARGUMENT...
 nextest() { cargo nextest run --workspace --profile "$@"; }
 
+# The tests are compiled already. Cargo names a test that hangs, but does not end it.
+cargo_test() { timeout --foreground --verbose 15m cargo test --quiet "$@"; }
+
 test_core() {
   local status=0
-  cargo test --quiet "${core_library[@]}" || status=$?
+  cargo_test "${core_library[@]}" || status=$?
   nextest default "${core_programs[@]}" -E "$core_tests"
   return "$status"
 }
@@ -44,7 +47,7 @@ test_core() {
 # `cargo test` must pass with only Rust, so the unit tests that need PostgreSQL are ignored, and run separately.
 test_unit() {
   local status=0
-  SPRAG_TEST_POSTGRES=unavailable cargo test --quiet --no-fail-fast || status=$?
+  SPRAG_TEST_POSTGRES=unavailable cargo_test --no-fail-fast || status=$?
   nextest unit --run-ignored only
   return "$status"
 }
@@ -174,7 +177,7 @@ prepare() {
 # Many tests sync a database after each message, which takes milliseconds on a disk. The soak uses the disk.
 keep_temporary_files_in_memory() {
   local memory=/dev/shm free_kib options
-  [[ -z ${TMPDIR:-} && -w $memory ]] || return 0
+  [[ -z ${TMPDIR:-}${SPRAG_SOAK:-} && -w $memory ]] || return 0
   free_kib=$(df -Pk "$memory" | awk 'NR == 2 { print $4 }')
   options=$(awk -v path="$memory" '$2 == path { print $4 }' /proc/mounts)
   # Tests run programs and map native code from their temporary directories.

@@ -71,7 +71,7 @@ suites! {
 mod stress {
     use super::*;
 
-    /// CI checks a sample of the suites.
+    /// The short form checks a sample of the suites.
     #[test]
     fn a_seed_repeats_exactly() {
         for suite in SUITES.iter().step_by(crate::waiting::soak_size(4, 1)) {
