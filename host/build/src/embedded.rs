@@ -106,7 +106,8 @@ mod tests {
             ("c/sprag", "", C),
         ] {
             let root = guests.join(root);
-            let files = crate::sources::source_files(&root.join(folder)).unwrap();
+            let mut files = crate::sources::source_files(&root.join(folder)).unwrap();
+            files.extend(crate::sources::source_files(&root.join(folder).join("testing")).unwrap());
             let there: BTreeSet<&Path> = files.iter().map(|file| file.strip_prefix(&root).unwrap()).collect();
             let carried = embedded.iter().map(|(path, _)| Path::new(path)).filter(|path| path.starts_with(folder));
             assert_eq!(carried.collect::<BTreeSet<_>>(), there, "{}", root.display());

@@ -12,7 +12,7 @@ const INTRODUCTION: &str = "\
 <!-- Generated from the definitions in host/sprag/src/cli.rs. To update it, see host/sprag/src/cli/reference.rs. -->
 
 This page lists every command, argument and option. `sprag COMMAND --help` prints the same text, and `sprag --version`
-prints the version. Configuration keys and their environment variables are in [sprag.toml](sprag.toml).
+prints the version. Configuration keys and their environment variables are in [sprag.toml](../sprag.toml).
 ";
 
 /// The help heading of the options that select a host.
