@@ -7,12 +7,12 @@ short_parts=$((variant_slices + ${#short_orms[@]}))
 
 # run_variant_slice NUMBER
 run_variant_slice() {
-  local slice=("${test_programs[@]}" -E "$variant_tests - $compiling_tests" --partition "hash:$1/$variant_slices")
-  local matches=$work/matching-tests.txt needs
-  list_tests_into "$matches" --workspace --cargo-quiet "${slice[@]}"
-  needs=$(set -e; find_needs "$matches" --workspace "${test_programs[@]}")
-  [[ $needs != *released* ]] || load_released_interpreters
-  nextest short-soak "${slice[@]}"
+  local tests="($variant_tests - $compiling_tests)"
+  local slice=("${test_programs[@]}" --partition "hash:$1/$variant_slices")
+  local released
+  released=$(list_tests --workspace --cargo-quiet "${slice[@]}" -E "$tests & (${needed_by[released]})")
+  [ -z "$released" ] || load_released_interpreters
+  nextest short-soak "${slice[@]}" -E "$tests"
 }
 
 # run_short_part NUMBER

@@ -19,6 +19,7 @@ mod files;
 pub mod git;
 mod inputs;
 mod javascript;
+mod moved_modules;
 mod npm;
 mod progress;
 mod project;

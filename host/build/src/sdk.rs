@@ -1,16 +1,12 @@
 //! Installs and updates a project's own copy of the SDK and of the contract.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use crate::embedded::{self, CONTRACTS, Contract};
-use crate::files::{mentions, read, remove, write};
+use crate::files::{read, write};
+use crate::moved_modules::remove_moved_modules;
 use crate::sources::source_files;
 use crate::{Error, Language, Project};
-
-/// Up to release 0.5.0, the JavaScript SDK had `workflow-NAME.js` in place of `workflow/NAME.js`.
-const MOVED_MODULES: &str = "arguments attention backlog cancellation chains closures combinators errors execution \
-                             operation preview promises queues report scheduler";
 
 /// The name of the directory in which a standalone project has its copy.
 pub(crate) fn own_directory(language: Language) -> &'static str {
@@ -25,21 +21,6 @@ pub(crate) fn install(project: &Path, language: Language) -> Result<(), Error> {
     let directory = project.join(own_directory(language));
     remove_moved_modules(&directory)?;
     embedded::sdk_files(language).try_for_each(|(path, text)| write(&directory.join(path), text))
-}
-
-/// Call this before the SDK in `directory` is overwritten. A file that this SDK does not import is the user's own.
-pub(crate) fn remove_moved_modules(directory: &Path) -> Result<(), Error> {
-    let mut importers = vec![directory.join("workflow.js")];
-    let mut moved = BTreeSet::new();
-    while let Some(importer) = importers.pop() {
-        for name in MOVED_MODULES.split(' ').map(|module| format!("workflow-{module}.js")) {
-            let file = directory.join(&name);
-            if file.is_file() && mentions(&importer, &format!("./{name}")) && moved.insert(file.clone()) {
-                importers.push(file);
-            }
-        }
-    }
-    moved.iter().try_for_each(|file| remove(file))
 }
 
 /// Overwrites the project's copy of the SDK and of the contract with the current ones.

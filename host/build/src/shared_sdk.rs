@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::files::{mentions, toml_at, toml_file, write};
-use crate::{Error, Language, embedded, sdk};
+use crate::moved_modules::remove_moved_modules;
+use crate::{Error, Language, embedded};
 
 pub(crate) const DIRECTORY: &str = "sprag-sdk";
 /// The SDK's name for npm, pip and Cargo.
@@ -69,7 +70,7 @@ impl SharedSdk {
 
     /// Writes only the files that differ, because builds compare modification times.
     pub(crate) fn install(&self) -> Result<(), Error> {
-        sdk::remove_moved_modules(&self.sources())?;
+        remove_moved_modules(&self.sources())?;
         for (file, text) in self.outdated_files()? {
             write(&file, &text)?;
         }

@@ -3,24 +3,12 @@
 //! Kinds are plain strings in four languages, so a test in `coverage` compares the catalogue with their sources.
 
 mod brokers;
+mod entry;
 mod host;
 mod sdks;
 mod workflows;
 
-pub(super) struct Kind {
-    /// The stored value.
-    pub name: &'static str,
-    /// Its first sentence is the summary in listings.
-    pub meaning: &'static str,
-    pub advice: &'static str,
-}
-
-pub(super) struct Group {
-    pub title: &'static str,
-    /// The page about these kinds, relative to `docs`.
-    pub page: &'static str,
-    pub kinds: &'static [Kind],
-}
+pub(super) use self::entry::{Group, Kind};
 
 pub(super) const GROUPS: &[Group] = &[
     host::RUNS,
@@ -32,12 +20,6 @@ pub(super) const GROUPS: &[Group] = &[
     brokers::BROKERS,
     brokers::CONNECTORS,
 ];
-
-impl Kind {
-    pub(super) fn summary(&self) -> &'static str {
-        self.meaning.split_once(". ").map_or(self.meaning, |(first, _)| first).trim_end_matches('.')
-    }
-}
 
 pub(super) fn all() -> impl Iterator<Item = &'static Kind> {
     GROUPS.iter().flat_map(|group| group.kinds)

@@ -1,6 +1,6 @@
 //! The dead-letter reasons of brokers and connectors.
 
-use super::{Group, Kind};
+use super::entry::{Group, Kind};
 
 pub(super) const BROKERS: Group = Group {
     title: "Dead letters of brokers",

@@ -1,6 +1,6 @@
 //! The failure kinds that the host gives to runs, deliveries, handoffs and calls.
 
-use super::{Group, Kind};
+use super::entry::{Group, Kind};
 
 pub(super) const RUNS: Group = Group {
     title: "Runs that the host stops",

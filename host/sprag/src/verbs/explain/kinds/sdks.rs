@@ -1,6 +1,6 @@
 //! The failure kinds that the SDKs give to a handler's errors.
 
-use super::{Group, Kind};
+use super::entry::{Group, Kind};
 
 pub(super) const SDKS: Group = Group {
     title: "Errors in handler code",

@@ -1,6 +1,6 @@
 //! The failure kinds and dead-letter reasons of workflows.
 
-use super::{Group, Kind};
+use super::entry::{Group, Kind};
 
 pub(super) const WORKFLOWS: Group = Group {
     title: "Workflows",
