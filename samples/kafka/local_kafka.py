@@ -133,10 +133,10 @@ class Cluster:
     ) -> None:
         self.brokers = [Broker(directory, node, options) for node in range(1, size + 1)]
         self.address = ",".join(broker.address for broker in self.brokers)
-        cluster_id = base64.urlsafe_b64encode(secrets.token_bytes(16)).decode().rstrip("=")
+        self.id = base64.urlsafe_b64encode(secrets.token_bytes(16)).decode().rstrip("=")
         for broker in self.brokers:
             broker.configure(self.brokers, settings or {}, listeners or {})
-            broker.format(cluster_id)
+            broker.format(self.id)
 
     def __enter__(self) -> "Cluster":
         for broker in self.brokers:

@@ -56,7 +56,8 @@ def host_with_offsets(sprag: Path, handlers: Path) -> Iterator[Host]:
             run(sprag, "endpoints", "pause", "orders", "--reason", "upgrade")
             java.produce("orders", AFTER_PAUSE)
             wait_until_stored(host)
-            recorded = {"topic_id": java("topic_id", "orders"), "records": BEFORE_PAUSE + AFTER_PAUSE}
+            ids = {"cluster_id": kafka.id, "topic_id": java("topic_id", "orders")}
+            recorded = {**ids, "records": BEFORE_PAUSE + AFTER_PAUSE}
             Path("recorded.json").write_text(json.dumps(recorded, indent=1))
             yield host
             wait_for_outcomes(host, completed=6, failed=1, deferred=1)

@@ -1,7 +1,7 @@
 """Reading continues at the offsets that a release stored. tests/compatibility/offsets.py recorded them.
 
-Each test creates the recorded topic again, with the same records. Kafka gives it a random id, which replaces the id in
-the recording. The consumer group has no offsets, so a host can only get them from its engine.
+Each test creates the recorded topic again, with the same records. The topic and the cluster have random ids, which
+replace those in the recording. The consumer group has no offsets, so a host can only get them from its engine.
 """
 
 import json
@@ -50,12 +50,12 @@ class Compatibility(unittest.TestCase):
 
     def resume_from_data_directory(self, release: str) -> None:
         self.unpack(release, "embedded")
-        self.replace_topic_id(".sprag/engine.db")
+        self.replace_ids(".sprag/engine.db")
         self.resume()
 
     def resume_from_moved_backup(self, release: str) -> None:
         self.unpack(release, "backup")
-        self.replace_topic_id("backup.db")
+        self.replace_ids("backup.db")
         self.run_command("restore", "backup.db")
         self.configure_postgres(f"moved_{release.replace('.', '_')}")
         self.run_command("move")
@@ -67,16 +67,16 @@ class Compatibility(unittest.TestCase):
         name = f"released_{release.replace('.', '_')}"
         url = self.configure_postgres(name)
         dump = (self.host.directory / "dump.sql").read_text().replace("fixture_handlers", name)
-        recorded_id = self.recorded["topic_id"].encode().hex()
-        self.assertIn(recorded_id, dump)
-        dump = dump.replace(recorded_id, self.topic_id.encode().hex())
+        for recorded, current in self.changed_ids():
+            self.assertIn(recorded.encode().hex(), dump)
+            dump = dump.replace(recorded.encode().hex(), current.encode().hex())
         psql = ["psql", "--no-psqlrc", "--single-transaction", "--set=ON_ERROR_STOP=1", "--file=-", url]
         subprocess.run(psql, input=dump, text=True, check=True, stdout=subprocess.DEVNULL)
         self.resume()
 
     def soak_a_replaced_consumers_expired_offsets_stop_the_upgrade(self) -> None:
         self.unpack("0.4.0", "embedded")
-        self.replace_topic_id(".sprag/engine.db")
+        self.replace_ids(".sprag/engine.db")
         self.host.edit('"earliest"', '"committed"')
         self.java.produce("orders", [record("empty", "{}", partition=3)])
         self.assertIn("--partitions 3 --to stored", self.host.start().until_problem("group-expired"))
@@ -107,14 +107,23 @@ class Compatibility(unittest.TestCase):
         shutil.rmtree(self.host.directory / "handlers")
         self.extract("handlers.tar.gz", "handlers/orders.wasm")
         self.extract("kafka.tar.xz", "--strip-components=1", storage)
-        self.host.edit("BROKER" if release == "0.4.0" else "broker.invalid:9092", self.kafka.address)
+        self.configure_broker()
         self.recorded = json.loads((self.host.directory / "recorded.json").read_text())
         self.java.produce("orders", self.recorded["records"])
 
-    def replace_topic_id(self, file: str) -> None:
-        update = "UPDATE state SET value = CAST(replace(value, ?, ?) AS BLOB) WHERE key = 'kafka/orders/orders'"
+    def configure_broker(self) -> None:
+        self.host.edit("BROKER" if self.release == "0.4.0" else "broker.invalid:9092", self.kafka.address)
+
+    def changed_ids(self) -> list[tuple[str, str]]:
+        """Pairs of a recorded id and the current one. Release 0.4.0 did not store the cluster's."""
+        current = {"topic_id": self.topic_id, "cluster_id": self.kafka.id}
+        return [(self.recorded[name], current[name]) for name in current if name in self.recorded]
+
+    def replace_ids(self, file: str) -> None:
+        update = "UPDATE state SET value = CAST(replace(value, ?, ?) AS BLOB) WHERE key LIKE 'kafka%/orders/orders'"
         with closing(sqlite3.connect(self.host.directory / file)) as connection, connection:
-            self.assertEqual(connection.execute(update, (self.recorded["topic_id"], self.topic_id)).rowcount, 1)
+            for ids in self.changed_ids():
+                self.assertGreater(connection.execute(update, ids).rowcount, 0)
 
     def configure_postgres(self, name: str) -> str:
         """Creates a database and a handler role with this name, and returns the database's URL."""
@@ -122,7 +131,7 @@ class Compatibility(unittest.TestCase):
         sql(f"CREATE ROLE {name} NOLOGIN")
         (self.host.directory / "database.txt").write_text(url)
         self.extract("kafka.tar.xz", "--strip-components=1", "postgres/sprag.toml")
-        self.host.edit("BROKER", self.kafka.address)
+        self.configure_broker()
         self.host.edit("fixture_handlers", name)
         return url
 
