@@ -79,7 +79,9 @@ fn assert_listed(host: &Host, expected: &[(&str, &[&str])]) {
         let mut listed = Vec::from_iter(workflows.iter().map(|it| it["session"].as_str().expect("a session")));
         listed.sort_unstable();
         assert_eq!(listed, *sessions, "{status}");
-        assert_eq!(counts["by_status"][*status], sessions.len(), "{status}");
+        // The counts omit a status that no workflow has.
+        let count = if sessions.is_empty() { Value::Null } else { sessions.len().into() };
+        assert_eq!(counts["by_status"][*status], count, "{status}");
     }
     let total: usize = expected.iter().map(|(_, sessions)| sessions.len()).sum();
     assert_eq!(host.all_items("/api/workflows?endpoint=checkout").len(), total);
