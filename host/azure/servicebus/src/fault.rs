@@ -38,6 +38,9 @@ pub(crate) enum Fault {
     /// The connection, AMQP session or link has closed. A new one may work.
     #[error("the connection is gone: {0}")]
     Gone(String),
+    /// One link cannot be used, although its connection works.
+    #[error("a link has failed: {0}")]
+    Link(String),
     #[error("no response within {0:?}")]
     Timeout(Duration),
     /// The message or request is invalid.
@@ -89,7 +92,9 @@ impl Fault {
             },
             Self::Refused(text) => Error::Refused(text.clone()),
             Self::TooLarge(text) => Error::TooLarge(text.clone()),
-            Self::Gone(_) | Self::Timeout(_) | Self::Unauthorized(_) => Error::Unavailable(self.to_string()),
+            Self::Gone(_) | Self::Link(_) | Self::Timeout(_) | Self::Unauthorized(_) => {
+                Error::Unavailable(self.to_string())
+            }
         }
     }
 }
@@ -142,7 +147,20 @@ from_library! {
     ReceiverAttachError: RemoteClosedWithError;
     DetachError: RemoteClosedWithError | RemoteDetachedWithError;
     LinkStateError: RemoteClosedWithError | RemoteDetachedWithError;
-    RecvError: LinkStateError;
+}
+
+impl From<RecvError> for Fault {
+    fn from(error: RecvError) -> Self {
+        match error {
+            RecvError::LinkStateError(error) => error.into(),
+            RecvError::MessageSizeExceeded(error) => Self::Link(format!(
+                "a message exceeds the broker's max-message-size of {} bytes; raise the entity's limit, or remove the \
+                 message",
+                error.max_size
+            )),
+            other => Self::Link(other.to_string()),
+        }
+    }
 }
 
 impl From<SendError> for Fault {

@@ -95,7 +95,7 @@ impl Connection {
             .idle_time_out(u32::try_from(config.idle_timeout.as_millis()).unwrap_or(u32::MAX));
         let handle = builder.open_with_stream(stream).await.map_err(|error| match error {
             OpenError::SaslError { .. } => Fault::Unauthorized(error.to_string()),
-            other => dialer.failed("the AMQP handshake with", other),
+            other => dialer.failed("the AMQP handshake with", explain_handshake(&interceptor, &other)),
         })?;
         Ok(Self {
             names: Arc::clone(names),
@@ -159,8 +159,8 @@ impl Connection {
         Ok(session)
     }
 
-    /// Runs `attach` on its own AMQP session. After a refused attach the session is ended and not reused: both the
-    /// library and the broker detach such a link, and the second detach would close the session's next link.
+    /// Runs `attach` on its own AMQP session. After a refused attach the session is ended and not reused: see
+    /// [`Interceptor::attach`].
     pub(crate) async fn attach<T>(
         &self,
         attach: impl AsyncFnOnce(&mut AmqpSession) -> Result<T, Fault>,
@@ -171,10 +171,7 @@ impl Connection {
     }
 
     pub(crate) async fn attach_sender(&self, session: &mut AmqpSession, name: &str, to: &str) -> Result<Sender, Fault> {
-        match Sender::builder().name(name).target(to).attach(session).await {
-            Ok(sender) => Ok(sender),
-            Err(error) => Err(self.interceptor.refusal(name, error.into()).await),
-        }
+        self.interceptor.attach(name, Box::pin(Sender::builder().name(name).target(to).attach(session))).await
     }
 }
 
@@ -182,6 +179,18 @@ impl Drop for Connection {
     fn drop(&mut self) {
         self.interceptor.abandon();
     }
+}
+
+fn explain_handshake(interceptor: &Interceptor, error: &OpenError) -> String {
+    let Some(offered) = interceptor.sasl_mechanisms() else { return error.to_string() };
+    let names = Vec::from_iter(offered.iter().map(|mechanism| mechanism.as_str()));
+    if names.contains(&"ANONYMOUS") {
+        return error.to_string();
+    }
+    format!(
+        "the server offers the SASL mechanisms {names:?}, but Sprag needs ANONYMOUS, after which it sends a token; \
+         enable ANONYMOUS on the server, or use Azure Service Bus or Sprag's own broker"
+    )
 }
 
 /// Queues a transfer, and returns the future of its outcome.

@@ -1,32 +1,37 @@
-//! Reads three kinds of the broker's frames before the AMQP library does.
+//! Reads some of the broker's frames before the AMQP library does.
 //!
-//! - The broker refuses a link with an attach that has no terminus, and then a detach with the reason. The library may
-//!   drop the link after the first frame and lose the reason: no such entity, no session available, or session held.
+//! - The broker refuses a link with an attach that has no terminus, and then a detach with the reason: no such entity,
+//!   no session available, or session held. The library would answer the first frame with its own detach, after which
+//!   some brokers omit the reason or close the connection. Microsoft's .NET client waits for the second frame, so the
+//!   library gets both together.
+//! - The broker lists its SASL mechanisms, which the library omits from its error.
 //! - The broker confirms a settlement with a disposition, which the library does not expose. Only that frame reports a
 //!   lost lock.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, HashMap, hash_map::Entry},
     io,
     pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
-use bytes::{Buf as _, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use parking_lot::Mutex;
 use sprag_amqp::{
     decode::Reader,
     frame,
-    performative::{AmqpError, Attach, DeliveryState, Detach, Disposition, Performative, Role},
+    performative::{AmqpError, Attach, DeliveryState, Detach, Disposition, Performative, Role, Sasl},
+    value::Symbol,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    sync::{Notify, oneshot},
+    sync::{oneshot, watch},
+    time::sleep,
 };
 
 use crate::fault::{Fault, condition};
@@ -34,31 +39,30 @@ use crate::fault::{Fault, condition};
 /// Ends the name of every link that requests a session.
 pub(crate) const SESSION_LINK: &str = "session";
 pub(crate) const SESSION_FILTER: &str = "com.microsoft:session-filter";
-/// The most refusals that are kept for a caller that has not collected them.
-const MAX_REFUSALS: usize = 256;
 /// How long the detach of a refused link may take after its attach.
-const DETACH_WAIT: Duration = Duration::from_secs(2);
+const DETACH_WAIT: Duration = Duration::from_secs(5);
 const ATTACH: u8 = 0x12;
+const FLOW: u8 = 0x13;
 const DISPOSITION: u8 = 0x15;
 const DETACH: u8 = 0x16;
+const END: u8 = 0x17;
 const CLOSE: u8 = 0x18;
+const SASL_MECHANISMS: u8 = 0x40;
 /// Far above the negotiated frame size. The library closes a connection that exceeds it.
-const MAX_FRAME: u32 = 1 << 20;
+const MAX_FRAME: usize = 1 << 20;
 
 /// What the intercepted frames of one connection have reported.
 #[derive(Default)]
 pub(crate) struct Interceptor {
     state: Mutex<State>,
-    changed: Notify,
     is_abandoned: AtomicBool,
 }
 
 #[derive(Default)]
 struct State {
-    /// The names of refused links whose detach has not arrived, by channel and handle.
-    refused: HashMap<(u16, u32), String>,
-    /// Link names and reasons, oldest first.
-    refusals: VecDeque<(String, Fault)>,
+    /// The attaches under way, by link name. A refusal sends `None`, and then its reason.
+    attaching: HashMap<String, watch::Sender<Option<Fault>>>,
+    sasl_mechanisms: Option<Vec<Symbol>>,
     /// The broker's channel for each receive link.
     channels: HashMap<String, u16>,
     /// Settlements that wait for their outcome, by channel and delivery id.
@@ -66,24 +70,35 @@ struct State {
 }
 
 impl Interceptor {
-    /// The broker's reason for refusing a link, or else the library's error.
-    pub(crate) async fn refusal(&self, link: &str, library: Fault) -> Fault {
-        let wait = async {
-            loop {
-                let changed = self.changed.notified();
-                {
-                    let mut state = self.state.lock();
-                    if let Some(at) = state.refusals.iter().position(|(name, _)| name == link) {
-                        return state.refusals.remove(at).map(|(_, fault)| fault);
-                    }
-                    if matches!(library, Fault::Broker { .. }) || !state.refused.values().any(|name| name == link) {
-                        return None;
-                    }
-                }
-                changed.await;
-            }
+    /// Runs the library's `attach` of a link. If the broker refuses the link, its reason replaces the library's error.
+    /// After an error the caller must end the AMQP session, whose frames may have been discarded.
+    pub(crate) async fn attach<T, E: Into<Fault>>(
+        &self,
+        link: &str,
+        attach: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Fault> {
+        let (report, mut refusal) = watch::channel(None);
+        {
+            let attaching = &mut self.state.lock().attaching;
+            attaching.retain(|_, report| !report.is_closed());
+            attaching.insert(link.to_owned(), report);
+        }
+        let overdue = async {
+            // The channel stays open for as long as this receiver exists.
+            let _refused = refusal.changed().await;
+            sleep(DETACH_WAIT).await;
         };
-        tokio::time::timeout(DETACH_WAIT, wait).await.ok().flatten().unwrap_or(library)
+        let attached = tokio::select! {
+            biased;
+            attached = attach => attached.map_err(Into::into),
+            () = overdue => Err(unexplained_refusal()),
+        };
+        attached.map_err(|library| refusal.borrow().clone().unwrap_or(library))
+    }
+
+    /// The SASL mechanisms that the broker has offered, if the handshake came that far.
+    pub(super) fn sasl_mechanisms(&self) -> Option<Vec<Symbol>> {
+        self.state.lock().sasl_mechanisms.clone()
     }
 
     /// Subscribes to the outcome of a settlement. `None` if the link is not attached.
@@ -109,24 +124,9 @@ impl Interceptor {
         self.is_abandoned.store(true, Relaxed);
     }
 
-    fn on_attach(&self, channel: u16, attach: Attach) {
-        let is_refused = match attach.role {
-            // With no session to grant, Azure may return a source without a session id before it detaches.
-            Role::Sender => attach.source.as_ref().is_none_or(|source| {
-                attach.name.ends_with(SESSION_LINK)
-                    && source.filter(SESSION_FILTER).is_none_or(|id| id.as_str().is_none())
-            }),
-            Role::Receiver => attach.target.is_none(),
-        };
-        let mut state = self.state.lock();
-        if is_refused {
-            state.refused.insert((channel, attach.handle), attach.name);
-            return;
-        }
-        // The handle may have belonged to a refused link.
-        state.refused.remove(&(channel, attach.handle));
-        if attach.role == Role::Sender {
-            state.channels.insert(attach.name, channel);
+    fn report_refusal(&self, link: &str, reason: Option<Fault>) {
+        if let Some(report) = self.state.lock().attaching.get(link) {
+            report.send_replace(reason);
         }
     }
 
@@ -151,82 +151,123 @@ impl Interceptor {
             }
         }
     }
+}
 
-    fn on_detach(&self, channel: u16, detach: Detach) {
-        let mut state = self.state.lock();
-        let Some(name) = state.refused.remove(&(channel, detach.handle)) else { return };
-        state.refusals.extend(detach.error.map(|error| (name, to_fault(&error))));
-        if state.refusals.len() > MAX_REFUSALS {
-            state.refusals.pop_front();
-        }
-        drop(state);
-        self.changed.notify_waiters();
+fn is_refusal(attach: &Attach) -> bool {
+    match attach.role {
+        // With no session to grant, Azure may return a source without a session id before it detaches.
+        Role::Sender => attach.source.as_ref().is_none_or(|source| {
+            attach.name.ends_with(SESSION_LINK) && source.filter(SESSION_FILTER).is_none_or(|id| id.as_str().is_none())
+        }),
+        Role::Receiver => attach.target.is_none(),
     }
+}
+
+fn unexplained_refusal() -> Fault {
+    Fault::Link("the broker refused it without a reason".to_owned())
 }
 
 fn to_fault(error: &AmqpError) -> Fault {
     Fault::broker(error.condition.as_str(), error.description.as_deref().unwrap_or(error.condition.as_str()))
 }
 
-/// Splits the incoming bytes into frames.
+/// Splits the incoming bytes into frames, and decides when the library gets each.
 #[derive(Default)]
 struct Frames {
-    pending: BytesMut,
-    /// The bytes of an ignored frame that have not arrived yet.
-    skip: usize,
+    /// The start of the next frame.
+    input: BytesMut,
+    /// What the library may read.
+    output: BytesMut,
+    /// By channel. An AMQP session attaches one link at a time.
+    refusals: HashMap<u16, Refusal>,
+    /// The bytes are not AMQP frames. They pass unchanged, so that the library reports them.
+    is_invalid: bool,
+}
+
+/// The attach of a refused link, which is withheld until the link's detach arrives.
+struct Refusal {
+    attach: Box<Attach>,
+    frame: Bytes,
 }
 
 impl Frames {
-    fn feed(&mut self, mut bytes: &[u8], interceptor: &Interceptor) {
-        let skipped = self.skip.min(bytes.len());
-        self.skip -= skipped;
-        bytes.advance(skipped);
-        self.pending.extend_from_slice(bytes);
-        while self.step(interceptor) {}
+    fn feed(&mut self, bytes: &[u8], interceptor: &Interceptor) {
+        self.input.extend_from_slice(bytes);
+        while !self.is_invalid
+            && let Some(&header) = self.input.first_chunk::<{ frame::HEADER }>()
+        {
+            let size = u32::from_be_bytes([header[0], header[1], header[2], header[3]]) as usize;
+            let body_start = usize::from(header[4]) * 4;
+            if header.starts_with(b"AMQP") {
+                self.output.extend_from_slice(&self.input.split_to(frame::HEADER));
+            } else if size > MAX_FRAME || !(frame::HEADER..=size).contains(&body_start) {
+                self.is_invalid = true;
+            } else if self.input.len() < size {
+                return;
+            } else {
+                let frame = self.input.split_to(size).freeze();
+                let channel = u16::from_be_bytes([header[6], header[7]]);
+                if self.inspect(channel, &frame, body_start, interceptor) {
+                    self.output.extend_from_slice(&frame);
+                }
+            }
+        }
+        if self.is_invalid {
+            self.flush();
+        }
     }
 
-    /// Consumes one frame or protocol header. Returns false if it needs more bytes.
-    fn step(&mut self, interceptor: &Interceptor) -> bool {
-        let Some(header) = self.pending.first_chunk::<{ frame::HEADER }>().copied() else { return false };
-        if header.starts_with(b"AMQP") {
-            self.pending.advance(frame::HEADER);
-            return true;
-        }
-        let size = u32::from_be_bytes([header[0], header[1], header[2], header[3]]) as usize;
-        let body = usize::from(header[4]) * 4;
+    fn flush(&mut self) {
+        self.output.extend_from_slice(&self.input.split());
+    }
+
+    /// Returns whether the library gets the frame now.
+    fn inspect(&mut self, channel: u16, frame: &Bytes, body_start: usize, interceptor: &Interceptor) -> bool {
         // A descriptor has three or ten bytes.
-        if self.pending.len() < size.min(body + 10) {
+        let ([0, 0x53, code, ..] | [0, 0x80, _, _, _, _, _, _, _, code, ..]) = frame[body_start..] else { return true };
+        let mut reader = Reader::at(frame, body_start);
+        match code {
+            ATTACH | DISPOSITION | DETACH => match Performative::read(&mut reader) {
+                Ok(Performative::Attach(attach)) => return self.on_attach(channel, attach, frame, interceptor),
+                Ok(Performative::Disposition(disposition)) => interceptor.on_disposition(channel, disposition),
+                Ok(Performative::Detach(detach)) => self.on_detach(channel, &detach, interceptor),
+                Ok(_) => {}
+                Err(error) => tracing::debug!(%error, "a frame cannot be read"),
+            },
+            // The library would fail on credit for a link whose attach it has not seen.
+            FLOW => return !self.refusals.contains_key(&channel),
+            END => drop(self.refusals.remove(&channel)),
+            SASL_MECHANISMS => match Sasl::read(&mut reader) {
+                Ok(Sasl::Mechanisms(offered)) => interceptor.state.lock().sasl_mechanisms = Some(offered),
+                Ok(_) => {}
+                Err(error) => tracing::debug!(%error, "a frame cannot be read"),
+            },
+            _ => {}
+        }
+        true
+    }
+
+    /// Returns whether the library gets the frame now.
+    fn on_attach(&mut self, channel: u16, attach: Box<Attach>, frame: &Bytes, interceptor: &Interceptor) -> bool {
+        if is_refusal(&attach) {
+            interceptor.report_refusal(&attach.name, None);
+            self.refusals.insert(channel, Refusal { attach, frame: frame.clone() });
             return false;
         }
-        let code = match self.pending.get(body..size.min(body + 10)) {
-            Some([0, 0x53, code, ..]) | Some([0, 0x80, _, _, _, _, _, _, _, code]) => Some(*code),
-            _ => None,
-        };
-        if !matches!(code, Some(ATTACH | DISPOSITION | DETACH)) || size < frame::HEADER {
-            let buffered = size.max(frame::HEADER).min(self.pending.len());
-            self.pending.advance(buffered);
-            self.skip = size.saturating_sub(buffered);
-            return true;
+        if attach.role == Role::Sender {
+            interceptor.state.lock().channels.insert(attach.name, channel);
         }
-        match frame::next(&mut self.pending, MAX_FRAME) {
-            Ok(None) => false,
-            Ok(Some(frame)) => {
-                match Performative::read(&mut Reader::new(&frame.body)) {
-                    Ok(Performative::Attach(attach)) => interceptor.on_attach(frame.channel, *attach),
-                    Ok(Performative::Disposition(disposition)) => {
-                        interceptor.on_disposition(frame.channel, disposition)
-                    }
-                    Ok(Performative::Detach(detach)) => interceptor.on_detach(frame.channel, detach),
-                    Ok(_) => {}
-                    Err(error) => tracing::debug!(%error, "a frame cannot be read"),
-                }
-                true
-            }
-            Err(error) => {
-                tracing::debug!(%error, "a frame cannot be read");
-                self.pending.clear();
-                false
-            }
+        true
+    }
+
+    fn on_detach(&mut self, channel: u16, detach: &Detach, interceptor: &Interceptor) {
+        if let Entry::Occupied(entry) = self.refusals.entry(channel)
+            && entry.get().attach.handle == detach.handle
+        {
+            let refusal = entry.remove();
+            let reason = detach.error.as_ref().map_or_else(unexplained_refusal, to_fault);
+            interceptor.report_refusal(&refusal.attach.name, Some(reason));
+            self.output.extend_from_slice(&refusal.frame);
         }
     }
 }
@@ -256,11 +297,21 @@ impl<Io: AsyncRead + Unpin> AsyncRead for InterceptedStream<Io> {
         if self.has_ended {
             return Poll::Ready(Ok(()));
         }
-        let before = buf.filled().len();
-        let this = &mut *self;
-        let polled = Pin::new(&mut this.io).poll_read(cx, buf);
-        this.frames.feed(&buf.filled()[before..], &this.interceptor);
-        polled
+        let Self { io, interceptor, frames, .. } = &mut *self;
+        while frames.output.is_empty() {
+            let before = buf.filled().len();
+            ready!(Pin::new(&mut *io).poll_read(cx, buf))?;
+            if buf.filled().len() == before {
+                frames.flush();
+                break;
+            }
+            frames.feed(&buf.filled()[before..], interceptor);
+            buf.set_filled(before);
+        }
+        let count = frames.output.len().min(buf.remaining());
+        buf.put_slice(&frames.output[..count]);
+        frames.output.advance(count);
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -283,33 +334,69 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for InterceptedStream<Io> {
 
 #[cfg(test)]
 mod tests {
-    use sprag_amqp::{performative::AmqpError, value::Symbol};
-    use tokio::io::AsyncWriteExt as _;
+    use sprag_amqp::performative::Flow;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
 
-    fn refusal(name: &str, handle: u32) -> Vec<u8> {
+    fn encode(channel: u16, performative: Performative) -> Vec<u8> {
         let mut out = Vec::new();
-        out.extend_from_slice(&frame::Layer::Amqp.header());
-        frame::write_empty(&mut out);
-        let attach = Attach::new(name, handle, Role::Sender);
-        frame::write_amqp(&mut out, 3, &Performative::Attach(Box::new(attach)), &[]);
-        let error = AmqpError::new(Symbol::from_static("com.microsoft:timeout"), "none in time");
-        let detach = Detach { handle, closed: true, error: Some(error) };
-        frame::write_amqp(&mut out, 3, &Performative::Detach(detach), &[]);
+        frame::write_amqp(&mut out, channel, &performative, &[]);
         out
     }
 
-    #[tokio::test]
-    async fn a_refusal_is_found_however_the_bytes_are_split() {
-        let bytes = refusal("link-1", 7);
-        for size in [1, 3, 8, 9, 50, bytes.len()] {
-            let (interceptor, mut frames) = (Interceptor::default(), Frames::default());
+    fn refusing_attach(channel: u16) -> Vec<u8> {
+        encode(channel, Performative::Attach(Box::new(Attach::new("link", 0, Role::Sender))))
+    }
+
+    fn detach(channel: u16, handle: u32) -> Vec<u8> {
+        let error = AmqpError::new(Symbol::from_static(condition::TIMEOUT), "no session is available");
+        encode(channel, Performative::Detach(Detach { handle, closed: true, error: Some(error) }))
+    }
+
+    /// Feeds `bytes` in parts of `size` during an attach that fails. Returns its error and what the library may read.
+    async fn attach_during(link: &str, bytes: &[u8], size: usize) -> (Fault, BytesMut) {
+        let interceptor = Interceptor::default();
+        let mut frames = Frames::default();
+        let library = async {
             bytes.chunks(size).for_each(|part| frames.feed(part, &interceptor));
-            let library = || Fault::Gone("illegal state".to_owned());
-            assert!(interceptor.refusal("link-2", library()).await.to_string().contains("illegal"), "of another link");
-            assert!(interceptor.refusal("link-1", library()).await.is("com.microsoft:timeout"), "in parts of {size}");
-            assert!(!interceptor.refusal("link-1", library()).await.is("com.microsoft:timeout"), "reported once");
+            Err::<(), _>(Fault::gone("illegal state"))
+        };
+        let fault = interceptor.attach(link, library).await.expect_err("the library fails");
+        (fault, frames.output)
+    }
+
+    #[tokio::test]
+    async fn only_a_refusing_attach_waits_for_its_detach_however_the_bytes_are_split() {
+        let mut others = frame::Layer::Amqp.header().to_vec();
+        frame::write_empty(&mut others);
+        frame::write_amqp(&mut others, 1, &Performative::Transfer(Default::default()), &[0; 5_000]);
+        others.extend([detach(0, 1), detach(1, 0), encode(1, Performative::Flow(Flow::default()))].concat());
+        let credit = encode(0, Performative::Flow(Flow { handle: Some(0), ..Flow::default() }));
+        let bytes = [refusing_attach(0), credit, others.clone(), detach(0, 0)].concat();
+        for size in [1, 3, 8, 9, 50, bytes.len()] {
+            let (fault, output) = attach_during("link", &bytes, size).await;
+            assert!(fault.is(condition::TIMEOUT), "in parts of {size}: {fault}");
+            assert_eq!(output, [others.clone(), refusing_attach(0), detach(0, 0)].concat());
+        }
+        let (fault, _) = attach_during("another", &bytes, 1).await;
+        assert!(fault.to_string().contains("illegal state"), "{fault}");
+    }
+
+    #[tokio::test]
+    async fn a_refusal_ends_with_its_amqp_session() {
+        let next_session = [encode(0, Performative::End(None)), link("next", 0), detach(0, 0)].concat();
+        let (fault, output) = attach_during("link", &[refusing_attach(0), next_session.clone()].concat(), 1).await;
+        assert!(fault.to_string().contains("illegal state"), "{fault}");
+        assert_eq!(output, next_session);
+    }
+
+    #[tokio::test]
+    async fn bytes_that_are_no_frames_reach_the_library() {
+        for bytes in [&b"HTTP/1.1 400 Bad Request\r\n\r\n"[..], b"\x15\x03\x03\x00\x02\x02\x46", &[0; 20]] {
+            let mut read = Vec::new();
+            InterceptedStream::new(bytes, Arc::default()).read_to_end(&mut read).await.expect("a slice is readable");
+            assert_eq!(read, bytes);
         }
     }
 
@@ -323,13 +410,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_attach_without_a_session_id_takes_the_condition_of_its_detach() {
-        let mut bytes = link(SESSION_LINK, 1);
-        let error = AmqpError::new(Symbol::from_static(condition::TIMEOUT), "no session is available");
-        let detach = Detach { handle: 0, closed: true, error: Some(error) };
-        frame::write_amqp(&mut bytes, 1, &Performative::Detach(detach), &[]);
-        let interceptor = Interceptor::default();
-        Frames::default().feed(&bytes, &interceptor);
-        assert!(interceptor.refusal(SESSION_LINK, Fault::Gone(String::new())).await.is(condition::TIMEOUT));
+        let (fault, _) = attach_during(SESSION_LINK, &[link(SESSION_LINK, 1), detach(1, 0)].concat(), 1).await;
+        assert!(fault.is(condition::TIMEOUT), "{fault}");
     }
 
     fn disposition(channel: u16, first: u32, last: Option<u32>, state: DeliveryState) -> Vec<u8> {
@@ -372,25 +454,6 @@ mod tests {
             stream.write_all(&bytes).await.expect("a sink accepts writes");
             stream.flush().await.expect("a sink accepts flushes");
             assert_eq!(stream.has_ended, has_ended);
-        }
-    }
-
-    #[tokio::test]
-    async fn other_frames_are_skipped() {
-        let mut bytes = Vec::new();
-        let transfer = vec![0_u8; 5_000];
-        let flow = Performative::Detach(Detach { handle: 1, closed: false, error: None });
-        frame::write_amqp(&mut bytes, 1, &flow, &[]);
-        // A transfer, which is not intercepted.
-        frame::write(&mut bytes, frame::Kind::Amqp, 1, |out| {
-            out.extend_from_slice(&[0, 0x53, 0x14]);
-            out.extend_from_slice(&transfer);
-        });
-        bytes.extend(refusal("link", 1));
-        for size in [7, 1_000, 6_000] {
-            let (interceptor, mut frames) = (Interceptor::default(), Frames::default());
-            bytes.chunks(size).for_each(|part| frames.feed(part, &interceptor));
-            assert!(interceptor.refusal("link", Fault::Gone(String::new())).await.is("com.microsoft:timeout"));
         }
     }
 }

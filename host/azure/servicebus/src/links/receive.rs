@@ -279,20 +279,19 @@ async fn attach(
         .receiver_settle_mode(ReceiverSettleMode::Second)
         .credit_mode(CreditMode::Manual)
         .properties(properties);
-    let attached = tokio::select! {
-        attached = within(limit, async { Ok(Box::pin(builder.attach(&mut session)).await?) }) => attached,
-        () = cancelled => Err(Fault::gone("the attach was cancelled")),
+    let attach = async {
+        let receiver = Box::pin(builder.attach(&mut session)).await?;
+        if wants_session && locked_session(&receiver).is_none() {
+            detach(receiver).await;
+            return Err(Fault::gone("the broker returned no session id"));
+        }
+        Ok(receiver)
     };
-    let (receiver, fault) = match attached {
-        Ok(receiver) if !wants_session || locked_session(&receiver).is_some() => return Ok((receiver, session)),
-        Ok(receiver) => (Some(receiver), Fault::gone("the broker returned no session id")),
-        Err(fault) => (None, fault),
+    let receiver = tokio::select! {
+        attached = within(limit, connection.interceptor.attach(&name, Box::pin(attach))) => attached?,
+        () = cancelled => return Err(Fault::gone("the attach was cancelled")),
     };
-    let fault = connection.interceptor.refusal(&name, fault).await;
-    if let Some(receiver) = receiver {
-        detach(receiver).await;
-    }
-    Err(fault)
+    Ok((receiver, session))
 }
 
 /// The broker names the locked session in the filter of its attach.

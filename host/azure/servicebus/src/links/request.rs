@@ -78,10 +78,8 @@ impl RequestLink {
         let ((sender, mut receiver), session) = connection
             .attach(async |session| {
                 let sender = connection.attach_sender(session, &sender_name, address).await?;
-                match builder.attach(session).await {
-                    Ok(receiver) => Ok((sender, receiver)),
-                    Err(error) => Err(connection.interceptor.refusal(&receiver_name, error.into()).await),
-                }
+                let receiver = connection.interceptor.attach(&receiver_name, Box::pin(builder.attach(session))).await?;
+                Ok((sender, receiver))
             })
             .await?;
         receiver.set_credit(CREDIT).await.map_err(Fault::gone)?;
