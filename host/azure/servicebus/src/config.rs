@@ -80,7 +80,8 @@ pub struct Config {
     pub idle_timeout: Duration,
     /// The size limit of the namespace's messages. It bounds how many a session prefetches.
     pub max_message_size: u64,
-    /// The first and the longest delay between connection attempts. Default 200 ms and 30 s.
+    /// The first and the longest delay between attempts to connect, or to use a failing session.
+    /// Default 200 ms and 30 s.
     pub backoff: (Duration, Duration),
     /// PEM files with CA certificates in addition to the system's.
     pub extra_roots: Vec<PathBuf>,

@@ -518,6 +518,9 @@ pub trait SessionChecks: Send + Sync {
 }
 
 /// A session that this host holds. Dropping it without [`Session::release`] gives it back when its lock lapses at the latest.
+///
+/// If a remote broker's link fails, the lock ends with it. Calls then fail with [`Error::Unavailable`], which names the
+/// cause, and leave [`Session::remaining`] at zero. Only [`Session::renew`] reports [`Error::LockLost`].
 #[async_trait]
 pub trait Session: SessionChecks {
     fn id(&self) -> &SessionId;

@@ -24,7 +24,7 @@ use tokio::{
     sync::{Mutex, mpsc, oneshot, watch},
     time::{Instant, sleep},
 };
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::{
     alerts::{BLOCKED_RECHECK, SourceAlerts},
@@ -198,7 +198,14 @@ impl Reader {
             }
             self.read_session(&*session, preview?).await
         };
-        let result = self.while_renewing(read, || async { session.renew().await.map(drop) }).await;
+        let result = match self.while_renewing(read, || async { session.renew().await.map(drop) }).await {
+            // Only this session has ended. The transport delays it if it keeps failing, and the others continue.
+            Err(error @ Error::Unavailable(_)) if session.remaining().is_zero() => {
+                warn!(queue = %self.queue.name, session = %session.id(), %error, "cannot read a session; retrying");
+                Ok(())
+            }
+            result => result,
+        };
         result.and(session.release(delay).await)
     }
 

@@ -1,6 +1,9 @@
 //! A session that this host holds on its own receive link.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -12,7 +15,7 @@ use sprag_macros::async_trait;
 use sprag_transport::{Error, Parked, Session, Settlement};
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tracing::debug;
 
@@ -46,6 +49,8 @@ pub(crate) struct HeldSession {
     prefetched_at: Mutex<Option<Instant>>,
     /// A delivery was settled, or the lock has ended.
     changed: Notify,
+    /// The error of all calls after the session has ended.
+    ended: OnceLock<Error>,
 }
 
 impl HeldSession {
@@ -63,16 +68,18 @@ impl HeldSession {
             let granted = async {
                 let link = ReceiveLink::open(&namespace.client, source, Scope::NextSession(wait)).await?;
                 let id = link.session.clone().ok_or_else(|| Fault::gone("the broker grants no session"))?;
-                let mut requested_at = start;
-                if is_start_uncertain(start, lock_duration) {
-                    requested_at = Instant::now();
-                    let expiry = Management::of_link(&link).renew_session().await?;
-                    namespace.check_lock_duration(source, requested_at, expiry);
-                }
-                Ok::<_, Fault>(Self::new(SessionLock::new(namespace, source, id, requested_at), link))
+                Self::new(namespace, source, id, link, start).await
             };
             match granted.await {
-                Ok(session) => return Ok(Some(session)),
+                Ok(session) => {
+                    let Some(delay) = namespace.failures.start_hold(source, session.id())? else {
+                        return Ok(Some(session));
+                    };
+                    session.close_after(delay).await;
+                    if Instant::now() >= deadline {
+                        return Ok(None);
+                    }
+                }
                 Err(fault) if !fault.is(condition::TIMEOUT) => return Err(fault),
                 // A broker that times out early is shutting down.
                 Err(_) if start.elapsed() < wait || Instant::now() >= deadline => return Ok(None),
@@ -81,38 +88,86 @@ impl HeldSession {
         }
     }
 
-    pub(crate) fn new(lock: SessionLock, link: ReceiveLink) -> Self {
-        Self {
-            route: lock.namespace.route(&lock.source.name),
-            link: lock.namespace.register(&lock.source.name, &lock.id, link),
-            lock,
+    /// The broker has granted the link's lock at some time since `requested_at`.
+    pub(crate) async fn new(
+        namespace: &Arc<Namespace>,
+        source: &EntityName,
+        id: SessionId,
+        link: ReceiveLink,
+        mut requested_at: Instant,
+    ) -> Result<Self, Fault> {
+        if is_start_uncertain(requested_at, namespace.settings(source).lock_duration) {
+            requested_at = Instant::now();
+            let expiry = Management::of_link(&link).renew_session().await?;
+            namespace.check_lock_duration(source, requested_at, expiry);
+        }
+        Ok(Self {
+            route: namespace.route(source),
+            link: namespace.register(source, &id, link),
+            lock: SessionLock::new(namespace, source, id, requested_at),
             unsettled: Unsettled::default(),
             prefetched_at: Mutex::default(),
             changed: Notify::new(),
-        }
+            ended: OnceLock::new(),
+        })
     }
 
-    /// Fails if the lock has expired or the link has closed. Sends no request.
+    /// Fails if the session has ended, its lock has expired or its link has closed. Sends no request.
     fn check(&self) -> Result<(), Error> {
+        if let Some(error) = self.ended.get() {
+            return Err(error.clone());
+        }
         self.lock.check()?;
-        self.link.end().map_or(Ok(()), |fault| Err(self.link_ended(&fault)))
+        self.link.end().map_or(Ok(()), |fault| Err(self.lose(fault)))
     }
 
-    fn link_ended(&self, fault: &Fault) -> Error {
-        debug!(session = %self.lock.id, %fault, "the link of a session has ended");
-        self.end()
+    /// Ends the session because of `cause`. The error names it, unless the broker has just taken the lock back or the
+    /// connection is gone.
+    fn lose(&self, cause: Fault) -> Error {
+        let error = self.ended.get_or_init(|| {
+            let is_lock_lost = cause.is_lock_lost() || matches!(cause, Fault::Gone(_));
+            let error = if is_lock_lost { Error::LockLost } else { Error::Unavailable(cause.to_string()) };
+            self.lock.namespace.failures.record(&self.lock.source.name, &self.lock.id, cause);
+            error
+        });
+        self.end();
+        error.clone()
     }
 
     /// Makes all further calls fail.
-    fn end(&self) -> Error {
+    fn end(&self) {
+        self.ended.get_or_init(|| Error::LockLost);
         self.lock.expire();
         self.unsettled.all().clear();
         self.changed.notify_waiters();
-        Error::LockLost
     }
 
-    fn failed(&self, fault: Fault) -> Error {
-        if fault.is_lock_lost() { self.end() } else { fault.for_entity(&self.lock.source.name) }
+    /// Converts the result of a request. The broker also reports a lost lock if the link has just failed, and then the
+    /// link has the cause.
+    async fn outcome<T>(&self, result: Result<T, Fault>) -> Result<T, Error> {
+        match result {
+            Err(fault) if fault.is_lock_lost() => {
+                self.lock.expire();
+                let _closed_or_open = timeout(self.link.delivery_time(), self.link.closed()).await;
+                Err(self.lose(self.link.end().unwrap_or(fault)))
+            }
+            result => result.for_entity(&self.lock.source.name),
+        }
+    }
+
+    /// Ends the session here at once, and on the broker after `pause`.
+    async fn close_after(&self, pause: Duration) {
+        self.lock.parked.close().await;
+        let unsettled = self.unsettled.all().drain().map(|(_, (arrival, _))| arrival).collect();
+        let (link, expires_at) = (Arc::clone(&self.link), self.lock.expires_at());
+        self.end();
+        if pause.is_zero() {
+            // Closing the link returns unsettled and buffered messages without counting a delivery.
+            link.close().await;
+        } else {
+            tokio::spawn(unlock_messages(Arc::clone(&link), unsettled));
+            tokio::spawn(hold_until(link, Instant::now() + pause, expires_at, self.lock.source.lock_duration));
+        }
     }
 
     async fn deliver(&self, limit: usize, deadline: Instant) -> Result<Vec<Delivery>, Error> {
@@ -138,7 +193,7 @@ impl HeldSession {
     /// fe2o3-amqp counts a message twice if it arrives just before the drain's response, and then issues two credits.
     async fn next(&self, deadline: Instant) -> Result<Option<Arrival>, Error> {
         let requested_at = self.prefetched_at.lock().take().unwrap_or_else(Instant::now);
-        let receive = async |deadline| self.link.receive(deadline).await.map_err(|fault| self.link_ended(&fault));
+        let receive = async |deadline| self.link.receive(deadline).await.map_err(|fault| self.lose(fault));
         if let Some(arrival) = receive(deadline.max(requested_at + self.link.delivery_time())).await? {
             return Ok(Some(arrival));
         }
@@ -148,7 +203,7 @@ impl HeldSession {
             Ok(false) => Ok(self.link.take(1).pop()),
             Err(fault) => {
                 self.check()?;
-                Err(self.failed(fault))
+                self.outcome(Err(fault)).await
             }
         }
     }
@@ -159,7 +214,7 @@ impl sprag_transport::SessionChecks for HeldSession {
     async fn preview(&self, max: usize) -> Result<Vec<Delivery>, Error> {
         self.check()?;
         let page = Management::of_link(&self.link).peek_active(SequenceNumber(0), max).await;
-        let deliveries = page.map_err(|fault| self.failed(fault))?.into_iter().map(|mut received| {
+        let deliveries = self.outcome(page).await?.into_iter().map(|mut received| {
             self.route.restore(&mut received.message);
             received.take_delivery(new_lock_token(), Origin::Main, self.lock.source.max_delivery_count)
         });
@@ -177,22 +232,23 @@ impl Session for HeldSession {
         self.lock.remaining()
     }
 
+    /// Once the session has ended for any cause, the error is a lost lock, so that the caller stops renewing.
     async fn renew(&self) -> Result<Duration, Error> {
-        self.check()?;
+        self.check().map_err(|_ended| Error::LockLost)?;
         let requested_at = Instant::now();
-        let expiry = Management::of_link(&self.link).renew_session().await.map_err(|fault| self.failed(fault))?;
+        let expiry = self.outcome(Management::of_link(&self.link).renew_session().await).await?;
         self.lock.namespace.check_lock_duration(&self.lock.source.name, requested_at, expiry);
         self.lock.finish_renewal(self, requested_at).await
     }
 
     async fn state(&self) -> Result<Option<Bytes>, Error> {
         self.check()?;
-        Management::of_link(&self.link).state().await.map_err(|fault| self.failed(fault))
+        self.outcome(Management::of_link(&self.link).state().await).await
     }
 
     async fn set_state(&self, state: Option<Bytes>) -> Result<(), Error> {
         self.check()?;
-        Management::of_link(&self.link).set_state(state).await.map_err(|fault| self.failed(fault))
+        self.outcome(Management::of_link(&self.link).set_state(state).await).await
     }
 
     /// Issues no credit while a delivery is unsettled, because the broker would deliver the next message.
@@ -250,28 +306,24 @@ impl Session for HeldSession {
         };
         match settle(&self.link, arrival, settlement).await {
             // The outcome is unknown, so the delivery is kept for another attempt.
-            Err(fault) if !fault.is(condition::MESSAGE_LOCK_LOST) => Err(self.failed(fault)),
+            Err(fault) if !fault.is(condition::MESSAGE_LOCK_LOST) => self.outcome(Err(fault)).await,
             // The session's lock may outlive a delivery's.
             result => {
                 self.unsettled.all().remove(&lock);
                 self.changed.notify_waiters();
-                result.for_entity(&self.lock.source.name)
+                result.for_entity(&self.lock.source.name)?;
+                self.lock.namespace.failures.reset(&self.lock.source.name, &self.lock.id);
+                Ok(())
             }
         }
     }
 
     async fn release(&self, pause: Duration) -> Result<(), Error> {
-        self.lock.parked.close().await;
-        let unsettled = self.unsettled.all().drain().map(|(_, (arrival, _))| arrival).collect();
-        let (link, expires_at) = (Arc::clone(&self.link), self.lock.expires_at());
-        self.end();
-        if pause.is_zero() {
-            // Closing the link returns unsettled and buffered messages without counting a delivery.
-            link.close().await;
-        } else {
-            tokio::spawn(unlock_messages(Arc::clone(&link), unsettled));
-            tokio::spawn(hold_until(link, Instant::now() + pause, expires_at, self.lock.source.lock_duration));
+        // Counts a failure of the link that no call has noticed.
+        if let Some(cause) = self.link.end() {
+            self.lose(cause);
         }
+        self.close_after(pause).await;
         Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! Locks on sessions and messages: taking, renewing, settling and releasing them.
 
+mod failures;
 pub(crate) mod held;
 pub(crate) mod lock;
 pub(crate) mod namespace;

@@ -15,6 +15,7 @@ use sprag_core::{
 };
 use tokio::time::Instant;
 
+use super::failures::SessionFailures;
 use crate::{
     config::{BuildError, Config, EntitySettings},
     fault::{Fault, condition},
@@ -33,6 +34,7 @@ const CLOCK_SKEW: Duration = Duration::from_secs(3);
 
 pub(crate) struct Namespace {
     pub(crate) client: Arc<Client>,
+    pub(super) failures: SessionFailures,
     /// Listings peek through these links, because Azure peeks a session reliably only for its holder.
     held: Mutex<HashMap<(EntityName, SessionId), Weak<ReceiveLink>>>,
     warnings: Mutex<HashSet<(EntityName, String)>>,
@@ -40,7 +42,13 @@ pub(crate) struct Namespace {
 
 impl Namespace {
     pub(crate) fn new(config: Config) -> Result<Self, BuildError> {
-        Ok(Self { client: Arc::new(Client::new(config)?), held: Mutex::default(), warnings: Mutex::default() })
+        let failures = SessionFailures::new(Backoff::new(config.backoff.0, config.backoff.1));
+        Ok(Self {
+            client: Arc::new(Client::new(config)?),
+            failures,
+            held: Mutex::default(),
+            warnings: Mutex::default(),
+        })
     }
 
     pub(crate) fn configured(&self, entity: &EntityName) -> Option<&EntitySettings> {

@@ -15,7 +15,7 @@ use crate::{
     config::{BuildError, Config},
     fault::{ForEntity as _, condition},
     links::client::Counts,
-    sessions::{held::HeldSession, lock::SessionLock, plain::PlainReceiver},
+    sessions::{held::HeldSession, plain::PlainReceiver},
 };
 
 /// Azure Service Bus as a transport. Cheap to clone.
@@ -57,7 +57,8 @@ impl MessageReceiver for ServiceBus {
             Err(fault) if fault.is(condition::SESSION_HELD) => return Err(Error::SessionHeld(id.clone())),
             locked => locked.for_entity(source)?,
         };
-        Ok(Arc::new(HeldSession::new(SessionLock::new(&self.namespace, source, id.clone(), requested_at), link)))
+        let session = HeldSession::new(&self.namespace, source, id.clone(), link, requested_at).await;
+        Ok(Arc::new(session.for_entity(source)?))
     }
 
     async fn receive(&self, source: &EntityName, max: usize, wait: Duration) -> Result<Vec<Delivery>, Error> {
