@@ -261,14 +261,19 @@ impl Pipeline {
         }
     }
 
-    /// Whether the lock is known to have ended. The broker is not asked.
-    pub(crate) fn has_expired(&self) -> bool {
-        match &self.lock {
-            Lock::Session(session) => session.remaining().is_zero(),
-            Lock::Message { duration, confirmed_at, .. } => {
-                confirmed_at.lock().is_none_or(|at| at.elapsed() >= *duration)
-            }
+    /// False if the lock has ended, or may have and the broker does not confirm it.
+    pub(crate) async fn holds_lock(&self) -> bool {
+        let (duration, confirmed_at) = match &self.lock {
+            Lock::Session(session) => return !session.remaining().is_zero(),
+            Lock::Message { duration, confirmed_at, .. } => (*duration, *confirmed_at.lock()),
+        };
+        let Some(confirmed_at) = confirmed_at else { return false };
+        // The lock may be much younger than its receive, which can have waited for a message.
+        if confirmed_at.elapsed() < duration {
+            return true;
         }
+        let renewed = self.renew().await;
+        renewed.inspect_err(|error| debug!(endpoint = %self.parts.endpoint, %error, "cannot confirm a lock")).is_ok()
     }
 
     pub(crate) async fn renew(&self) -> Result<Duration, Error> {

@@ -28,7 +28,7 @@ pub(crate) async fn write(pipeline: &Pipeline, delivery: &Delivery, note: Note) 
 
 async fn fence(pipeline: &Pipeline, delivery: &Delivery, mut write: StoreWrite) -> Result<StoreWrite, Error> {
     pipeline.parts.endpoint_fence.guard(&mut write);
-    if pipeline.has_expired() {
+    if !pipeline.holds_lock().await {
         return Err(Error::Fenced);
     }
     match pipeline.confirm_message(delivery).await {
