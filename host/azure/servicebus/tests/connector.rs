@@ -29,6 +29,7 @@ use tokio::{
 
 use crate::support::{
     GatewayConfig,
+    proxy::Proxy,
     simulated::{SimulatedBroker, simulate},
 };
 
@@ -263,6 +264,43 @@ fn sessions_share_their_round_trips() {
         assert!(began.elapsed() < 150 * 2 * LATENCY, "{:?}", began.elapsed());
         assert_each_once(&fixture.stored().await, 500, true);
     });
+}
+
+#[test]
+fn a_session_whose_link_keeps_failing_backs_off_and_does_not_stop_the_others() {
+    simulate(async {
+        let fixture = Fixture::new(true, 10).await;
+        fixture.send([Message { body: Body::Data(vec![b'x'; 2_000].into()), ..numbered(0, 0) }]).await;
+        let proxy = Proxy::with_size_limit(1_024);
+        let connector = fixture.start_on(proxy.connect(&fixture.broker), UNLIMITED);
+        sleep(60 * SECOND).await;
+        // An idle connector alone waits in 40 accepts of a quarter of the lock each.
+        assert!(proxy.accepts() < 100, "{} accepts", proxy.accepts());
+        for number in 1..=20 {
+            let sent_at = Instant::now();
+            fixture.send([numbered(1, number)]).await;
+            until(async || active(&fixture.engine).await == number as u64).await;
+            assert!(sent_at.elapsed() < SECOND, "{:?} of virtual time", sent_at.elapsed());
+            sleep(2 * SECOND).await;
+        }
+        let opens = proxy.forwarded().into_iter().filter(|(_, frame)| frame.name() == "open");
+        assert_eq!((opens.count(), connector.status.problem()), (2, None));
+        assert_eq!(peek(&fixture.broker.engine, Part::Active).await.len(), 1, "the large message is kept");
+    });
+}
+
+#[test]
+fn a_message_after_a_quiet_period_is_stored_on_its_first_delivery() {
+    for has_sessions in [true, false] {
+        simulate(async {
+            let fixture = Fixture::new(has_sessions, 1).await;
+            let _connector = fixture.start(UNLIMITED);
+            sleep(3 * LOCK).await;
+            fixture.send([numbered(0, 0)]).await;
+            fixture.wait_until_drained().await;
+            assert_each_once(&fixture.stored().await, 1, has_sessions);
+        });
+    }
 }
 
 #[test]

@@ -16,6 +16,8 @@ mod connector;
 mod crowd;
 mod edges;
 mod faults;
+mod links;
+mod locks;
 mod nimbus;
 mod scans;
 mod secure;

@@ -2,6 +2,7 @@
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 
+pub mod proxy;
 pub mod simulated;
 
 use std::{net::SocketAddr, path::Path, time::Duration};
