@@ -8,6 +8,7 @@
 pub mod action;
 pub mod call;
 pub mod circuit;
+pub mod decimal;
 pub mod effect;
 pub mod error_summary;
 pub mod excerpt;

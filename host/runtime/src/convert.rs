@@ -1,12 +1,12 @@
 //! Values between the transport's types and the contract's.
 
-mod decimal;
 mod envelope;
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 use sprag_core::{
+    decimal,
     format::dotnet_value,
     ids::EventType,
     message::{Body, Message, MessageType, Value, property, uuid_text},
@@ -401,6 +401,14 @@ mod tests {
             json(&value).to_string(),
             r#"{"7":"Zm9v","at":"1970-01-01T00:00:00.000Z","list":[-1,18446744073709551615,null,null]}"#
         );
+    }
+
+    #[test]
+    fn dotnet_decimals_are_text_in_properties_and_bodies() {
+        let amount = Value::Decimal(0x0c3c_0000_0000_0000_0000_0000_0000_61f3_u128.to_be_bytes().to_vec().into());
+        assert!(matches!(property_value(&amount), wit::PropertyValueResult::Text(text) if text == "250.75"));
+        let body = Value::Map(vec![(Value::string("amounts"), Value::Array(vec![amount]))]);
+        assert_eq!(json(&simplify(&body)).to_string(), r#"{"amounts":["250.75"]}"#);
     }
 
     /// P31.

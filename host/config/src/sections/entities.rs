@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sprag_core::ids::EntityName;
-use sprag_embedded::{Correlation, DEFAULT_RULE, FilterSpec, FilterValue, RuleSpec};
+use sprag_embedded::{Correlation, DEFAULT_RULE, FilterSpec, FilterValue, Literal, RuleSpec};
 use toml::de::DeValue;
 
 use crate::{
@@ -107,6 +107,8 @@ struct CorrelationKeys {
     #[schemars(with = "BTreeMap<String, ()>", extend("additionalProperties" = { "type": PROPERTY_TYPES }))]
     #[schemars(example = json!({ "EventTypeId": "OrderPlaced", "total": 3 }))]
     properties: BTreeMap<String, FilterValue>,
+    #[serde(skip)]
+    literals: BTreeMap<String, Literal>,
 }
 
 const PROPERTY_TYPES: [&str; 3] = ["string", "number", "boolean"];

@@ -611,6 +611,7 @@ async fn rules_choose_and_change_copies() {
     let red = SqlText {
         expression: "color = @color".into(),
         parameters: [("@color".to_owned(), FilterValue::Text("red".into()))].into(),
+        ..SqlText::default()
     };
     let red = RuleSpec::new("red", FilterSpec::SqlWith(Box::new(red)))
         .with_action("SET quantity = quantity / 2; REMOVE note");

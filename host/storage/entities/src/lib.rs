@@ -18,7 +18,7 @@ pub use entity::{
     DEAD_LETTER_SUFFIX, DUPLICATE_WINDOWS, DeclareError, EntityKind, EntitySpec, EntityStatus, MAX_HOPS,
     MAX_MESSAGE_ID, MAX_MESSAGE_SIZE, MAX_RULES, MAX_SESSION_ID, TRANSFER_DEAD_LETTER_SUFFIX, check_session,
 };
-pub use filter::{Correlation, DEFAULT_RULE, FilterError, FilterSpec, FilterValue, Rule, RuleSpec, SqlText};
+pub use filter::{Correlation, DEFAULT_RULE, FilterError, FilterSpec, FilterValue, Literal, Rule, RuleSpec, SqlText};
 pub use prepared::{Prepared, hash8, name_the_reason};
 pub use route::{Placement, Refusal, Router, Sink};
 pub use stored::StoredEntity;

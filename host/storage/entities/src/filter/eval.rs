@@ -58,7 +58,8 @@ fn stored_name(message: &Message, name: &str) -> Arc<str> {
     stored.cloned().unwrap_or_else(|| name.into())
 }
 
-fn application<'a>(message: &'a Message, name: &str) -> Option<&'a Value> {
+/// Looks up an application property without regard to case. An exact match takes precedence.
+pub(super) fn application<'a>(message: &'a Message, name: &str) -> Option<&'a Value> {
     message
         .property(name)
         .or_else(|| message.properties.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value))
@@ -80,6 +81,7 @@ fn into_value(operand: Operand<'_>, old: Option<&Value>) -> Value {
                 Some(Value::Ulong(_)) => n.try_into().ok().map(Value::Ulong),
                 Some(Value::Float(_)) => Some(Value::Float(n as f32)),
                 Some(Value::Double(_)) => Some(Value::Double(n as f64)),
+                Some(Value::Decimal(_)) => special::to_decimal(n),
                 Some(Value::Timestamp(_)) => Some(Value::Timestamp(Timestamp(n))),
                 Some(Value::String(_)) => Some(Value::string(n.to_string())),
                 Some(Value::Described(old)) => special::set_millis(old, n),
@@ -89,6 +91,7 @@ fn into_value(operand: Operand<'_>, old: Option<&Value>) -> Value {
         }
         Operand::Double(n) => match old {
             Some(Value::Float(_)) => Value::Float(n as f32),
+            Some(Value::Decimal(_)) => special::round_to_decimal(n).unwrap_or(Value::Double(n)),
             Some(Value::String(_)) => Value::string(n.to_string()),
             _ => Value::Double(n),
         },

@@ -21,7 +21,7 @@ use sprag_core::message::{Message, Value, uuid_text};
 pub use error::FilterError;
 pub(crate) use rule::copies;
 pub use rule::{DEFAULT_RULE, Rule, RuleSpec};
-pub use value::FilterValue;
+pub use value::{FilterValue, Literal};
 
 /// A subscription's filter, as it is declared.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -46,15 +46,18 @@ pub struct SqlText {
     pub expression: String,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, FilterValue>,
+    /// The original form of some of the `parameters`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub literals: BTreeMap<String, Literal>,
 }
 
 impl<T: Into<String>> From<T> for SqlText {
     fn from(expression: T) -> Self {
-        Self { expression: expression.into(), parameters: BTreeMap::new() }
+        Self { expression: expression.into(), ..Self::default() }
     }
 }
 
-/// All that is given must be equal, byte by byte.
+/// All that is given must be equal. Values are compared with case, and the names of properties without.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Correlation {
@@ -68,6 +71,9 @@ pub struct Correlation {
     pub reply_to_session_id: Option<String>,
     /// Application properties. A text also equals what is written like it: a whole number in decimal, a UUID with hyphens, `true`.
     pub properties: BTreeMap<String, FilterValue>,
+    /// The original form of some of the `properties`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub literals: BTreeMap<String, Literal>,
 }
 
 /// A filter, compiled.
@@ -133,10 +139,17 @@ impl Correlation {
             (&self.reply_to_session_id, message.reply_to_session_id.as_deref()),
         ];
         fields.iter().all(|(wanted, found)| wanted.is_none() || wanted.as_deref() == *found)
-            && self
-                .properties
-                .iter()
-                .all(|(name, wanted)| message.property(name).is_some_and(|found| wanted.equals(found)))
+            && self.properties.iter().all(|(name, wanted)| self.has_property(message, name, wanted))
+    }
+
+    fn has_property(&self, message: &Message, name: &str, wanted: &FilterValue) -> bool {
+        match (eval::application(message, name), self.literals.get(name)) {
+            // Above `i64::MAX`, `wanted` is a double, which cannot tell neighbouring ids apart.
+            (Some(Value::Ulong(found)), Some(literal)) if literal.kind == "unsignedLong" => {
+                literal.text.parse() == Ok(*found)
+            }
+            (found, _) => found.is_some_and(|found| wanted.equals(found)),
+        }
     }
 }
 
@@ -159,6 +172,8 @@ impl FilterValue {
             (Self::Text(wanted), Value::String(found) | Value::Symbol(found)) => **found == **wanted,
             (Self::Text(wanted), Value::Bool(found)) => wanted == if *found { "true" } else { "false" },
             (Self::Text(wanted), Value::Uuid(found)) => wanted.eq_ignore_ascii_case(&uuid_text(found)),
+            (Self::Text(wanted), Value::Char(found)) => wanted.chars().eq([*found]),
+            (Self::Text(wanted), Value::Ulong(found)) => *wanted == found.to_string(),
             (Self::Text(wanted), found) => found.as_i64().is_some_and(|n| n.to_string() == *wanted),
             _ => false,
         }
@@ -241,7 +256,7 @@ mod tests {
         };
         let mut message = Message::default();
         // 19.99m
-        message.set_property("Price", Value::Decimal(((6_174_u128 << 113) | 1_999).to_be_bytes().to_vec().into()));
+        message.set_property("Price", Value::Decimal(((1_566_u128 << 113) | 1_999).to_be_bytes().to_vec().into()));
         message.set_property("DateTimeMp1", Value::Timestamp(Timestamp(1_796_000_000_000)));
         message.set_property(
             "DateTimeMp2",
@@ -250,7 +265,7 @@ mod tests {
         message.set_property("Took", described("timespan", 90 * 10_000_000));
         let check = |expression: &str, seconds: i64| {
             let parameters = [("@timespan".to_owned(), FilterValue::Span { millis: seconds * 1_000 })].into();
-            let text = SqlText { expression: expression.into(), parameters };
+            let text = SqlText { parameters, ..expression.into() };
             FilterSpec::SqlWith(Box::new(text)).compile().unwrap().matches(&message)
         };
         assert!(check("Price > 10 AND Price = 19.99 AND Price * 100 > 1998", 0));
@@ -269,6 +284,44 @@ mod tests {
                 && correlation("Took", FilterValue::Span { millis: 90_000 })
         );
         assert!(!correlation("Price", FilterValue::Int(19)));
+    }
+
+    /// The bytes are those that Azure.Messaging.ServiceBus 7.21.0 sent for `250.75m` and `5m`.
+    #[test]
+    fn dotnet_decimals_compare_by_value() {
+        let decimal = |bits: u128| Value::Decimal(bits.to_be_bytes().to_vec().into());
+        let mut message = Message::default();
+        message.set_property("amount", decimal(0x0c3c_0000_0000_0000_0000_0000_0000_61f3));
+        message.set_property("count", decimal(0x0c40_0000_0000_0000_0000_0000_0000_0005));
+        for (text, expected) in [
+            ("amount > 100", true),
+            ("amount = 250.75", true),
+            ("amount = 0", false),
+            ("count = 5 AND count / 2 = 2.5", true),
+        ] {
+            assert_eq!(FilterSpec::Sql(text.into()).compile().unwrap().matches(&message), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn correlation_ignores_the_case_of_names() {
+        let matches = |name: &str, value: &str| {
+            let properties = [(name.to_owned(), value.into())].into();
+            Correlation { properties, ..Correlation::default() }.matches(&message())
+        };
+        assert!(matches("eventtypeid", "OrderPlaced"));
+        assert!(matches("AMOUNT", "7"));
+        assert!(!matches("eventtypeid", "orderplaced"));
+    }
+
+    /// Release 0.5.0 stores this form, and must be able to read it after a rollback.
+    #[test]
+    fn literals_leave_the_stored_values_unchanged() {
+        let stored = serde_json::json!({ "expression": "a = @a", "parameters": { "@a": 6 } });
+        let mut text: SqlText = serde_json::from_value(stored.clone()).unwrap();
+        assert_eq!(serde_json::to_value(&text).unwrap(), stored);
+        text.literals.insert("@a".to_owned(), Literal::new("long", "6"));
+        assert_eq!(serde_json::to_value(&text).unwrap()["parameters"], stored["parameters"]);
     }
 
     /// Unknown is not true, and not is not either.
@@ -329,13 +382,13 @@ mod tests {
     #[test]
     fn parameters_stand_for_values() {
         let text = |expression: &str| SqlText {
-            expression: expression.into(),
             parameters: [
                 ("@type".to_owned(), "OrderPlaced".into()),
                 ("n".into(), FilterValue::Int(7)),
                 ("@none".into(), FilterValue::Null),
             ]
             .into(),
+            ..expression.into()
         };
         let filter = FilterSpec::SqlWith(Box::new(text("EventTypeId = @type AND amount IN (@n) AND @none IS NULL")));
         assert!(filter.compile().unwrap().matches(&message()));

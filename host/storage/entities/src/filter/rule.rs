@@ -172,6 +172,18 @@ mod tests {
     }
 
     #[test]
+    fn a_decimal_stays_a_decimal() {
+        let mut message = message();
+        // 19.99m
+        message.set_property("price", Value::Decimal((1_566_u128 << 113 | 1_999).to_be_bytes().to_vec().into()));
+        for (action, expected) in [("SET price = price * 3", "59.97"), ("SET price = 7", "7")] {
+            let copy = copies(&[rule("r", "1=1", Some(action))], &message).changed.remove(0);
+            let Some(Value::Decimal(bytes)) = copy.property("price") else { panic!("{copy:?}") };
+            assert_eq!(sprag_core::decimal::to_text(bytes).as_deref(), Some(expected));
+        }
+    }
+
+    #[test]
     fn mistakes_in_actions_are_named_with_their_place() {
         for (action, position, part) in [
             ("quantity = 1", 1, "SET or REMOVE"),

@@ -1,6 +1,6 @@
 //! Properties that AMQP has no simple type for, as .NET sends them: decimals, and a `DateTimeOffset`, a `TimeSpan` or a `Uri` behind its name.
 
-use sprag_core::message::Value;
+use sprag_core::{decimal, message::Value};
 
 use super::value::Operand;
 
@@ -44,34 +44,23 @@ pub(super) fn set_millis(old: &(Value, Value), millis: i64) -> Option<Value> {
     Some(Value::Described(Box::new((old.0.clone(), Value::Long(ticks)))))
 }
 
-/// A decimal of IEEE 754 with a binary integer as its coefficient, in 4, 8 or 16 bytes. The nearest double, or the whole number that it is.
+/// The nearest double, so that a division keeps its fraction. A whole number that a double would round stays exact.
 pub(super) fn decimal(bytes: &[u8]) -> Operand<'static> {
-    // Bits of the exponent, and what is taken off it.
-    let (width, bias) = match bytes.len() {
-        4 => (8, 101),
-        8 => (10, 398),
-        16 => (14, 6_176),
-        _ => return Operand::Unknown,
-    };
-    let bits = bytes.iter().fold(0_u128, |bits, byte| bits << 8 | u128::from(*byte));
-    let all = bytes.len() * 8;
-    let field = |from_top: usize, len: usize| bits >> (all - from_top - len) & ((1 << len) - 1);
-    let (exponent, coefficient) = match (field(1, 2), field(1, 4)) {
-        // Infinite, or no number.
-        (_, 0b1111) => return Operand::Unknown,
-        // A coefficient that begins with 100 leaves that out.
-        (0b11, _) => (field(3, width), 0b100 << (all - 3 - width) | field(3 + width, all - 3 - width)),
-        _ => (field(1, width), field(1 + width, all - 1 - width)),
-    };
-    let (Ok(exponent), sign) = (i32::try_from(exponent), if field(0, 1) == 1 { "-" } else { "" }) else {
-        return Operand::Unknown;
-    };
-    // Read as it would be written, it is rounded once.
-    let text = format!("{sign}{coefficient}");
-    match text.parse() {
-        Ok(whole) if exponent == bias => Operand::Int(whole),
-        _ => format!("{text}e{}", exponent - bias).parse().map_or(Operand::Unknown, Operand::Double),
+    let Some(text) = decimal::to_text(bytes) else { return Operand::Unknown };
+    match text.parse::<i64>() {
+        Ok(whole) if whole.unsigned_abs() > 1 << f64::MANTISSA_DIGITS => Operand::Int(whole),
+        _ => text.parse().ok().filter(|n: &f64| n.is_finite()).map_or(Operand::Unknown, Operand::Double),
     }
+}
+
+/// An action's result as a decimal. A fraction is rounded to 15 digits, which hides binary rounding errors.
+pub(super) fn round_to_decimal(number: f64) -> Option<Value> {
+    let rounded: f64 = format!("{number:.14e}").parse().ok()?;
+    to_decimal(if number.fract() == 0.0 { number } else { rounded })
+}
+
+pub(super) fn to_decimal(number: impl ToString) -> Option<Value> {
+    decimal::from_text(&number.to_string()).map(|bytes| Value::Decimal(bytes.to_vec().into()))
 }
 
 #[cfg(test)]
@@ -80,15 +69,15 @@ mod tests {
 
     use super::*;
 
-    /// As .NET encodes them: the exponent is the bias less the places behind the point.
     fn of_dotnet(coefficient: u128, places: u128, negative: bool) -> Vec<u8> {
-        (u128::from(negative) << 127 | (6_176 - places) << 113 | coefficient).to_be_bytes().to_vec()
+        (u128::from(negative) << 127 | (1_568 - places) << 113 | coefficient).to_be_bytes().to_vec()
     }
 
     #[test]
     fn decimals_are_numbers() {
         for (bytes, expected) in [
-            (of_dotnet(12, 0, false), Operand::Int(12)),
+            (of_dotnet(12, 0, false), Operand::Double(12.0)),
+            (of_dotnet(9_007_199_254_740_993, 0, false), Operand::Int(9_007_199_254_740_993)),
             (of_dotnet(1_999, 2, false), Operand::Double(19.99)),
             (of_dotnet(1_999, 2, true), Operand::Double(-19.99)),
             (of_dotnet(100, 1, false), Operand::Double(10.0)),
@@ -96,13 +85,14 @@ mod tests {
                 of_dotnet(79_228_162_514_264_337_593_543_950_335, 0, false),
                 Operand::Double(79_228_162_514_264_337_593_543_950_335.0),
             ),
-            // 7.5 in four and in eight bytes.
+            // 7.5 in the three IEEE types.
+            ((6_175_u128 << 113 | 75).to_be_bytes().to_vec(), Operand::Double(7.5)),
             ((100_u32 << 23 | 75).to_be_bytes().to_vec(), Operand::Double(7.5)),
             ((397_u64 << 53 | 75).to_be_bytes().to_vec(), Operand::Double(7.5)),
             // The largest coefficient, 9,999,999, leaves out its first bits.
             (
                 (0b11_u32 << 29 | 101 << 21 | (9_999_999 - (0b100 << 21))).to_be_bytes().to_vec(),
-                Operand::Int(9_999_999),
+                Operand::Double(9_999_999.0),
             ),
             // Infinite.
             (0x7800_0000_u32.to_be_bytes().to_vec(), Operand::Unknown),

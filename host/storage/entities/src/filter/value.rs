@@ -33,6 +33,26 @@ impl<T: Into<String>> From<T> for FilterValue {
     }
 }
 
+/// The type and text with which a client gave a [`FilterValue`], so that the rule reads back unchanged.
+///
+/// It is stored beside the value, where earlier releases ignore it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Literal {
+    /// The type's name in the administration API, such as `long` or `dateTime`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub text: String,
+    /// It was given over AMQP, which has more types than the administration clients can read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub from_amqp: bool,
+}
+
+impl Literal {
+    pub fn new(kind: &str, text: impl Into<String>) -> Self {
+        Self { kind: kind.to_owned(), text: text.into(), from_amqp: false }
+    }
+}
+
 /// A time is an `Int` of milliseconds since 1970, and a duration an `Int` of milliseconds.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Operand<'a> {
