@@ -8,7 +8,7 @@ use sprag_embedded::Engine;
 use sprag_gateway::{
     Certificate, TlsError,
     access::{Access, Key},
-    administration::{BindError, Server, ServerConfig},
+    administration::{BindError, Server, ServerConfig, remove_idle},
     amqp::{self, BuildError, Gateway},
 };
 use sprag_worker::Stop;
@@ -20,6 +20,8 @@ use crate::failure::{Exit, Failure};
 pub(crate) struct Network {
     gateway: Option<Gateway>,
     administration: Option<Server>,
+    /// Some port serves the administration API. The AMQP ports do so even if another program has the API's own.
+    is_administered: bool,
     access: Access,
     is_open_to_the_emulators_key: bool,
     /// What is not served, because another program has its port.
@@ -63,6 +65,7 @@ impl Network {
         let nothing = Self {
             gateway: None,
             administration: None,
+            is_administered: false,
             access: Access::emulator(),
             is_open_to_the_emulators_key: false,
             left_out: Vec::new(),
@@ -118,7 +121,16 @@ impl Network {
                 Err(error) => return Err(refused(error.to_string(), matches!(error, BindError::PortTaken(_)))),
             },
         };
-        Ok(Self { gateway, administration, access, is_open_to_the_emulators_key: config.keys.is_empty(), left_out })
+        let is_administered =
+            administration.is_some() || (gateway.is_some() && config.administration.address.is_some());
+        Ok(Self {
+            gateway,
+            administration,
+            is_administered,
+            access,
+            is_open_to_the_emulators_key: config.keys.is_empty(),
+            left_out,
+        })
     }
 
     /// For `/readyz`: what `dev` goes on without. Handlers run, and clients of Service Bus reach somebody else or nobody.
@@ -154,6 +166,15 @@ impl Network {
         if let Some(gateway) = self.gateway {
             let stopped = stopped.clone();
             tasks.push(tokio::spawn(gateway.run(async move { stopped.wait().await })));
+        }
+        if let Some(engine) = engine.filter(|_| self.is_administered).cloned() {
+            let stopped = stopped.clone();
+            tasks.push(tokio::spawn(async move {
+                tokio::select! {
+                    () = stopped.wait() => {}
+                    never = remove_idle(engine) => match never {},
+                }
+            }));
         }
         if let Some((server, engine)) = self.administration.zip(engine) {
             let (engine, stopped) = (engine.clone(), stopped.clone());
@@ -200,6 +221,7 @@ async fn gateway(config: &Embedded, access: &Access, engine: &Engine) -> Result<
         tls,
         plain_beyond_loopback: config.plain_beyond_loopback,
         access: access.clone(),
+        administration: config.administration.address.map(|address| administration(config, address)),
         session_wait: config.session_wait,
         max_receivers: config.max_receivers as usize,
         link_idle: Some(config.link_idle),

@@ -336,6 +336,32 @@ await scenario("plain HTTP on the same port", async () => {
   assert.equal((await plain.getQueue(`${prefix}q`)).name, `${prefix}q`);
 });
 
+await scenario("one connection string serves both clients, with and without TLS", async () => {
+  const credentials = `SharedAccessKeyName=RootManageSharedAccessKey;SharedAccessKey=${key}`;
+  const secure = `Endpoint=${process.env.SPRAG_TLS};${credentials}`;
+  for (const connection of [process.env.SPRAG_SERVICEBUS, secure]) {
+    const administrator = new ServiceBusAdministrationClient(connection);
+    const bus = new ServiceBusClient(connection);
+    const { name } = await administrator.createQueue(`${prefix}shared`);
+    await bus.createSender(name).sendMessages({ body: "x" });
+    await bus.close();
+    assert.equal((await administrator.getQueueRuntimeProperties(name)).activeMessageCount, 1);
+    await administrator.deleteQueue(name);
+  }
+});
+
+await scenario("a rule manager's values can be read back", async () => {
+  const { name: topic } = await admin.createTopic(`${prefix}managed`);
+  await admin.createSubscription(topic, "s");
+  const applicationProperties = { count: 7, debt: -7, half: 2.5, text: "x", at: new Date(5) };
+  const manager = messages.createRuleManager(topic, "s");
+  await manager.createRule("r", { applicationProperties });
+  assert.deepEqual((await admin.getRule(topic, "s", "r")).filter.applicationProperties, applicationProperties);
+  const listed = (await all(manager.listRules())).find((rule) => rule.name === "r");
+  assert.deepEqual(listed.filter.applicationProperties, applicationProperties);
+  await admin.deleteTopic(topic);
+});
+
 await scenario("all versions of the API", async () => {
   for (const serviceVersion of ["2021-05", "2017-04"]) {
     assert.equal((await client({ serviceVersion }).getQueue(`${prefix}q`)).name, `${prefix}q`);

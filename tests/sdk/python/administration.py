@@ -401,6 +401,16 @@ def plain_http_on_the_same_port():
 
 
 @scenario
+def one_connection_string_serves_both_clients():
+    shared, queue = os.environ["SPRAG_SERVICEBUS"], PREFIX + "shared"
+    ServiceBusAdministrationClient.from_connection_string(shared).create_queue(queue)
+    with messages.get_queue_sender(queue) as sender:
+        sender.send_messages(ServiceBusMessage("x"))
+    plain = ServiceBusAdministrationClient.from_connection_string(shared, transport=Plain())
+    assert plain.get_queue_runtime_properties(queue).active_message_count == 1
+
+
+@scenario
 def all_versions_of_the_api():
     for api_version in ApiVersion:
         other = ServiceBusAdministrationClient.from_connection_string(connection(), api_version=api_version)

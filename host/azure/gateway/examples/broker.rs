@@ -54,7 +54,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut serving = None;
     if let Some(listen) = administration {
         let tls = config.tls.as_ref().map(|tls| (tls.certificate.clone(), tls.key.clone()));
-        let server = Server::bind(ServerConfig { tls, ..listen.into() }).await?;
+        let port = ServerConfig { tls, ..listen.into() };
+        config.administration = Some(port.clone());
+        let server = Server::bind(port).await?;
         println!("administration {}", server.address().port());
         let access = config.access.clone();
         serving = Some(tokio::spawn(server.run(engine.clone(), access, std::future::pending())));

@@ -7,5 +7,6 @@ pub mod access;
 pub mod administration;
 pub mod amqp;
 mod listening;
+mod rule_values;
 
 pub use listening::{Certificate, TlsError};

@@ -18,6 +18,8 @@ use tokio_rustls::{
 
 /// How long a client may take for the handshake of TLS.
 pub(crate) const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
+/// The first byte from a TLS client. HTTP and AMQP begin with a letter.
+pub(crate) const TLS_FIRST_BYTE: u8 = 0x16;
 /// After an accept that failed for want of something (file handles, mostly): others may give it back.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 

@@ -411,3 +411,38 @@ fn what_was_administered_is_there_after_a_restart() {
     let kept = server.engine.rules(&"t/s".into()).unwrap();
     assert!(kept.iter().any(|rule| matches!(rule.spec.filter, FilterSpec::All) && rule.spec.name == "$Default"));
 }
+
+#[test]
+fn rule_values_are_returned_as_they_were_given() {
+    let cases = [
+        ("long", "6", "long", "6"),
+        ("dateTime", "2026-11-30T01:02:03.1234567Z", "dateTime", "2026-11-30T01:02:03.1234567Z"),
+        ("dateTime", "1960-01-01T00:00:00+02:00", "dateTime", "1960-01-01T00:00:00+02:00"),
+        ("duration", "PT0.0000001S", "duration", "PT0.0000001S"),
+        ("decimal", "19.90", "decimal", "19.90"),
+        // As Python writes them.
+        ("boolean", "True", "boolean", "true"),
+        ("int", "-3000000000", "long", "-3000000000"),
+    ];
+    let server = Server::open();
+    server.create("t", "TopicDescription", "");
+    server.create("t/Subscriptions/s", "SubscriptionDescription", "");
+    for (n, (kind, text, ..)) in cases.iter().enumerate() {
+        let pair = format!(
+            "<KeyValueOfstringanyType><Key>@a</Key><Value i:type='l28:{kind}'>{text}</Value></KeyValueOfstringanyType>"
+        );
+        let rule = format!(
+            "<Filter i:type='CorrelationFilter'><Properties>{pair}</Properties></Filter><Action i:type='SqlRuleAction'>\
+             <SqlExpression>SET a = @a</SqlExpression><Parameters>{pair}</Parameters></Action>"
+        );
+        server.create(&format!("t/Subscriptions/s/Rules/r{n}"), "RuleDescription", &rule).is(201, "");
+    }
+    let Server { engine, runtime, folder, .. } = server;
+    runtime.block_on(engine.close());
+    drop((runtime, engine));
+    let server = Server::over(folder, Access::open());
+    for (n, (.., kind, text)) in cases.iter().enumerate() {
+        let body = server.get(&format!("t/Subscriptions/s/Rules/r{n}")).body;
+        assert_eq!(body.matches(&format!("i:type=\"d6p1:{kind}\">{text}</Value>")).count(), 2, "{body}");
+    }
+}

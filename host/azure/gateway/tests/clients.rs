@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use crate::support;
 use sprag_amqp::{
-    performative::{Begin, DeliveryState, Disposition, Flow, Open, Performative, Role, Transfer},
+    performative::{AmqpError, Begin, DeliveryState, Disposition, Flow, Open, Performative, Role, Transfer},
     value::{Described, Symbol, Value},
 };
 use sprag_embedded::EntitySpec;
@@ -333,4 +333,35 @@ async fn transfer_dead_letters_are_read() {
     assert_eq!(client.settle(letter.id, DeliveryState::Accepted).await, DeliveryState::Accepted);
     assert_eq!(client.manage(&requests, "peek-message", peek).await.0, 204);
     assert_eq!(broker.engine.entity(&"q".into()).unwrap().counts, Default::default());
+}
+
+/// .NET's `EnableNonExclusiveSession`. The SDK turns this refusal into a `NotSupportedException`.
+#[tokio::test]
+async fn an_unknown_filter_is_refused() {
+    let broker = Broker::start(vec![EntitySpec::queue("s").with_sessions(), EntitySpec::queue("q")]).await;
+    let mut client = broker.client().await;
+    for queue in ["s", "q"] {
+        let mut attach = Client::<TcpStream>::receiving(queue);
+        let name = Symbol::from_static("com.microsoft:non-exclusive-session-filter");
+        attach.source.as_mut().unwrap().filters.set(name, Value::described(0x137_0000_000e, Value::List(Vec::new())));
+        let error = client.attach(attach).await.unwrap_err();
+        assert_eq!(error.condition, "amqp:not-allowed");
+        assert!(error.description.unwrap().contains("invalid filter type"));
+    }
+}
+
+#[tokio::test]
+async fn a_dead_letter_keeps_a_reason_that_is_not_a_string() {
+    let broker = Broker::start(vec![EntitySpec::queue("q")]).await;
+    let mut client = broker.client().await;
+    let sender = client.sender("q").await.unwrap();
+    client.send(sender, &message("x")).await;
+    let receiver = client.receiver("q", 1).await.unwrap();
+    let received = client.receive(receiver).await;
+    let info = support::map([("DeadLetterReason", Value::Timestamp(5)), ("DeadLetterErrorDescription", Value::Null)]);
+    let error = AmqpError { condition: Symbol::from_static("com.microsoft:dead-letter"), description: None, info };
+    client.settle(received.id, DeliveryState::Rejected(Some(error))).await;
+    let dead_letters = client.receiver("q/$DeadLetterQueue", 1).await.unwrap();
+    let properties = client.receive(dead_letters).await.sections.application_properties().unwrap();
+    assert_eq!(properties, support::map([("DeadLetterReason", Value::Timestamp(5))]));
 }

@@ -10,5 +10,7 @@ mod crowd;
 mod idle;
 mod links;
 mod logins;
+mod rule_values;
+mod shared_port;
 mod strict;
 mod websockets;

@@ -19,7 +19,7 @@ pub mod xml;
 pub use read::{read, read_sent};
 pub use values::from_wire;
 pub use websocket::WebSocketIo;
-pub use write::{sent_annotations, sent_delivery_annotations, write_bare};
+pub use write::{sent_annotations, sent_delivery_annotations, write_bare, write_bare_with_lifetime};
 
 /// Why bytes are no message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,12 +1,15 @@
 //! A message as it goes onto the wire.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use sprag_amqp::{
     message::{self as wire, MessageId, Properties},
     value::{Map, Symbol, Value as Wire},
 };
-use sprag_core::message::{Body, IdKind, Message, Rare, Value};
+use sprag_core::{
+    message::{Body, IdKind, Message, Rare, Value},
+    time::Timestamp,
+};
 
 use crate::{
     annotations,
@@ -15,9 +18,19 @@ use crate::{
 
 /// Writes what is the sender's and stays as it is: properties, application properties, body and footer.
 pub fn write_bare(out: &mut Vec<u8>, message: &Message) {
+    write_bare_with_lifetime(out, message, None);
+}
+
+/// Like [`write_bare`], for a broker. The `lifetime` replaces the sender's creation and expiry times.
+pub fn write_bare_with_lifetime(out: &mut Vec<u8>, message: &Message, lifetime: Option<Range<Timestamp>>) {
     let none = Rare::default();
     let rare = message.rare.as_deref().unwrap_or(&none);
-    properties(message, rare).write(out);
+    let mut properties = properties(message, rare);
+    if let Some(lifetime) = lifetime {
+        properties.creation_time = Some(lifetime.start.0);
+        properties.absolute_expiry_time = Some(lifetime.end.0);
+    }
+    properties.write(out);
     wire::write_application_properties(out, &properties_to_wire(&message.properties));
     body(out, &message.body);
     wire::write_footer(out, &pairs_to_wire(&rare.footer));

@@ -74,7 +74,7 @@ pub struct Embedded {
     #[schemars(with = "String", extend("x-kind" = "address-or-off", "default" = "127.0.0.1:5672"))]
     pub listen: Listen,
     /// Address of the Service Bus administration API, or `off`. A non-loopback address requires `tls`, whose
-    /// certificate is used for HTTPS.
+    /// certificate is used for HTTPS. Clients that can reach this address can also use the API on the AMQP ports.
     #[schemars(with = "String", extend("x-kind" = "address-or-off", "default" = "127.0.0.1:5300"))]
     pub administration: Listen,
     /// Host names accepted by the administration API in addition to loopback, such as that of a TLS proxy. Default:

@@ -61,7 +61,7 @@ struct Administration {
     access: Access,
 }
 
-/// The administration API, to be served on its own port.
+/// The administration API, without the check of host names.
 pub fn router(engine: Engine, access: Access) -> Router {
     Router::new().fallback(handle).with_state(Administration { engine, access })
 }

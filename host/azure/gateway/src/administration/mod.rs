@@ -17,7 +17,7 @@
 //! | a setting that the kind of entity has not | refused (400) |
 //! | `If-Match` with another tag than `*` | refused (412) |
 //!
-//! The router knows nothing of TLS: [`Server`] does that.
+//! The router knows nothing of TLS: [`Server`] does that for its own port, and `shared_port` for the AMQP ports.
 
 mod atom;
 mod describe;
@@ -27,6 +27,7 @@ mod refusal;
 mod rules;
 mod server;
 mod settings;
+pub(crate) mod shared_port;
 
 pub use handle::router;
-pub use server::{BindError, Server, ServerConfig};
+pub use server::{BindError, Server, ServerConfig, remove_idle};

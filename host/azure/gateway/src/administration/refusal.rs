@@ -16,6 +16,9 @@ pub(super) enum Refusal {
     /// Also for who is known and has not the right, as on Azure.
     #[error("SubCode=40100. Unauthorized. {0}")]
     Unauthorized(String),
+    /// With another subcode, the .NET client reports an exceeded quota.
+    #[error("SubCode=40301. Forbidden. {0}")]
+    Forbidden(&'static str),
     #[error("SubCode=40400. Not Found. {0}")]
     NotFound(String),
     #[error("SubCode=40500. Method Not Allowed. {0}")]
@@ -42,6 +45,7 @@ impl Refusal {
         match self {
             Self::BadRequest(_) => StatusCode::BAD_REQUEST,
             Self::Unauthorized(_) => StatusCode::UNAUTHORIZED,
+            Self::Forbidden(_) => StatusCode::FORBIDDEN,
             Self::NotFound(_) => StatusCode::NOT_FOUND,
             Self::MethodNotAllowed(_) => StatusCode::METHOD_NOT_ALLOWED,
             Self::Exists(_) => StatusCode::CONFLICT,

@@ -2,13 +2,13 @@
 //!
 //! JavaScript reads the type of a parameter's value from `i:type` behind a prefix of four letters, so both are written just so.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use sprag_core::time::Timestamp;
-use sprag_embedded::{Correlation, FilterSpec, FilterValue, RuleSpec, RuleView, SqlText};
-use sprag_messages::{duration, xml::Element};
+use sprag_embedded::{Correlation, FilterSpec, FilterValue, Literal, RuleSpec, RuleView, SqlText};
+use sprag_messages::xml::Element;
 
 use super::{atom::Entry, refusal::Refusal};
+use crate::rule_values::{self, RuleValues};
 
 const SCHEMA: &str = "http://www.w3.org/2001/XMLSchema";
 const PAIR: &str = "KeyValueOfstringanyType";
@@ -62,8 +62,8 @@ fn action(element: &Element) -> Result<Option<SqlText>, Refusal> {
 fn sql(element: &Element) -> Result<SqlText, Refusal> {
     let expression = element.child("SqlExpression").map(|it| it.text.clone());
     let expression = expression.ok_or_else(|| Refusal::bad(format!("{} has no SqlExpression", element.local())))?;
-    let parameters = element.child("Parameters").map_or(Ok(BTreeMap::new()), pairs)?;
-    Ok(SqlText { expression, parameters })
+    let RuleValues { values, literals } = element.child("Parameters").map_or(Ok(RuleValues::default()), pairs)?;
+    Ok(SqlText { expression, parameters: values, literals })
 }
 
 fn correlation(element: &Element) -> Result<Correlation, Refusal> {
@@ -79,7 +79,7 @@ fn correlation(element: &Element) -> Result<Correlation, Refusal> {
             "ReplyToSessionId" => &mut filter.reply_to_session_id,
             "ContentType" => &mut filter.content_type,
             "Properties" => {
-                filter.properties = pairs(field)?;
+                RuleValues { values: filter.properties, literals: filter.literals } = pairs(field)?;
                 continue;
             }
             other => return Err(Refusal::bad(format!("a correlation filter has no {other}"))),
@@ -89,55 +89,17 @@ fn correlation(element: &Element) -> Result<Correlation, Refusal> {
     Ok(filter)
 }
 
-fn pairs(element: &Element) -> Result<BTreeMap<String, FilterValue>, Refusal> {
-    let mut all = BTreeMap::new();
+fn pairs(element: &Element) -> Result<RuleValues, Refusal> {
+    let mut all = RuleValues::default();
     for pair in element.children.iter().filter(|pair| pair.local() == PAIR) {
-        let (Some(key), Some(found)) = (pair.child("Key"), pair.child("Value")) else {
+        let (Some(key), Some(value)) = (pair.child("Key"), pair.child("Value")) else {
             return Err(Refusal::bad(format!("a pair of {} has no Key or no Value", element.local())));
         };
-        if all.insert(key.text.clone(), value(&key.text, found)?).is_some() {
-            return Err(Refusal::bad(format!("{:?} appears twice in {}", key.text, element.local())));
-        }
+        let literal = Literal::new(value.type_name().unwrap_or("string"), &value.text);
+        all.insert(&key.text, (value.attribute("nil") != Some("true")).then_some(literal))
+            .map_err(|problem| Refusal::bad(format!("{}: {problem}", element.local())))?;
     }
     Ok(all)
-}
-
-fn value(key: &str, element: &Element) -> Result<FilterValue, Refusal> {
-    if element.attribute("nil") == Some("true") {
-        return Ok(FilterValue::Null);
-    }
-    let (kind, text) = (element.type_name().unwrap_or("string"), element.text.trim());
-    let read = match kind {
-        "string" | "guid" | "char" | "anyURI" => Some(FilterValue::Text(element.text.clone())),
-        "int" | "long" | "short" | "byte" | "unsignedInt" | "unsignedShort" | "unsignedByte" => {
-            text.parse().ok().map(FilterValue::Int)
-        }
-        "double" | "float" | "decimal" => {
-            text.parse().ok().filter(|number: &f64| number.is_finite()).map(FilterValue::Double)
-        }
-        "boolean" => text.to_ascii_lowercase().parse().ok().map(FilterValue::Bool),
-        "dateTime" => date(text).map(|time| FilterValue::Time { time, naive: !text.contains(['Z', '+']) }),
-        "duration" => span(text),
-        other => {
-            return Err(Refusal::bad(format!("the value of {key:?} has the type {other:?}, which is not supported")));
-        }
-    };
-    read.ok_or_else(|| Refusal::bad(format!("the value of {key:?} is {text:?}, which is not a valid {kind}")))
-}
-
-/// In UTC, to the millisecond; another offset is refused.
-fn date(text: &str) -> Option<Timestamp> {
-    let text = text.strip_suffix("+00:00").unwrap_or(text);
-    let at = humantime::parse_rfc3339_weak(text).ok()?;
-    let since = at.duration_since(std::time::UNIX_EPOCH).ok()?;
-    i64::try_from(since.as_millis()).ok().map(Timestamp)
-}
-
-/// To the millisecond. It may be negative, as .NET's time spans may.
-fn span(text: &str) -> Option<FilterValue> {
-    let (sign, length) = text.strip_prefix('-').map_or((1, text), |length| (-1, length));
-    let millis = i64::try_from(duration::read(length).ok()??.as_millis()).ok()?;
-    Some(FilterValue::Span { millis: sign * millis })
 }
 
 pub(super) fn entry(topic: &str, subscription: &str, rule: &RuleView) -> Entry {
@@ -178,10 +140,11 @@ fn filter_element(filter: &FilterSpec) -> Element {
                 ("ContentType", &filter.content_type),
             ];
             let given = fields.into_iter().filter_map(|(name, text)| Some(Element::with_text(name, text.as_ref()?)));
-            Element::new("Filter")
-                .with("i:type", "CorrelationFilter")
-                .containing(given)
-                .containing(written_pairs("Properties", &filter.properties))
+            Element::new("Filter").with("i:type", "CorrelationFilter").containing(given).containing(written_pairs(
+                "Properties",
+                &filter.properties,
+                &filter.literals,
+            ))
         }
     }
 }
@@ -193,31 +156,23 @@ fn written(name: &'static str, kind: &'static str, text: &SqlText) -> Element {
             Element::with_text("SqlExpression", &text.expression),
             Element::with_text("CompatibilityLevel", COMPATIBILITY_LEVEL),
         ])
-        .containing(written_pairs("Parameters", &text.parameters))
+        .containing(written_pairs("Parameters", &text.parameters, &text.literals))
 }
 
 /// None when there are none: JavaScript takes an element that is there for one that has some.
-fn written_pairs(name: &'static str, pairs: &BTreeMap<String, FilterValue>) -> Option<Element> {
+fn written_pairs(
+    name: &'static str,
+    pairs: &BTreeMap<String, FilterValue>,
+    literals: &BTreeMap<String, Literal>,
+) -> Option<Element> {
     let pair = |(key, value): (&String, &FilterValue)| {
-        Element::new(PAIR).containing([Element::with_text("Key", key), written_value(value)])
+        let literal = rule_values::to_literal(value, literals.get(key));
+        Element::new(PAIR).containing([Element::with_text("Key", key), written_value(literal)])
     };
     (!pairs.is_empty()).then(|| Element::new(name).containing(pairs.iter().map(pair)))
 }
 
-fn written_value(value: &FilterValue) -> Element {
-    let (kind, text) = match value {
-        FilterValue::Null => return Element::new("Value").with("i:nil", "true"),
-        FilterValue::Bool(value) => ("boolean", value.to_string()),
-        FilterValue::Int(n) if i32::try_from(*n).is_ok() => ("int", n.to_string()),
-        FilterValue::Int(n) => ("long", n.to_string()),
-        FilterValue::Double(n) => ("double", n.to_string()),
-        FilterValue::Time { time, naive: true } => ("dateTime", time.to_string().trim_end_matches('Z').to_owned()),
-        FilterValue::Time { time, naive: false } => ("dateTime", time.to_string()),
-        FilterValue::Span { millis } => {
-            let length = duration::write(Some(Duration::from_millis(millis.unsigned_abs())));
-            ("duration", if *millis < 0 { format!("-{length}") } else { length })
-        }
-        FilterValue::Text(text) => ("string", text.clone()),
-    };
+fn written_value(literal: Option<Literal>) -> Element {
+    let Some(Literal { kind, text, .. }) = literal else { return Element::new("Value").with("i:nil", "true") };
     Element::with_text("Value", text).with("xmlns:d6p1", SCHEMA).with("i:type", format!("d6p1:{kind}"))
 }

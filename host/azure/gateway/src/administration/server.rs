@@ -6,6 +6,7 @@
 use std::{convert::Infallible, net::SocketAddr, path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 
 use axum::{
+    Router,
     extract::{Request, State},
     http::{StatusCode, header::HOST},
     middleware::{self, Next},
@@ -23,13 +24,11 @@ use tokio_rustls::TlsAcceptor;
 use super::handle::router;
 use crate::{
     access::Access,
-    listening::{self, Certificate, TLS_HANDSHAKE, TlsError},
+    listening::{self, Certificate, TLS_FIRST_BYTE, TLS_HANDSHAKE, TlsError},
 };
 
 /// How often entities are looked for that nobody uses any more.
 const IDLE_CHECK: Duration = Duration::from_secs(60);
-/// What a TLS client says first; HTTP begins with a letter.
-const HANDSHAKE: u8 = 0x16;
 /// By which a client on this machine may ask.
 const OWN_NAMES: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 
@@ -99,8 +98,7 @@ impl Server {
         self.address
     }
 
-    /// Serves until `stop` is there and the requests that have begun are answered. Meanwhile entities go that nobody uses and that were made to
-    /// go then.
+    /// Serves until `stop` is there and the requests that have begun are answered.
     pub fn run(
         self,
         engine: Engine,
@@ -117,19 +115,19 @@ impl Server {
     }
 
     async fn serve(self, engine: Engine, access: Access, stop: BoxFuture<()>) -> std::io::Result<()> {
-        let named = middleware::from_fn_with_state(self.names, only_by_its_names);
-        let router = router(engine.clone(), access).layer(named);
-        let serving = axum::serve(self.door, router).with_graceful_shutdown(stop);
-        tokio::select! {
-            served = serving.into_future() => served,
-            never = remove_idle(engine) => match never {},
-        }
+        axum::serve(self.door, guarded_router(engine, access, self.names)).with_graceful_shutdown(stop).await
     }
+}
+
+/// The API with its check of host names, as every port serves it.
+pub(super) fn guarded_router(engine: Engine, access: Access, names: Arc<[String]>) -> Router {
+    router(engine, access).layer(middleware::from_fn_with_state(names, only_by_its_names))
 }
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-async fn remove_idle(engine: Engine) -> Infallible {
+/// Applies `AutoDeleteOnIdle`. Run it while any port serves the API.
+pub async fn remove_idle(engine: Engine) -> Infallible {
     loop {
         tokio::time::sleep(IDLE_CHECK).await;
         match engine.remove_idle().await {
@@ -181,7 +179,7 @@ async fn open(stream: TcpStream, tls: Option<TlsAcceptor>, takes_plain: bool) ->
     let Some(tls) = tls else { return Some(Box::new(stream)) };
     let opened = tokio::time::timeout(TLS_HANDSHAKE, async {
         let mut first = [0];
-        let is_plain = takes_plain && stream.peek(&mut first).await? == 1 && first[0] != HANDSHAKE;
+        let is_plain = takes_plain && stream.peek(&mut first).await? == 1 && first[0] != TLS_FIRST_BYTE;
         let stream: Box<dyn Stream> = if is_plain { Box::new(stream) } else { Box::new(tls.accept(stream).await?) };
         Ok::<_, std::io::Error>(stream)
     });

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use crate::{access::Access, listening::TlsError};
+use crate::{access::Access, administration::ServerConfig, listening::TlsError};
 
 /// How the gateway is opened.
 #[derive(Clone)]
@@ -15,6 +15,8 @@ pub struct Config {
     pub plain_beyond_loopback: bool,
     /// Who is let in. Default: everybody.
     pub access: Access,
+    /// The administration port's settings, under which the AMQP ports serve that API too. Default: they refuse it.
+    pub administration: Option<ServerConfig>,
     /// How long a client waits for the next free session when it does not say how long. Default 60 s, as on Azure.
     pub session_wait: Duration,
     /// The most connections; one more is closed, and told why. Default 10,000.
@@ -55,6 +57,7 @@ impl Default for Config {
             tls: None,
             plain_beyond_loopback: false,
             access: Access::open(),
+            administration: None,
             session_wait: Duration::from_secs(60),
             max_connections: 10_000,
             max_receivers: 5_000,

@@ -11,10 +11,12 @@ use super::{
     receivers::Receivers,
     token::Tokens,
 };
+use crate::administration::shared_port::SharedPort;
 
 pub(super) struct Context {
     pub(super) engine: Engine,
     pub(super) config: Config,
+    pub(super) administration: Option<SharedPort>,
     pub(super) tokens: Tokens,
     pub(super) protocol: Arc<protocol::Config>,
     pub(super) receivers: Arc<Receivers>,
@@ -26,8 +28,11 @@ pub(super) struct Context {
 impl Context {
     pub(super) fn new(config: Config, engine: Engine) -> Result<Arc<Self>, BuildError> {
         let (max_frame_size, idle_time_out) = (config.max_frame_size, Some(config.idle_time_out));
+        let administration =
+            config.administration.as_ref().map(|port| SharedPort::new(port, engine.clone(), config.access.clone()));
         Ok(Arc::new(Self {
             engine,
+            administration,
             tokens: Tokens::new().map_err(BuildError::Random)?,
             protocol: Arc::new(protocol::Config { max_frame_size, idle_time_out, ..protocol::Config::default() }),
             receivers: Receivers::new(config.max_receivers),

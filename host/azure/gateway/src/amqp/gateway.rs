@@ -1,6 +1,11 @@
 //! Who listens: ports, connections, and their end.
 
-use std::{net::SocketAddr, pin::Pin, sync::Arc};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::Pin,
+    sync::Arc,
+};
 
 use sprag_embedded::Engine;
 use tokio::{
@@ -14,10 +19,12 @@ use tokio_rustls::TlsAcceptor;
 use super::{
     config::{BuildError, Config},
     context::{Context, Counted},
-    peer::Peer,
-    websocket,
+    http::Client,
 };
-use crate::listening::{self, Certificate, TLS_HANDSHAKE};
+use crate::{
+    administration::shared_port::Channel,
+    listening::{self, Certificate, TLS_FIRST_BYTE, TLS_HANDSHAKE},
+};
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -68,7 +75,7 @@ impl Handle {
 pub struct Server(Arc<Context>);
 
 impl Server {
-    /// Ignores the addresses in `config`.
+    /// Ignores the addresses in `config`, and serves no administration requests.
     pub fn new(config: Config, engine: Engine) -> Result<Self, BuildError> {
         Context::new(config, engine).map(Self)
     }
@@ -79,10 +86,11 @@ impl Server {
     }
 
     /// Serves one client until its connection ends. To cut the connection, close the other end of the stream.
-    pub async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin) {
+    pub async fn serve(self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
         let counted = admit(&self.0);
         let (_running, stop) = watch::channel(false);
-        Box::pin(websocket::serve(stream, false, Peer::new(self.0, counted.is_some()), stop)).await;
+        let client = Client { context: self.0, channel: None, is_admitted: counted.is_some(), stop };
+        Box::pin(client.serve(stream)).await;
     }
 }
 
@@ -138,23 +146,22 @@ impl Gateway {
         let (stopping, stopped) = watch::channel(false);
         let mut connections = JoinSet::new();
         loop {
-            let (stream, acceptor) = tokio::select! {
+            let (accepted, needs_tls) = tokio::select! {
                 () = &mut stop => break,
                 Some(ended) = connections.join_next(), if !connections.is_empty() => {
                     report(ended);
                     continue;
                 }
-                stream = accept(plain.as_ref()) => (stream, None),
-                stream = accept(tls.as_ref().map(|(listener, _)| listener)) => {
-                    (stream, tls.as_ref().map(|(_, certificate)| certificate.acceptor()))
-                }
+                accepted = accept(plain.as_ref()) => (accepted, false),
+                accepted = accept(tls.as_ref().map(|(listener, _)| listener)) => (accepted, true),
             };
             if connections.len() >= max_connections + MAX_TURNED_AWAY {
                 tracing::warn!(max_connections, "too many connections; closed one without a handshake");
                 continue;
             }
             let counted = admit(&context);
-            connections.spawn(serve(Arc::clone(&context), stream, acceptor, stopped.clone(), counted));
+            let acceptor = tls.as_ref().map(|(_, certificate)| certificate.acceptor());
+            connections.spawn(serve(Arc::clone(&context), accepted, acceptor, needs_tls, stopped.clone(), counted));
         }
         drop((plain, tls));
         // Nobody listens to it when there is no connection.
@@ -172,12 +179,16 @@ async fn listen(address: SocketAddr) -> Result<TcpListener, BuildError> {
     })
 }
 
+struct Accepted {
+    stream: TcpStream,
+    /// The address that the port is bound to.
+    listener: io::Result<IpAddr>,
+}
+
 /// The next connection; never, without a listener.
-async fn accept(listener: Option<&TcpListener>) -> TcpStream {
-    match listener {
-        Some(listener) => listening::accept(listener).await,
-        None => std::future::pending().await,
-    }
+async fn accept(listener: Option<&TcpListener>) -> Accepted {
+    let Some(listener) = listener else { return std::future::pending().await };
+    Accepted { stream: listening::accept(listener).await, listener: listener.local_addr().map(|address| address.ip()) }
 }
 
 /// Counts a new connection, unless the gateway is at its limit.
@@ -193,24 +204,43 @@ fn admit(context: &Context) -> Option<Counted> {
 /// Without a count, the client is told that there is no room for it.
 async fn serve(
     context: Arc<Context>,
-    stream: TcpStream,
-    tls: Option<TlsAcceptor>,
+    accepted: Accepted,
+    acceptor: Option<TlsAcceptor>,
+    needs_tls: bool,
     stop: watch::Receiver<bool>,
     counted: Option<Counted>,
 ) {
-    let is_welcome = counted.is_some();
+    let Accepted { stream, listener } = accepted;
+    let (listener, local) = match listener.and_then(|listener| Ok((listener, stream.local_addr()?.ip()))) {
+        Ok(addresses) => addresses,
+        Err(error) => return tracing::debug!(%error, "cannot read the local address of a connection"),
+    };
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "cannot set TCP_NODELAY");
     }
+    // The plain port accepts TLS too, because the Python and JavaScript administration clients always use HTTPS.
+    let is_tls = needs_tls || (acceptor.is_some() && begins_tls(&stream, stop.clone()).await);
+    let channel = Some(Channel { listener, local, is_tls });
+    let client = Client { context, channel, is_admitted: counted.is_some(), stop };
     // Boxed: the future of a connection is large, and a task's place is reserved for the largest of what it may become.
-    match tls {
-        None => Box::pin(websocket::serve(stream, false, Peer::new(context, is_welcome), stop)).await,
+    match acceptor.filter(|_| is_tls) {
+        None => Box::pin(client.serve(stream)).await,
         Some(acceptor) => match tokio::time::timeout(TLS_HANDSHAKE, acceptor.accept(stream)).await {
-            Ok(Ok(stream)) => Box::pin(websocket::serve(stream, true, Peer::new(context, is_welcome), stop)).await,
+            Ok(Ok(stream)) => Box::pin(client.serve(stream)).await,
             Ok(Err(error)) => tracing::debug!(%error, "the TLS handshake with a client failed"),
             Err(_) => tracing::debug!("TLS handshake with a client timed out"),
         },
     }
+}
+
+/// False for a silent or broken connection, which the plain path then closes.
+async fn begins_tls(stream: &TcpStream, mut stop: watch::Receiver<bool>) -> bool {
+    let mut first = [0];
+    let has_byte = tokio::select! {
+        peeked = tokio::time::timeout(TLS_HANDSHAKE, stream.peek(&mut first)) => matches!(peeked, Ok(Ok(1))),
+        _ = stop.changed() => false,
+    };
+    has_byte && first == [TLS_FIRST_BYTE]
 }
 
 fn report(ended: Result<(), tokio::task::JoinError>) {

@@ -77,7 +77,7 @@ impl Broker {
     async fn open(specs: Vec<EntitySpec>, config: Config, emulate: Option<Tier>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let engine = open_engine(Options { emulate, ..Options::new(dir.path()) }, specs).await;
-        let config = Config { listen: Some(([127, 0, 0, 1], 0).into()), ..config };
+        let config = Config { listen: config.listen.or(Some(([127, 0, 0, 1], 0).into())), ..config };
         let gateway = Gateway::build(config, engine.clone()).await.unwrap();
         let handle = gateway.handle();
         let (stop, stopped) = oneshot::channel();

@@ -1,16 +1,16 @@
 //! Requests about the rules of a subscription.
 
-use std::collections::BTreeMap;
-
-use sprag_amqp::value::{Described, Map, Symbol, Value};
-use sprag_core::{message::uuid_text, time::Timestamp};
-use sprag_embedded::{Correlation, FilterSpec, FilterValue, RuleSpec, RuleView, SqlText};
+use sprag_amqp::value::{Map, Value};
+use sprag_embedded::{Correlation, FilterSpec, RuleSpec, RuleView, SqlText};
 
 use super::{
     body,
     request::{Answer, Request},
 };
-use crate::amqp::{context::Context, failure::Failure};
+use crate::{
+    amqp::{context::Context, failure::Failure},
+    rule_values::{self, RuleValues},
+};
 
 /// Codes of the described lists that rules are listed as.
 mod code {
@@ -23,9 +23,6 @@ mod code {
     pub(super) const CORRELATION_FILTER: u64 = 0x13_7000_0009;
 }
 
-/// .NET's lengths of time, in tenths of a microsecond.
-const TIME_SPAN: Symbol = Symbol::from_static("com.microsoft:timespan");
-const TICKS: i64 = 10_000;
 /// The version of the SQL dialect, as Azure gives it.
 const SQL_LEVEL: i32 = 20;
 
@@ -60,11 +57,15 @@ fn filter(description: &Map) -> Result<FilterSpec, Failure> {
 
 fn correlation(map: &Map) -> Result<Correlation, Failure> {
     let text = |field: &str| body::optional_text(map, field);
-    let mut properties = BTreeMap::new();
+    let mut properties = RuleValues::default();
     if let Some(Value::Map(given)) = body::optional(map, "properties") {
         for (key, value) in given.iter() {
             let key = key.as_str().ok_or_else(|| Failure::argument("properties: names must be strings"))?;
-            properties.insert(key.to_owned(), compared(key, value)?);
+            let literal = rule_values::from_amqp(value);
+            if literal.is_none() && *value != Value::Null {
+                return Err(Failure::argument(format!("properties: {key} is of a type that filters do not compare")));
+            }
+            properties.insert(key, literal).map_err(|problem| Failure::argument(format!("properties: {problem}")))?;
         }
     }
     Ok(Correlation {
@@ -76,30 +77,8 @@ fn correlation(map: &Map) -> Result<Correlation, Failure> {
         to: text("to"),
         reply_to: text("reply-to"),
         reply_to_session_id: text("reply-to-session-id"),
-        properties,
-    })
-}
-
-fn compared(key: &str, value: &Value) -> Result<FilterValue, Failure> {
-    Ok(match value {
-        Value::Null => FilterValue::Null,
-        Value::Bool(value) => FilterValue::Bool(*value),
-        Value::Float(bits) => FilterValue::Double(f32::from_bits(*bits).into()),
-        Value::Double(bits) => FilterValue::Double(f64::from_bits(*bits)),
-        Value::Timestamp(time) => FilterValue::Time { time: Timestamp(*time), naive: false },
-        Value::Uuid(bytes) => FilterValue::Text(uuid_text(bytes)),
-        Value::Described(described) if described.by.as_str() == Some(TIME_SPAN.as_str()) => {
-            let ticks = described
-                .value
-                .as_i64()
-                .ok_or_else(|| Failure::argument(format!("properties: {key} is not a time span")))?;
-            FilterValue::Span { millis: ticks / TICKS }
-        }
-        other => match (other.as_i64(), other.as_str()) {
-            (Some(number), _) => FilterValue::Int(number),
-            (None, Some(text)) => FilterValue::Text(text.to_owned()),
-            _ => return Err(Failure::argument(format!("properties: {key} is of a type that filters do not compare"))),
-        },
+        properties: properties.values,
+        literals: properties.literals,
     })
 }
 
@@ -143,21 +122,10 @@ fn described(rule: &RuleView) -> Value {
 
 fn listed(filter: &Correlation) -> Value {
     let text = |text: &Option<String>| text.as_deref().map_or(Value::Null, Value::from);
-    let properties = filter.properties.iter().map(|(key, value)| {
-        let value = match value {
-            FilterValue::Null => Value::Null,
-            FilterValue::Bool(value) => Value::Bool(*value),
-            FilterValue::Int(number) => Value::Long(*number),
-            FilterValue::Double(number) => Value::Double(number.to_bits()),
-            FilterValue::Time { time, .. } => Value::Timestamp(time.0),
-            FilterValue::Span { millis } => Value::Described(Box::new(Described {
-                by: Value::Symbol(TIME_SPAN),
-                value: Value::Long(millis.saturating_mul(TICKS)),
-            })),
-            FilterValue::Text(text) => Value::from(text.as_str()),
-        };
-        (key.clone(), value)
-    });
+    let properties = filter
+        .properties
+        .iter()
+        .map(|(key, value)| (key.clone(), rule_values::to_amqp(value, filter.literals.get(key))));
     Value::List(vec![
         text(&filter.correlation_id),
         text(&filter.message_id),

@@ -228,8 +228,13 @@ fn what_a_receiver_is_told_of_a_delivery() {
 
     let shown = told(Handed::Shown, &message);
     assert_eq!(shown.header().unwrap().unwrap().delivery_count, 3);
-    assert_eq!(shown.message_annotations().unwrap().get("x-opt-locked-until"), None);
+    assert_eq!(
+        shown.message_annotations().unwrap().get("x-opt-locked-until"),
+        Some(&Wire::Timestamp(1_796_000_000_000))
+    );
     assert!(shown.delivery_annotations().unwrap().is_empty());
+    message.state = MessageState::Active;
+    assert_eq!(told(Handed::Shown, &message).message_annotations().unwrap().get("x-opt-locked-until"), None);
 }
 
 /// It lives from when it is due, however early it was sent.
@@ -242,6 +247,39 @@ fn a_scheduled_message_shows_the_life_that_it_will_have() {
     let mut out = Vec::new();
     write(&mut out, &scheduled, Handed::Shown, false);
     assert_eq!(Sections::find(out.into()).unwrap().header().unwrap().unwrap().ttl, Some(5_000));
+}
+
+#[test]
+fn creation_and_expiry_times_state_the_effective_lifetime() {
+    const SENT: i64 = 1_796_000_000_000;
+    const HOUR: i64 = 3_600_000;
+    const DAY: i64 = 24 * HOUR;
+    // The sender's lifetime and scheduled time, the engine's enqueue and expiry times, and the expected two times.
+    for (ttl, due, enqueued, expires, expected) in [
+        (None, None, SENT + 5, SENT + 5 + 100 * DAY, (SENT + 5, SENT + 5 + 100 * DAY)),
+        (Some(10 * DAY), None, SENT + 5, SENT + 5 + HOUR, (SENT + 5, SENT + 5 + HOUR)),
+        (Some(6_000), Some(SENT + 8_000), SENT + 8_003, SENT + 14_000, (SENT + 8_000, SENT + 14_000)),
+        (Some(6_000), Some(SENT - HOUR), SENT + 5, SENT + 6_005, (SENT + 5, SENT + 6_005)),
+        (None, None, SENT, i64::MAX - 1, (SENT, 253_402_300_799_999)),
+    ] {
+        let mut message = Message { scheduled_for: due.map(Timestamp), ..Message::default() };
+        if let Some(ttl) = ttl {
+            message.time_to_live = Some(Timestamp(ttl).since(Timestamp(0)));
+            message.rare_mut().creation_time = Some(Timestamp(SENT));
+            message.rare_mut().absolute_expiry_time = Some(Timestamp(SENT + ttl));
+        }
+        let stored = ClientMessage {
+            enqueued_at: Timestamp(enqueued),
+            expires_at: Some(Timestamp(expires)),
+            ..delivery(message)
+        };
+        for is_strict in [false, true] {
+            let mut out = Vec::new();
+            write(&mut out, &stored, Handed::Deleted, is_strict);
+            let properties = Sections::find(out.into()).unwrap().properties().unwrap().unwrap();
+            assert_eq!(properties.creation_time.zip(properties.absolute_expiry_time), Some(expected));
+        }
+    }
 }
 
 /// The header's field ends at 49 days; the SDKs write both, and the times count then.

@@ -1,12 +1,17 @@
 //! A message of the engine, as a receiver gets it.
 
+use std::ops::Range;
+
 use sprag_amqp::{
     message::{self as wire, Header},
     value::{Map, Value as Wire},
 };
-use sprag_core::message::Rare;
+use sprag_core::{message::Rare, time::Timestamp};
 use sprag_embedded::client::{ClientMessage, MessageState};
 use sprag_messages::annotations;
+
+/// .NET's `DateTime.MaxValue`. Its SDK cannot decode a later time.
+const MAX_EXPIRY: Timestamp = Timestamp(253_402_300_799_999);
 
 /// How a receiver comes to have a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,13 +32,9 @@ pub(crate) fn write(out: &mut Vec<u8>, delivery: &ClientMessage, handed: Handed,
     let header = Header {
         durable: rare.durable.unwrap_or_default(),
         priority: rare.priority.unwrap_or(Header::default().priority),
-        // What the entity makes of it counts, and is what the clients show. A scheduled message lives from when it is due.
+        // What the entity makes of it counts, and is what the clients show.
         ttl: match delivery.expires_at {
-            Some(at) => {
-                let due = message.scheduled_for.filter(|_| delivery.state == MessageState::Scheduled);
-                let born = due.unwrap_or(delivery.enqueued_at).max(delivery.enqueued_at);
-                Some(u32::try_from(at.since(born).as_millis()).unwrap_or(u32::MAX))
-            }
+            Some(at) => Some(u32::try_from(at.since(available_from(delivery)).as_millis()).unwrap_or(u32::MAX)),
             None => message.time_to_live.map(|ttl| u32::try_from(ttl.as_millis()).unwrap_or(u32::MAX)),
         },
         first_acquirer: false,
@@ -61,7 +62,24 @@ pub(crate) fn write(out: &mut Vec<u8>, delivery: &ClientMessage, handed: Handed,
     } else {
         wire::write(out, Some(&header), &delivery_annotations, &annotations, &[]);
     }
-    sprag_messages::write_bare(out, message);
+    sprag_messages::write_bare_with_lifetime(out, message, lifetime(delivery));
+}
+
+fn available_from(delivery: &ClientMessage) -> Timestamp {
+    let due = delivery.message.scheduled_for.filter(|_| delivery.state == MessageState::Scheduled);
+    due.unwrap_or(delivery.enqueued_at).max(delivery.enqueued_at)
+}
+
+/// Like Azure, the broker sets the creation and expiry times. .NET prefers their difference to the header's `ttl`.
+fn lifetime(delivery: &ClientMessage) -> Option<Range<Timestamp>> {
+    let message = &delivery.message;
+    let end = delivery.expires_at?;
+    let start = match message.scheduled_for.zip(message.time_to_live) {
+        // Its life began when it was due, slightly before it was enqueued.
+        Some((due, ttl)) if due.after(ttl) == end => due,
+        _ => available_from(delivery),
+    };
+    Some(start..end.min(MAX_EXPIRY))
 }
 
 fn message_annotations(delivery: &ClientMessage, rare: &Rare, handed: Handed) -> Map {
@@ -79,6 +97,9 @@ fn message_annotations(delivery: &ClientMessage, rare: &Rare, handed: Handed) ->
     );
     if let (Some(lock), Handed::Locked(_)) = (delivery.lock, handed) {
         map.set(annotations::LOCKED_UNTIL, Wire::Timestamp(lock.until.0));
+    } else if handed == Handed::Shown && delivery.state == MessageState::Deferred {
+        // Azure includes the annotation here. The engine keeps no past locks, so any time in the past has to do.
+        map.set(annotations::LOCKED_UNTIL, Wire::Timestamp(delivery.enqueued_at.0));
     }
     if delivery.id_assigned {
         map.set(annotations::ASSIGNED_ID, Wire::Bool(true));

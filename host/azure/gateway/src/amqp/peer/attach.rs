@@ -172,6 +172,7 @@ fn open_sender(context: &Context, attach: &Attach, place: Place) -> Result<Opene
 fn open_receiver(conn: &mut Connection, key: LinkKey, attach: &Arc<Attach>, place: Place) -> Result<Opened, Failure> {
     let source = conn.context.engine.source(&place.name)?;
     source.check()?;
+    check_filters(attach)?;
     let seat = conn.context.receivers.seat(&source)?;
     let filter = attach.source.as_ref().and_then(|source| source.filter(SESSION_FILTER.as_str()));
     let (kind, response) = match (source.requires_session(), filter) {
@@ -186,6 +187,18 @@ fn open_receiver(conn: &mut Connection, key: LinkKey, attach: &Arc<Attach>, plac
     let mut link = Link::new(&conn.context, Some(place), kind, Some(seat));
     link.name = filter.map(|_| attach.name.clone());
     Ok((link, response))
+}
+
+/// The .NET SDK recognises an unsupported feature by this condition and the words "invalid filter type".
+fn check_filters(attach: &Attach) -> Result<(), Failure> {
+    let mut names = attach.source.iter().flat_map(|source| source.filters.iter()).map(|(name, _)| name.as_str());
+    match names.find(|name| *name != Some(SESSION_FILTER.as_str())) {
+        Some(name) => Err(Failure::not_allowed(format!(
+            "invalid filter type {:?}: only {SESSION_FILTER} is supported",
+            name.unwrap_or_default()
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn await_session(

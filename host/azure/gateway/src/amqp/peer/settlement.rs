@@ -102,10 +102,13 @@ fn dead_letter(error: &AmqpError) -> Result<Settle, Failure> {
     let text = |key: &str| error.info.get(key).and_then(Value::as_str).map(str::to_owned);
     // Clients other than the Service Bus SDKs send a plain AMQP error.
     let condition = (error.condition != named::DEAD_LETTER).then(|| error.condition.to_string());
+    // A reason or description of another type is an ordinary property.
+    let is_text = |key: &&str| matches!(error.info.get(key), Some(Value::Null | Value::String(_) | Value::Symbol(_)));
+    let consumed: Vec<&str> = [REASON, DESCRIPTION].into_iter().filter(is_text).collect();
     Ok(Settle::DeadLetter {
         reason: text(REASON).or(condition),
         description: text(DESCRIPTION).or_else(|| error.description.clone()),
-        modified: modified_properties(&error.info, &[REASON, DESCRIPTION])?,
+        modified: modified_properties(&error.info, &consumed)?,
     })
 }
 
