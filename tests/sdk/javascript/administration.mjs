@@ -354,11 +354,13 @@ await scenario("a rule manager's values can be read back", async () => {
   const { name: topic } = await admin.createTopic(`${prefix}managed`);
   await admin.createSubscription(topic, "s");
   const applicationProperties = { count: 7, debt: -7, half: 2.5, text: "x", at: new Date(5) };
-  const manager = messages.createRuleManager(topic, "s");
+  const bus = new ServiceBusClient(process.env.SPRAG_SERVICEBUS);
+  const manager = bus.createRuleManager(topic, "s");
   await manager.createRule("r", { applicationProperties });
   assert.deepEqual((await admin.getRule(topic, "s", "r")).filter.applicationProperties, applicationProperties);
   const listed = (await all(manager.listRules())).find((rule) => rule.name === "r");
   assert.deepEqual(listed.filter.applicationProperties, applicationProperties);
+  await bus.close();
   await admin.deleteTopic(topic);
 });
 

@@ -70,6 +70,7 @@ struct RuleSection {
 #[derive(Deserialize, JsonSchema)]
 #[serde(untagged)]
 #[schemars(with = "CorrelationKeys", extend("type" = ["string", "object"]))]
+#[expect(clippy::large_enum_variant, reason = "it exists only while the file is read")]
 enum Filter {
     Sql(String),
     Correlation(#[serde(with = "CorrelationKeys")] Correlation),
