@@ -131,6 +131,44 @@ fn a_reply_reaches_another_broker_only_if_it_is_listed() {
 }
 
 #[test]
+fn an_address_in_an_envelope_needs_reply_queues_and_stays_on_the_sources_broker() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let broker = Broker::start();
+    let allowed = "reply_queues = ['*invoices', '*jobs'], publish = []";
+    let config = format!(
+        "{COMMON}{EMBEDDED}\nqueue = [{{ name = 'jobs' }}]\n\
+         endpoint = [{{ {DIRECT}, single_host = true, {allowed} }}, {{ {CONNECTOR}, {allowed} }}, \
+         {{ name = 'local', {allowed} }}, {{ name = 'listed', publish = ['jobs'] }}]"
+    );
+    let place = Place::new("", &[("test-replier", "probe")]);
+    broker.configure(&place, &config.replace("'config'", "'http:localhost'"), "postgres", database.url());
+    let host = place.run();
+    let cases = [
+        (&*broker, "orders", "invoices", None),
+        (&*broker, "returns", "invoices", None),
+        (&*broker, "returns", "orders", Some("`reply_queues`")),
+        (&host, "local", "jobs", None),
+        (&host, "local", "bus:invoices", Some("the engine has no queue")),
+        (&host, "listed", "jobs", Some("`reply_queues`")),
+    ];
+    for (index, (sender, source, queue, refusal)) in cases.into_iter().enumerate() {
+        let id = format!("request-{index}");
+        let body = json!({
+            "requestId": "d7750000-e90c-b3a4-9c68-08df697b8dd2",
+            "responseAddress": format!("sb://localhost/{queue}?autodelete=300"),
+            "messageType": ["urn:message:Shop:List"],
+            "message": {},
+        });
+        sender.send(source, &[json!({ "id": id, "session": id, "body": body })]);
+        match refusal {
+            Some(text) => assert!(host.outcome(&id, "failed").to_string().contains(text), "{source}: {queue}"),
+            None => _ = await_messages(sender, queue, &id, 1),
+        }
+    }
+}
+
+#[test]
 fn rows_for_a_former_entity_are_reported_and_can_be_dropped() {
     let runtime = flow::runtime();
     let database = runtime.block_on(migrated_database());

@@ -207,6 +207,7 @@ export function rethrowHttpError(error: unknown): never;
 /** A message for `publish` or `schedule`. Its body is `json` or `body`. */
 export interface OutgoingMessage {
   entity: string;
+  /** For MassTransit and NServiceBus, base types can follow after semicolons: `Shop.Paid;Shop.IOrderEvent`. */
   eventType: string;
   messageId?: string;
   sessionId?: string;
@@ -237,6 +238,8 @@ export type Content = Omit<OutgoingMessage, 'entity' | 'messageId' | 'sessionId'
 /**
  * Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id. The correlation
  * id defaults to the request's, or to the request's message id if it has none.
+ *
+ * It also answers requests of MassTransit and Wolverine, whose queues must match the endpoint's `reply_queues`.
  */
 export function reply(content: Content): string;
 /**

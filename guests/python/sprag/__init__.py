@@ -305,6 +305,7 @@ def publish(
 
     The body is `json`, any value, or `body`, a string or bytes. With `at`, a time, a delay or milliseconds since 1970, it becomes visible then.
     `properties` is a dict, or a list of `Property` where the AMQP type matters.
+    For MassTransit and NServiceBus, base types can follow `event_type` after semicolons: `Shop.Paid;Shop.IOrderEvent`.
 
     `reply_to` is the queue or topic for the receiver's reply. Its session, `reply_to_session_id`, defaults to that of
     the message being handled."""
@@ -336,7 +337,9 @@ def reply(
 ) -> str:
     """Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id.
 
-    The correlation id defaults to the request's, or to the request's message id if it has none."""
+    The correlation id defaults to the request's, or to the request's message id if it has none.
+
+    It also answers requests of MassTransit and Wolverine, whose queues must match the endpoint's `reply_queues`."""
     content = outgoing.Content(**_content(event_type, json, body, correlation_id, content_type, properties))
     return _call_outgoing(outgoing.reply, content)
 

@@ -67,6 +67,8 @@ impl Content {
 
 /// Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id. The correlation
 /// id defaults to the request's, or to the request's message id if it has none.
+///
+/// It also answers requests of MassTransit and Wolverine, whose queues must match the endpoint's `reply_queues`.
 pub fn reply(content: Content) -> Result<String, PublishError> {
     outgoing::reply(&content.0)
 }

@@ -24,6 +24,8 @@ pub struct Outgoing(OutgoingMessage, Option<ReplyAddress>);
 impl Outgoing {
     /// Creates a message for a queue or topic. It inherits the handled message's session and correlation id, and gets
     /// an id that stays the same when the run is repeated.
+    ///
+    /// For MassTransit and NServiceBus, base types can follow the type after semicolons: `Shop.Paid;Shop.IOrderEvent`.
     pub fn new(entity: impl Into<String>, event_type: impl Into<String>) -> Outgoing {
         let message = OutgoingMessage {
             entity: entity.into(),

@@ -4,7 +4,7 @@ pub(crate) mod lookup;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use sprag_config::{Config, Destination, DestinationNames, ENGINE, Endpoint};
+use sprag_config::{Config, Destination, DestinationNames, ENGINE, Endpoint, check_reply_queue};
 use sprag_core::{
     ids::EntityName,
     limits::{self, Violation},
@@ -20,6 +20,8 @@ pub(crate) struct EndpointDestinations {
     names: DestinationNames,
     engine: HostEngine,
     publish: Option<Vec<EntityName>>,
+    reply_queues: Vec<String>,
+    reply_outbox: Option<EntityName>,
     /// The Service Bus namespace of the endpoint's source.
     home: Option<String>,
     /// That namespace is also the endpoint's transport.
@@ -48,6 +50,8 @@ impl EndpointDestinations {
             names: DestinationNames::new(config),
             engine,
             publish: endpoint.publish.clone(),
+            reply_queues: endpoint.reply_queues.clone(),
+            reply_outbox: endpoint.reply_outbox(),
             home: endpoint.namespace().map(str::to_owned),
             is_direct: endpoint.remote.is_some(),
             has_several_engines: endpoint.remote.is_some() && config.host.engine.is_none() && !endpoint.single_host,
@@ -58,6 +62,9 @@ impl EndpointDestinations {
     }
 
     fn find(&self, name: &EntityName) -> Result<Destination, String> {
+        if self.reply_outbox.as_ref() == Some(name) {
+            return Ok(Destination::Sink(name.clone()));
+        }
         // A declared name can contain a colon too.
         let name = Some(listed_name(self.listed(), name)?).filter(|it| !self.names.is_declared(it)).unwrap_or(name);
         match (self.locations.get(name), &self.home) {
@@ -121,6 +128,9 @@ impl Destinations for EndpointDestinations {
     }
 
     fn check(&self, name: &EntityName) -> Result<(), String> {
+        if self.reply_outbox.as_ref() == Some(name) {
+            return Err(format!("{name:?} holds the endpoint's replies, and is not a destination"));
+        }
         let destination = self.find(name)?;
         self.check_permission(name, &destination)?;
         self.route(destination).map(drop)
@@ -134,6 +144,16 @@ impl Destinations for EndpointDestinations {
             return Err(advice);
         }
         self.check_permission(name, &destination)
+    }
+
+    /// The prefix keeps the queue's name from selecting another broker.
+    fn reply_queue(&self, queue: &str) -> Result<EntityName, String> {
+        check_reply_queue(&self.reply_queues, queue)?;
+        let name = match &self.reply_outbox {
+            Some(outbox) => outbox.clone(),
+            None => format!("{}{queue}", self.names.prefix(self.home.as_deref().unwrap_or(ENGINE))?).into(),
+        };
+        self.resolve(&name).map(|_| name)
     }
 
     fn resolve(&self, name: &EntityName) -> Result<ResolvedDestination, String> {
@@ -195,12 +215,25 @@ fn not_listed(name: &EntityName) -> String {
     format!("{name:?} is not in the endpoint's `publish`")
 }
 
-/// An endpoint's `publish` setting, without a check that the destination exists.
-pub struct PublishList(pub Option<Vec<EntityName>>);
+/// An endpoint's `publish` and `reply_queues` settings, without a check that the destination exists.
+pub struct PublishList {
+    publish: Option<Vec<EntityName>>,
+    reply_queues: Vec<String>,
+}
+
+impl PublishList {
+    pub fn new(endpoint: &Endpoint) -> Self {
+        Self { publish: endpoint.publish.clone(), reply_queues: endpoint.reply_queues.clone() }
+    }
+}
 
 impl Destinations for PublishList {
+    fn reply_queue(&self, queue: &str) -> Result<EntityName, String> {
+        check_reply_queue(&self.reply_queues, queue).map(|()| queue.into())
+    }
+
     fn check(&self, name: &EntityName) -> Result<(), String> {
-        let Some(list) = &self.0 else { return Ok(()) };
+        let Some(list) = &self.publish else { return Ok(()) };
         let listed = listed_name(list, name)?;
         let is_allowed = list.iter().any(|entry| entry == listed || entry.as_str() == without_prefix(name));
         if is_allowed { Ok(()) } else { Err(not_listed(name)) }

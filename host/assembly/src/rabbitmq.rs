@@ -107,7 +107,9 @@ impl Connectors {
                 let status = this.health.add(&format!("connector {}", endpoint.name));
                 this.sources.push(Connector::new(queue, options, status));
             }
-            if section.exchanges.is_empty() {
+            let reply_outboxes =
+                Vec::from_iter(sources(config, name).filter_map(|(endpoint, _)| endpoint.reply_outbox()));
+            if section.exchanges.is_empty() && reply_outboxes.is_empty() {
                 continue;
             }
             let publisher = Publisher::new(broker, this.health.add(&format!("rabbitmq {name}")));
@@ -118,6 +120,10 @@ impl Connectors {
                     mandatory: exchange.mandatory,
                 });
                 this.sinks.insert(exchange.name.clone(), Arc::new(ExchangeSink(destination)));
+            }
+            for outbox in reply_outboxes {
+                let destination = publisher.destination(DestinationOptions::reply_queues());
+                this.sinks.insert(outbox, Arc::new(ExchangeSink(destination)));
             }
             this.publishers.push(publisher);
         }

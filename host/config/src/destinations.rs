@@ -39,6 +39,8 @@ impl Destination {
 pub struct DestinationNames {
     engine: BTreeSet<EntityName>,
     sinks: BTreeSet<EntityName>,
+    /// Only `reply` reaches these, so no name resolves to them.
+    reply_outboxes: Vec<EntityName>,
     namespaces: Vec<String>,
     /// The Service Bus queues and topics that endpoints read, each with its namespace.
     sources: BTreeSet<(String, EntityName)>,
@@ -82,6 +84,7 @@ impl DestinationNames {
         Self {
             engine: config.entities().cloned().collect(),
             sinks: config.remote_destinations().cloned().collect(),
+            reply_outboxes: config.endpoints.iter().filter_map(Endpoint::reply_outbox).collect(),
             namespaces: config.namespaces.clone(),
             sources,
             connectors: config.endpoints.iter().filter_map(ConnectorNames::of).collect(),
@@ -124,7 +127,7 @@ impl DestinationNames {
     /// The names and prefixes whose messages the engine leaves to the outbox.
     pub fn outside_engine(&self) -> BTreeSet<EntityName> {
         let prefixes = self.namespaces.iter().filter_map(|name| self.prefix(name).ok());
-        prefixes.chain(self.sinks.iter().cloned()).collect()
+        prefixes.chain(self.sinks.iter().chain(&self.reply_outboxes).cloned()).collect()
     }
 
     /// Whether this is the whole name of a queue, topic or exchange in the file.

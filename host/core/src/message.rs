@@ -41,6 +41,8 @@ pub mod property {
     pub const TIMER: &str = "SpragTimer";
     /// The name of the recurring schedule that sent the message.
     pub const SCHEDULE: &str = "SpragSchedule";
+    /// The name of the ingress that received the message as a webhook.
+    pub const INGRESS: &str = "SpragIngress";
     /// Marks a [call](crate::call::Ticket).
     pub const CALL: &str = "SpragCall";
     /// Marks the [messages of workflows](crate::workflow::control::Control).
@@ -55,6 +57,15 @@ pub mod property {
     pub const DIAGNOSTIC_ID: &str = "Diagnostic-Id";
     pub const DEAD_LETTER_REASON: &str = "DeadLetterReason";
     pub const DEAD_LETTER_DESCRIPTION: &str = "DeadLetterErrorDescription";
+
+    pub const BAREWIRE_TYPE: &str = "BW-MessageType";
+    /// Set by the raw serializers, which write no envelope.
+    pub const MASSTRANSIT_TYPES: &str = "MT-MessageType";
+    /// The concrete type, then its base types and interfaces, separated by semicolons.
+    pub const NSERVICEBUS_TYPES: &str = "NServiceBus.EnclosedMessageTypes";
+    pub const REBUS_TYPE: &str = "rbs2-msg-type";
+    /// The type headers of the frameworks that may leave the subject empty.
+    pub const FRAMEWORK_TYPES: [&str; 4] = [BAREWIRE_TYPE, MASSTRANSIT_TYPES, NSERVICEBUS_TYPES, REBUS_TYPE];
 
     /// Refused from guests and from `send`: only the host may write them (P31).
     pub const RESERVED: [&str; 16] = [
@@ -378,10 +389,36 @@ impl Message {
         }
     }
 
+    /// Whether another application has copied `EventTypeId` and the host's other properties from a message of Sprag.
+    ///
+    /// Consumers pass properties on, but not the subject. A handler's message has its type in both, so a copy has
+    /// another subject or none. Schedules and webhooks set no subject, so there a framework's type header shows a copy.
+    pub fn has_copied_type(&self) -> bool {
+        let Some(name) = self.text_property(property::EVENT_TYPE_ID) else { return false };
+        let has = |property| self.property(property).is_some();
+        let is_from_host = || has(property::SCHEDULE) || has(property::INGRESS);
+        match self.subject.as_deref().filter(|subject| !subject.is_empty()) {
+            Some(subject) if subject == name || self.barewire_class(name) == Some(subject) => false,
+            Some(_) => has(property::HOP_COUNT) || is_from_host(),
+            None => has(property::HOP_COUNT) || (is_from_host() && property::FRAMEWORK_TYPES.into_iter().any(has)),
+        }
+    }
+
+    /// BareWire's type header, if it is the class name of `event_type`. On RabbitMQ, it takes the subject's place.
+    pub fn barewire_class(&self, event_type: &str) -> Option<&str> {
+        let class = event_type.split(',').next()?.rsplit(['.', ':', '+']).next()?;
+        self.text_property(property::BAREWIRE_TYPE).filter(|name| *name == class)
+    }
+
+    /// The property `EventTypeId`, unless it is [a copy](Self::has_copied_type).
+    pub fn explicit_type(&self) -> Option<&str> {
+        self.text_property(property::EVENT_TYPE_ID).filter(|_| !self.has_copied_type())
+    }
+
     /// The property `EventTypeId`, else the subject, else a CloudEvents type. Empty when there is none of them.
     pub fn event_type(&self) -> EventType {
         let text = self
-            .text_property(property::EVENT_TYPE_ID)
+            .explicit_type()
             .or(self.subject.as_deref().filter(|text| !text.is_empty()))
             .or_else(|| {
                 ["cloudEvents:type", "cloudEvents_type", "ce-type"]

@@ -167,7 +167,7 @@ pub(crate) fn to_guest<'a>(
         correlation_id: correlation_id.or(message.correlation_id.as_deref()),
         content_type: if is_unwrapped { payload_content_type(input) } else { message.content_type.as_deref() },
         subject: message.subject.as_deref(),
-        reply_to: parts.caller_address.as_deref().or(message.reply_to.as_deref()),
+        reply_to: parts.caller_address.as_deref().or(message.reply_to.as_deref()).or(reply::framework_address(input)),
         enqueued_at: u64::try_from(input.enqueued_at.0).unwrap_or(0),
         properties,
         body: &parts.body,

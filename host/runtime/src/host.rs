@@ -135,8 +135,8 @@ impl outgoing::Host for RunState {
             self.sink.line(Level::Info, "the reply is discarded: the NimBus message has no reply-to address");
             return Ok(Ok(String::new()));
         }
-        let entity = reply::destination(&self.input).map_err(PublishError::Invalid);
-        Ok(entity.and_then(|entity| self.hold_back(addressed_to(&entity, content), Route::Reply)))
+        let destination = reply::destination(&self.input).map_err(PublishError::Invalid);
+        Ok(destination.and_then(|to| self.hold_back(addressed_to(&to.entity, content), Route::Reply(&to.queue))))
     }
 
     fn set_timer(&mut self, name: String, delay: u64, content: Content) -> wasmtime::Result<Result<(), PublishError>> {
@@ -164,7 +164,7 @@ impl outgoing::Host for RunState {
 #[derive(Clone, Copy)]
 enum Route<'a> {
     Publish { at: Option<Timestamp>, reply_to: Option<&'a ReplyAddress> },
-    Reply,
+    Reply(&'a str),
     Timer { name: &'a str, delay: Duration },
 }
 
@@ -233,7 +233,7 @@ impl RunState {
         let mut message = Message {
             message_id: Some(id.clone()),
             session_id: message.session_id.map(SessionId::from).or_else(|| self.input.session.clone()),
-            subject: (!message.event_type.is_empty()).then(|| message.event_type.into()),
+            subject: properties.get(property::EVENT_TYPE_ID).and_then(Value::as_str).map(Into::into),
             content_type: message.content_type.map(Into::into),
             correlation_id: message.correlation_id.map(Into::into),
             properties,
@@ -249,7 +249,10 @@ impl RunState {
                     message.reply_to_session_id = session_id.as_deref().or(own_session).map(Into::into);
                 }
             }
-            Route::Reply => reply::address(&mut message, &self.input),
+            Route::Reply(queue) => {
+                message.to = Some(queue.into());
+                reply::address(&mut message, &self.input);
+            }
             Route::Timer { name, delay } => {
                 message.scheduled_for = Some(self.now().after(delay));
                 Timer { id: id.as_str(), name }.mark(&mut message);
@@ -332,6 +335,11 @@ impl RunState {
             }),
             _ if hops > MAX_HOPS => {
                 Some(format!("the message has passed through {MAX_HOPS} handlers, which indicates a loop"))
+            }
+            // `reply::destination` has checked it.
+            Route::Reply(_) => None,
+            _ if reply::framework_address(&self.input) == Some(entity.as_str()) => {
+                Some("cannot publish to the reply address in an envelope or a header; use `reply`".to_owned())
             }
             _ => self.input.destinations.check(entity).err(),
         };

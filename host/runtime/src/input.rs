@@ -219,6 +219,12 @@ pub trait Destinations: Send + Sync + 'static {
         self.check(entity)
     }
 
+    /// The destination that reaches a requester's queue, if the endpoint's `reply_queues` allows that queue. It is
+    /// valid for [`Self::resolve`] and [`Self::check_message`], whatever [`Self::check`] returns.
+    fn reply_queue(&self, queue: &str) -> Result<EntityName, String> {
+        Err(format!("{queue:?} is not in the endpoint's `reply_queues`"))
+    }
+
     /// Finds the destination that a handler means by `name`, whether or not it may publish there.
     fn resolve(&self, name: &EntityName) -> Result<ResolvedDestination, String> {
         Ok(ResolvedDestination { prefix: None, entity: name.clone() })

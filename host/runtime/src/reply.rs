@@ -17,25 +17,48 @@ pub(crate) fn is_unwanted(request: &Message) -> bool {
     nimbus::has_headers(request) && !is_from_handler && request.reply_to.as_deref().is_none_or(str::is_empty)
 }
 
-/// The queue or topic that the request's reply-to names.
-pub(crate) fn destination(input: &RunInput) -> Result<EntityName, String> {
+/// Where a reply goes.
+pub(crate) struct Destination {
+    pub(crate) entity: EntityName,
+    /// The requester's queue. The worker recognises a reply by this, in the message's `to`.
+    pub(crate) queue: Arc<str>,
+}
+
+/// The requester chose the address, so it must be one of the handler's destinations or match `reply_queues`.
+///
+/// An address in an envelope or a header always needs `reply_queues`, because the API checks only the reply-to field
+/// against the sender's token.
+pub(crate) fn destination(input: &RunInput) -> Result<Destination, String> {
+    let direct = |path: &str| Destination { entity: path.into(), queue: path.into() };
+    let reply_queue =
+        |queue: &str| input.destinations.reply_queue(queue).map(|entity| Destination { entity, queue: queue.into() });
     if call::expects_reply(&input.message) {
-        return Ok(call::CALLER.into());
+        return Ok(direct(call::CALLER));
     }
-    let path = entity_path(input.message.reply_to.as_deref().unwrap_or_default());
-    if path.is_empty() {
-        return Err("cannot reply: the message has no reply-to address".into());
-    }
-    let entity = EntityName::from(path);
-    // The requester chose the address, so it gets no more access than the handler has.
-    input.destinations.check(&entity).map_err(|reason| format!("cannot reply: {reason}"))?;
-    Ok(entity)
+    let address = input.message.reply_to.as_deref().unwrap_or_default();
+    let path = entity_path(address);
+    let found = match &input.decoded.reply_to {
+        Some(reply_to) if path.is_empty() => reply_queue(&reply_to.queue),
+        None if path.is_empty() => Err("the message has no reply-to address".to_owned()),
+        _ => match input.destinations.check(&path.into()) {
+            Ok(()) => Ok(direct(path)),
+            // RabbitMQ's generated names can end with a slash.
+            Err(reason) => reply_queue(if address.contains("://") { path } else { address })
+                .map_err(|other_reason| format!("{reason}; {other_reason}")),
+        },
+    };
+    found.map_err(|reason| format!("cannot reply: {reason}"))
 }
 
 /// The reply-to address that the handler sees in place of `$caller`. A query keeps `$caller`, because it saves nothing.
 pub(crate) fn caller_address(input: &RunInput) -> Option<String> {
     (call::expects_reply(&input.message) && !input.is_query)
         .then(|| call::address(&input.endpoint, &input.source, input.session.as_ref()))
+}
+
+/// The address in the envelope or headers of a request whose sender waits.
+pub(crate) fn framework_address(input: &RunInput) -> Option<&str> {
+    input.decoded.reply_to.as_ref().filter(|reply_to| reply_to.is_awaited).map(|reply_to| &*reply_to.address)
 }
 
 /// Sets the reply's session, and its correlation id unless the handler did.
@@ -45,7 +68,9 @@ pub(crate) fn address(reply: &mut Message, input: &RunInput) {
         reply.session_id = Some(SessionId::from(session));
     }
     if reply.correlation_id.is_none() {
-        set_correlation(reply, correlation(input).or_else(|| request_id(input)));
+        // A framework that has its own reply address also has its own field for the request's id.
+        let fallback = || request_id(input).filter(|_| input.decoded.reply_to.is_none());
+        set_correlation(reply, correlation(input).or_else(fallback));
     }
 }
 

@@ -24,6 +24,7 @@ fn request(id: &str, end: &Json) -> Message {
 }
 
 fn from_handler(mut message: Message) -> Message {
+    message.subject = Some("Conformance".into());
     message.set_property(property::HOP_COUNT, Value::Long(1));
     message
 }

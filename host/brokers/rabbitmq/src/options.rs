@@ -84,6 +84,13 @@ pub struct DestinationOptions {
     pub mandatory: bool,
 }
 
+impl DestinationOptions {
+    /// Sends each message to the queue in its `to`.
+    pub fn reply_queues() -> Self {
+        Self { exchange: String::new(), routing_key: RoutingKey::reply_queue(), mandatory: true }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub struct SourceOptions {
     /// The queue on RabbitMQ.

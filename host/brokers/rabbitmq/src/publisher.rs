@@ -26,11 +26,12 @@ use tokio::{
     sync::{Semaphore, SemaphorePermit, watch},
     time::{Instant, sleep, timeout},
 };
+use tracing::warn;
 
 use crate::{
     Broker, DestinationOptions, Error,
     connection::{Connection, request, short},
-    mapping::{self, Outbound},
+    mapping::{self, Outbound, RoutingKey},
 };
 
 /// Unconfirmed messages per destination.
@@ -44,6 +45,8 @@ const STALLED: Duration = Duration::from_secs(2);
 const STATUS_POLL: Duration = Duration::from_millis(200);
 /// The bytes of a content header frame other than the properties.
 const HEADER_OVERHEAD: u64 = 20;
+/// RabbitMQ can return a direct reply as unroutable although it has delivered it.
+const DIRECT_REPLY_PREFIX: &str = "amq.rabbitmq.reply-to.";
 pub(crate) const BLOCKED: &str = "RabbitMQ has blocked publishing because of a memory or disk alarm";
 
 struct ChannelPool {
@@ -238,6 +241,14 @@ impl Destination {
         pool.idle.lock().push(channel);
         match confirmation {
             Confirmation::Ack(None) => Ok(()),
+            // A temporary queue does not come back, and its reply would hold up the session's later replies forever.
+            Confirmation::Ack(Some(returned)) if self.options.routing_key == RoutingKey::reply_queue() => {
+                let queue = returned.delivery.routing_key.as_str();
+                if !queue.starts_with(DIRECT_REPLY_PREFIX) {
+                    warn!(queue, "a reply is discarded, because the requester's queue does not exist");
+                }
+                Ok(())
+            }
             Confirmation::Ack(Some(returned)) => Err(Error::Refused(format!(
                 "{}: exchange {exchange:?} has no queue for routing key {:?}",
                 returned.reply_text,

@@ -21,7 +21,7 @@ use crate::{
     config::Config,
     destinations::DestinationNames,
     document::{BAD_VALUE, DUPLICATE, MISSING, Node, UNKNOWN_NAME},
-    schema::one_of,
+    schema::{name, one_of},
     settings::{
         endpoint::{Endpoint, Inbox, Mode, unresolved_source},
         source::{Remote, Topology},
@@ -49,6 +49,9 @@ pub(crate) struct EndpointSection {
     /// Property name or JSON path that holds the event type. Default: defined by the format.
     #[schemars(example = &"$.meta.type")]
     type_from: Option<String>,
+    /// Event type of the messages that have none. Default: they are unsupported.
+    #[schemars(transform = name, example = &"PaymentReceived")]
+    default_type: Option<String>,
     /// Property name or JSON path that holds the deduplication id. Default: defined by the format.
     #[schemars(example = &"x-event-id")]
     id_from: Option<String>,
@@ -85,6 +88,7 @@ impl EndpointSection {
                 format: parse(&node.get("format"), Some(self.format).filter(|format| format != "auto")),
                 publish_format: parse(&node.get("publish_format"), Some(self.publish_format)).unwrap_or_default(),
                 type_from: parse(&node.get("type_from"), self.type_from),
+                default_type: self.default_type.map(Into::into),
                 id_from: parse(&node.get("id_from"), self.id_from),
                 ..FormatConfig::default()
             },
@@ -112,6 +116,7 @@ impl EndpointSection {
             endpoint.check_entities(node, root, config);
             endpoint.check_connector(&node.get("source"), root, config);
             endpoint.check_history_dropping(node);
+            endpoint.check_reply_queues(node, |name| config.destinations().any(|other| other == name));
             if endpoint.kafka.is_none() && endpoint.formats.format.is_some_and(Format::needs_kafka) {
                 node.reject("format", "this `format` needs a source on Kafka");
             }

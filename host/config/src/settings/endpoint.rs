@@ -57,6 +57,11 @@ pub struct Endpoint {
     /// Default: all.
     #[schemars(transform = name, example = ["invoices"])]
     pub publish: Option<Vec<EntityName>>,
+    /// Queues on the source's broker that a request may name for its reply, whatever `publish` allows. `*` matches any
+    /// text (docs/connect/publishing.md). Default: none.
+    #[serde(default)]
+    #[schemars(with = "Option<Vec<String>>", transform = name, example = ["amq.gen-*"])]
+    pub reply_queues: Vec<String>,
     /// Message types that clients may run as read-only queries (docs/api.md). Default: none.
     #[serde(default)]
     #[schemars(with = "Option<Vec<String>>", transform = name, example = ["InvoiceStatus"])]

@@ -16,6 +16,7 @@ use super::{
 use crate::message::{Message, Properties, Value, property};
 
 pub(super) const CONTENT_TYPE: &str = "application/cloudevents+json";
+const BYTES_CONTENT_TYPE: &str = "application/octet-stream";
 /// The AMQP binding's two prefixes, then those of HTTP and Kafka, which bridges pass on. The first is written, because
 /// NimBus and older SDKs do not read the second.
 const PREFIXES: [&str; 4] = ["cloudEvents:", "cloudEvents_", "ce-", "ce_"];
@@ -115,7 +116,7 @@ fn read_data(envelope: &Object<'_>) -> Result<(Bytes, &'static str), String> {
         let decode =
             |text: String| BASE64_STANDARD_NO_PAD.decode(text.replace(['\r', '\n'], "").trim_end_matches('=')).ok();
         let bytes = json::string(encoded).and_then(decode).ok_or("`data_base64` is not valid base64")?;
-        return Ok((bytes.into(), "application/octet-stream"));
+        return Ok((bytes.into(), BYTES_CONTENT_TYPE));
     }
     let data = envelope.raw("data").unwrap_or_default();
     let text = envelope.text("datacontenttype").filter(|it| !is_json(it)).and_then(|_| json::string(data));
@@ -123,10 +124,14 @@ fn read_data(envelope: &Object<'_>) -> Result<(Bytes, &'static str), String> {
 }
 
 /// The attributes of a published event. A handler sets `source`, `subject` or extensions as prefixed properties.
-fn take_attributes(output: &mut Output<'_>) -> Properties {
+fn take_attributes(output: &mut Output<'_>) -> Result<Properties, String> {
     let message = &mut *output.message;
     let mut attributes = binary_attributes(message);
     attributes.retain(|name, _| !matches!(&**name, "data" | "data_base64" | "datacontenttype"));
+    let is_valid = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    if let Some(name) = attributes.keys().find(|name| !is_valid(name)) {
+        return Err(format!("{name:?} is not a valid attribute name; use only the letters a to z and digits"));
+    }
     message.properties.retain(|name, _| attribute_name(name).is_none());
     let source = format!("/sprag/{}", utf8_percent_encode(output.context.endpoint.as_str(), ESCAPED_IN_SOURCE));
     attributes.entry("source".into()).or_insert(Value::string(source));
@@ -141,19 +146,39 @@ fn take_attributes(output: &mut Output<'_>) -> Properties {
         ("tracestate", message.text_property(property::TRACESTATE)),
     ];
     attributes.extend(from_message.into_iter().filter_map(|(name, text)| Some((name.into(), Value::string(text?)))));
-    attributes
+    Ok(attributes)
 }
 
+/// An attribute is a boolean, a 32-bit integer or a string. Other numbers become strings.
+fn attribute_value(value: &Value) -> serde_json::Value {
+    match json_value(value) {
+        serde_json::Value::Number(number) if number.as_i64().is_none_or(|whole| i32::try_from(whole).is_err()) => {
+            number.to_string().into()
+        }
+        other => other,
+    }
+}
+
+/// The binding allows every attribute as a string, and the .NET SDK accepts an undeclared extension in no other form.
 pub(super) fn write_binary(output: &mut Output<'_>) -> Result<(), String> {
-    for (name, value) in take_attributes(output) {
-        output.message.set_property(&format!("{}{name}", PREFIXES[0]), value);
+    for (name, value) in take_attributes(output)? {
+        let text = match json_value(&value) {
+            serde_json::Value::Null => continue,
+            serde_json::Value::String(text) => text,
+            other => other.to_string(),
+        };
+        output.set(&format!("{}{name}", PREFIXES[0]), text);
+    }
+    // Without a content type, that SDK parses the body as JSON.
+    if output.message.content_type.is_none() && !output.payload.is_empty() && json::validate(&output.payload).is_err() {
+        output.message.content_type = Some(BYTES_CONTENT_TYPE.into());
     }
     Ok(())
 }
 
 pub(super) fn write_structured(output: &mut Output<'_>) -> Result<(), String> {
     let mut envelope: serde_json::Value =
-        take_attributes(output).iter().map(|(name, value)| (name.to_string(), json_value(value))).collect();
+        take_attributes(output)?.iter().map(|(name, value)| (name.to_string(), attribute_value(value))).collect();
     let (payload, content_type) = (&output.payload, output.message.content_type.as_deref());
     if let Some(content_type) = content_type {
         envelope["datacontenttype"] = content_type.into();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Format;
+use super::{Format, ReplyTo};
 use crate::{
     ids::{EventId, EventType, MessageId},
     message::{Properties, Trace},
@@ -25,6 +25,7 @@ pub struct Decoded {
     pub deduplication_id: Option<MessageId>,
     pub correlation_id: Option<Arc<str>>,
     pub trace: Option<Trace>,
+    pub reply_to: Option<ReplyTo>,
     /// The business payload, without its envelope.
     pub payload: Option<Bytes>,
     pub payload_content_type: Option<Arc<str>>,

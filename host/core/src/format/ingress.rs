@@ -6,15 +6,15 @@
 use bytes::Bytes;
 use percent_encoding::percent_decode;
 
-use super::{Decoded, input::is_from_handler, json};
-use crate::message::{Body, Message};
+use super::{Decoded, input::has_own_mark, json};
+use crate::message::{Body, Message, property};
 
 /// The application property that holds the name of the ingress.
-pub const PROPERTY: &str = "SpragIngress";
+pub const PROPERTY: &str = property::INGRESS;
 
-/// Returns `None` for other messages, including those to which a handler has copied a webhook's properties.
+/// Returns `None` for other messages, including those to which a webhook's properties were copied.
 pub(super) fn read(message: &Message) -> Option<Decoded> {
-    if message.property(PROPERTY).is_none() || is_from_handler(message) {
+    if !has_own_mark(message, PROPERTY) {
         return None;
     }
     let payload = if let Body::Data(body) = &message.body { form_payload(body) } else { None };

@@ -102,5 +102,10 @@ pub(super) fn w3c_trace(traceparent: Option<String>, tracestate: Option<String>)
 /// A handler may copy the headers or envelope that it received to many new messages. Those then describe the cause,
 /// and must neither route the new messages back to the handler nor make them duplicates of each other.
 pub(super) fn is_from_handler(message: &Message) -> bool {
-    message.property(property::HOP_COUNT).is_some()
+    message.property(property::HOP_COUNT).is_some() && !message.has_copied_type()
+}
+
+/// Whether a schedule or an ingress has set this property, and nobody has copied it to another message.
+pub(super) fn has_own_mark(message: &Message, mark: &str) -> bool {
+    message.property(mark).is_some() && message.property(property::HOP_COUNT).is_none() && !message.has_copied_type()
 }

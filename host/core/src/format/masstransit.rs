@@ -1,25 +1,30 @@
-//! MassTransit, according to its `JsonMessageEnvelope`, `RawMessageSerializer` and `MessageUrn`.
+//! MassTransit, according to its `JsonMessageEnvelope`, `RawMessageSerializer`, `MessageUrn` and
+//! `ConsumeSendPipeAdapter`.
 
 use super::{
-    Decoded, dotnet,
+    Decoded, ReplyTo, dotnet,
     ids::{guid, parse_guid},
     input::{Input, w3c_trace},
     json::{self, Object},
     publish::{Output, json_value},
 };
 use crate::{
+    call::entity_path,
     ids::EventType,
-    message::{property, uuid_text},
+    message::{
+        Body,
+        property::{self, MASSTRANSIT_TYPES},
+        uuid_text,
+    },
 };
 
 pub(super) const CONTENT_TYPE: &str = "application/vnd.masstransit+json";
 pub(super) const URN_PREFIX: &str = "urn:message:";
-/// Set by the raw serializers, which write no envelope.
-const MESSAGE_TYPES: &str = "MT-MessageType";
+const REQUEST_ID: &str = "RequestId";
 const ACTIVITY_ID: &str = "MT-Activity-Id";
 
 pub(super) fn is_declared(input: &Input<'_>) -> bool {
-    has_envelope_content_type(input) || input.message.property(MESSAGE_TYPES).is_some()
+    has_envelope_content_type(input) || input.message.property(MASSTRANSIT_TYPES).is_some()
 }
 
 fn has_envelope_content_type(input: &Input<'_>) -> bool {
@@ -46,10 +51,11 @@ pub(super) fn read(input: &Input<'_>) -> Result<Decoded, String> {
     if has_envelope_content_type(input) && input.media_type != CONTENT_TYPE {
         return Err("only the JSON envelope is supported; change the producer's serializer".into());
     }
-    let mut decoded = match input.header(MESSAGE_TYPES).filter(|_| !has_envelope_content_type(input)) {
+    let mut decoded = match input.header(MASSTRANSIT_TYPES).filter(|_| !has_envelope_content_type(input)) {
         Some(urns) => Decoded {
             event_types: type_names(urns.split(';')),
             correlation_id: input.header("CorrelationId").map(Into::into),
+            reply_to: reply_to(input.header("MT-Response-Address"), input.header(REQUEST_ID)),
             ..Decoded::default()
         }
         .with_id(input.header("MessageId")),
@@ -75,6 +81,7 @@ pub(super) fn read_envelope(input: &Input<'_>, payload_member: &str) -> Result<D
     let mut decoded = Decoded {
         event_types: type_names(urns.iter().map(String::as_str)),
         correlation_id: envelope.text("correlationId").map(Into::into),
+        reply_to: reply_to(envelope.text("responseAddress"), envelope.text("requestId")),
         payload: Some(json::to_bytes(payload)),
         payload_content_type: Some(json::CONTENT_TYPE.into()),
         attributes: envelope.attributes(&[payload_member]),
@@ -89,38 +96,124 @@ pub(super) fn read_envelope(input: &Input<'_>, payload_member: &str) -> Result<D
     Ok(decoded.with_id(envelope.text("messageId")))
 }
 
-/// `Shop.OrderPlaced` becomes `urn:message:Shop:OrderPlaced`.
+/// On RabbitMQ, the path starts with the virtual host, and ends with an exchange whose queue has the same name.
+fn reply_to(address: Option<String>, request_id: Option<String>) -> Option<ReplyTo> {
+    let address = address?;
+    let path = entity_path(&address);
+    let queue = match address.split_once("://")?.0 {
+        "rabbitmq" | "rabbitmqs" | "amqp" | "amqps" => path.rsplit('/').next()?,
+        "sb" => path,
+        _ => return None,
+    };
+    ReplyTo::new(&address, queue, request_id.is_some())
+}
+
+/// `Shop.Changed[[Shop.Order]]` becomes `urn:message:Shop:Changed[[Shop:Order]]`.
 fn to_urn(event_type: &str) -> String {
     if event_type.starts_with("urn:") {
         return event_type.into();
     }
-    let name = dotnet::strip_assemblies(event_type);
-    match name.rsplit_once('.').filter(|_| !name.contains(':')) {
-        Some((namespace, class)) => format!("{URN_PREFIX}{namespace}:{class}"),
-        None => format!("{URN_PREFIX}{name}"),
+    let mut urn = URN_PREFIX.to_owned();
+    for name in dotnet::strip_assemblies(event_type).split_inclusive(['[', ']', ',']) {
+        let name = without_arity(name);
+        match name.rsplit_once('.').filter(|_| !name.contains(':')) {
+            Some((namespace, class)) => urn.extend([namespace, ":", class]),
+            None => urn.push_str(&name),
+        }
+    }
+    urn
+}
+
+/// Removes the number of arguments that .NET appends to a generic type's name, after a backtick.
+fn without_arity(name: &str) -> String {
+    match name.split_once('`') {
+        Some((class, rest)) => format!("{class}{}", rest.trim_start_matches(|digit: char| digit.is_ascii_digit())),
+        None => name.to_owned(),
     }
 }
 
-/// A consumer throws on any id in the envelope that is not a GUID.
+/// What the envelope and the raw serializer's headers both hold. A consumer throws on any id that is not a GUID.
+struct Metadata {
+    message_id: String,
+    request_id: Option<String>,
+    correlation_id: Option<String>,
+    conversation_id: String,
+    initiator_id: Option<String>,
+    urns: Vec<String>,
+}
+
 pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
-    let id = guid(output.id.as_str());
-    output.message.message_id = Some(id.replace('-', "").into());
+    let request = output.context.decoded_cause;
+    let reply_to = request.reply_to.as_ref();
+    let is_response = reply_to.is_some_and(|to| output.is_reply || *to.queue == *output.context.entity.as_str());
+    let mut metadata = Metadata {
+        message_id: guid(output.id.as_str()),
+        request_id: None,
+        correlation_id: output.message.correlation_id.as_deref().map(guid),
+        conversation_id: guid(&output.conversation_id()),
+        initiator_id: output.cause_id().map(guid),
+        urns: output.split_types()?.iter().map(|name| to_urn(name)).collect(),
+    };
+    output.message.message_id = Some(metadata.message_id.replace('-', "").into());
     if let Some(trace) = output.message.trace() {
         output.set(ACTIVITY_ID, trace.traceparent);
     }
+    if !is_response {
+        return write_envelope(output, metadata);
+    }
+    metadata.request_id = output.cause_value(&["requestId", REQUEST_ID]).as_deref().map(guid);
+    let correlation_id = request.correlation_id.as_deref().or(output.context.cause.correlation_id.as_deref());
+    metadata.initiator_id = correlation_id.map(guid).or_else(|| metadata.request_id.clone());
+    // The request's time to live is the requester's timeout.
+    output.message.time_to_live = output.context.cause.time_to_live;
+    // A requester that writes raw JSON may have no deserializer for the envelope.
+    let has_envelope = !request.attributes.is_empty();
+    if has_envelope { write_envelope(output, metadata) } else { write_raw(output, metadata) }
+}
+
+fn write_envelope(output: &mut Output<'_>, metadata: Metadata) -> Result<(), String> {
     // A consumer copies the envelope's headers to everything it publishes, where these would be wrong.
-    let per_message = [property::EVENT_TYPE_ID, property::EVENT_ID, property::PARENT_MESSAGE_ID, property::TRACEPARENT];
+    let per_message = [
+        property::EVENT_TYPE_ID,
+        property::EVENT_ID,
+        property::PARENT_MESSAGE_ID,
+        property::TRACEPARENT,
+        property::SCHEDULE,
+        property::INGRESS,
+    ];
     let is_header = |name: &str| !per_message.contains(&name) && !property::RESERVED.contains(&name);
     let headers = output.message.properties.iter().filter(|(name, _)| is_header(name));
-    let envelope = serde_json::json!({
-        "messageId": id,
-        "correlationId": output.message.correlation_id.as_deref().map(guid),
-        "conversationId": guid(&output.conversation_id()),
-        "initiatorId": output.cause_id().map(guid),
-        "messageType": [to_urn(output.event_type.as_str())],
+    let mut envelope = serde_json::json!({
+        "messageId": metadata.message_id,
+        "correlationId": metadata.correlation_id,
+        "conversationId": metadata.conversation_id,
+        "initiatorId": metadata.initiator_id,
+        "messageType": metadata.urns,
         "sentTime": output.context.now.to_string(),
         "headers": headers.map(|(name, value)| (name.to_string(), json_value(value))).collect::<serde_json::Value>(),
     });
+    if let Some(id) = metadata.request_id {
+        envelope["requestId"] = id.into();
+    }
     let envelope = json::wrap(&envelope, "message", output.json_payload()?)?;
     output.set_envelope(envelope, CONTENT_TYPE)
+}
+
+fn write_raw(output: &mut Output<'_>, metadata: Metadata) -> Result<(), String> {
+    output.message.body = Body::Data(json::to_bytes(output.json_payload()?));
+    output.message.content_type = Some(json::CONTENT_TYPE.into());
+    let headers = [
+        ("MessageId", Some(metadata.message_id)),
+        (REQUEST_ID, metadata.request_id),
+        ("CorrelationId", metadata.correlation_id),
+        ("ConversationId", Some(metadata.conversation_id)),
+        ("MT-InitiatorId", metadata.initiator_id),
+        (MASSTRANSIT_TYPES, Some(metadata.urns.join(";"))),
+    ];
+    for (name, value) in headers {
+        if let Some(value) = value {
+            output.set(name, value);
+        }
+    }
+    Ok(())
 }

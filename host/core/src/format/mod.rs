@@ -24,6 +24,7 @@ pub mod nimbus;
 mod nservicebus;
 mod publish;
 mod rebus;
+mod reply_to;
 mod selector;
 #[cfg(test)]
 mod tests;
@@ -36,11 +37,12 @@ pub use self::{
     input::scalar_text,
     names::{Format, PublishFormat},
     publish::PublishContext,
+    reply_to::ReplyTo,
     selector::Selector,
 };
 use self::{
     decoded::check_type,
-    input::{Input, is_from_handler},
+    input::{Input, has_own_mark, is_from_handler},
     publish::Output,
 };
 use crate::{
@@ -60,11 +62,8 @@ pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
     // The host creates the messages of timers, workflows and schedules, so the producers' format and selectors do not
     // apply. A cancellation has one form at every endpoint.
     let is_cancellation = message.subject.as_deref() == Some(crate::workflow::CANCEL_TYPE)
-        || message.text_property(property::EVENT_TYPE_ID) == Some(crate::workflow::CANCEL_TYPE);
-    if message.is_direct()
-        || is_cancellation
-        || (message.property(property::SCHEDULE).is_some() && !is_from_handler(message))
-    {
+        || message.explicit_type() == Some(crate::workflow::CANCEL_TYPE);
+    if message.is_direct() || is_cancellation || has_own_mark(message, property::SCHEDULE) {
         return Decoded { event_types: vec![message.event_type()], ..Decoded::default() };
     }
     if let Some(webhook) = ingress::read(message) {
@@ -99,6 +98,10 @@ pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
     if let Err(reason) = selector::apply(config.type_from.as_ref(), config.id_from.as_ref(), &input, &mut decoded) {
         decoded.malformed.get_or_insert(reason);
     }
+    if decoded.event_types.is_empty() && decoded.malformed.is_none() {
+        decoded.event_types.extend(config.default_type.clone());
+    }
+    decoded.reply_to.take_if(|_| is_from_handler(message));
     decoded.deduplication_id.take_if(|id| Some(&*id) == message.message_id.as_ref());
     decoded.correlation_id.take_if(|_| message.correlation_id.is_some());
     decoded.trace.take_if(|_| message.trace().is_some());
@@ -108,6 +111,30 @@ pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
 /// Rewrites a published message, which the runtime builds in the plain format. Formats that need a GUID change its id.
 /// The subject and `EventTypeId` stay, so subscription filters work with every format.
 pub fn encode(message: &mut Message, format: PublishFormat, context: &PublishContext<'_>) -> Result<(), String> {
+    write(message, format, context, false)
+        .map_err(|reason| format!("cannot publish with publish_format = \"{}\": {reason}", format.name()))
+}
+
+/// Like [`encode`] for a reply. A framework that recognises replies by their headers gets its own format.
+pub fn encode_reply(message: &mut Message, format: PublishFormat, context: &PublishContext<'_>) -> Result<(), String> {
+    let request = context.decoded_cause;
+    let format = match request.format {
+        // `format = "barewire"` reads MassTransit's envelope too.
+        Format::MassTransit | Format::BareWire if request.reply_to.is_some() => PublishFormat::MassTransit,
+        Format::Wolverine if request.reply_to.is_some() => PublishFormat::Wolverine,
+        Format::NServiceBus if !is_from_handler(context.cause) => PublishFormat::NServiceBus,
+        _ => format,
+    };
+    write(message, format, context, true)
+        .map_err(|reason| format!("cannot reply in the format {}: {reason}", format.name()))
+}
+
+fn write(
+    message: &mut Message,
+    format: PublishFormat,
+    context: &PublishContext<'_>,
+    is_reply: bool,
+) -> Result<(), String> {
     let write = match format {
         PublishFormat::Plain => return Ok(()),
         PublishFormat::CloudEvents => cloudevents::write_structured,
@@ -116,10 +143,9 @@ pub fn encode(message: &mut Message, format: PublishFormat, context: &PublishCon
         PublishFormat::BareWire => barewire::write,
         PublishFormat::MassTransit => masstransit::write,
         PublishFormat::NServiceBus => nservicebus::write,
+        PublishFormat::Wolverine => wolverine::write,
     };
-    Output::new(message, context)
-        .and_then(|mut output| write(&mut output))
-        .map_err(|reason| format!("cannot publish with publish_format = \"{}\": {reason}", format.name()))
+    write(&mut Output::new(message, context, is_reply)?)
 }
 
 impl Selector {
@@ -146,15 +172,15 @@ fn detect(input: &Input<'_>) -> Format {
     // MassTransit comes early because it copies the headers of a consumed message to the messages it publishes.
     if cloudevents::is_structured(input) {
         Format::CloudEvents
-    } else if masstransit::is_declared(input) && !has(barewire::MESSAGE_TYPE) {
+    } else if masstransit::is_declared(input) && !has(property::BAREWIRE_TYPE) {
         Format::MassTransit
     } else if cloudevents::is_binary(input.message) {
         Format::CloudEvents
-    } else if has(barewire::MESSAGE_TYPE) || input.media_type == barewire::CONTENT_TYPE {
+    } else if has(property::BAREWIRE_TYPE) || input.media_type == barewire::CONTENT_TYPE {
         Format::BareWire
-    } else if has(nservicebus::MESSAGE_TYPES) || has(nservicebus::MESSAGE_ID) {
+    } else if has(property::NSERVICEBUS_TYPES) || has(nservicebus::MESSAGE_ID) {
         Format::NServiceBus
-    } else if has(rebus::MESSAGE_TYPE) || has(rebus::MESSAGE_ID) {
+    } else if has(property::REBUS_TYPE) || has(rebus::MESSAGE_ID) {
         Format::Rebus
     } else if has(wolverine::PROTOCOL_VERSION) {
         Format::Wolverine
@@ -198,7 +224,7 @@ fn read(format: Format, input: &Input<'_>) -> Result<Decoded, String> {
         Format::MassTransit => masstransit::read(input)?,
         Format::NServiceBus => nservicebus::read(input),
         Format::Rebus => rebus::read(input),
-        Format::Wolverine => wolverine::read(input),
+        Format::Wolverine => wolverine::read(input)?,
         Format::EventGrid => eventgrid::read(input)?,
     };
     decoded.event_types.iter().try_for_each(|name| check_type(name.as_str()))?;
@@ -209,7 +235,7 @@ fn read(format: Format, input: &Input<'_>) -> Result<Decoded, String> {
 fn merge_wire_types(decoded: &mut Decoded, message: &Message) {
     let types = &mut decoded.event_types;
     let is_new = |types: &[EventType], name: &str| !name.is_empty() && types.iter().all(|known| known.as_str() != name);
-    let explicit = message.text_property(property::EVENT_TYPE_ID).unwrap_or_default();
+    let explicit = message.explicit_type().unwrap_or_default();
     let is_retyped = |first: &EventType| {
         is_from_handler(message) && is_new(types, explicit) && dotnet::class_name(explicit) != Some(first.as_str())
     };
@@ -248,9 +274,10 @@ pub fn missing_type_reason(message: &Message) -> String {
         Ok(object) => format!("JSON members: {}", list_names(object.names())),
         Err(reason) => format!("Body: {reason}"),
     };
+    let copied = if message.has_copied_type() { " (`EventTypeId` was copied from another message)" } else { "" };
     format!(
-        "the message has no recognisable event type; set `type_from` on the endpoint to a property name or a JSON path \
-         such as \"$.type\". Properties: {}. {body}",
+        "the message has no recognisable event type{copied}; set `type_from` on the endpoint to a property name or a \
+         JSON path such as \"$.type\", or set `default_type`. Properties: {}. {body}",
         list_names(properties)
     )
 }

@@ -53,6 +53,7 @@ named_enum! {
         BareWire = "barewire",
         MassTransit = "masstransit",
         NServiceBus = "nservicebus",
+        Wolverine = "wolverine",
     }
 }
 

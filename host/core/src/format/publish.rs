@@ -9,7 +9,8 @@ use crate::{
     time::Timestamp,
 };
 
-pub(super) const BAREWIRE_CONVERSATION_ID: &str = "conversation-id";
+/// The name in BareWire and Wolverine.
+pub(super) const CONVERSATION_ID: &str = "conversation-id";
 pub(super) const NSERVICEBUS_CONVERSATION_ID: &str = "NServiceBus.ConversationId";
 /// An envelope can hold a correlation id of any length; an AMQP header should not.
 const MAX_CORRELATION_BYTES: usize = 128;
@@ -32,10 +33,16 @@ pub(super) struct Output<'a> {
     pub(super) id: MessageId,
     pub(super) event_type: EventType,
     pub(super) payload: Bytes,
+    /// The handler has called `reply`.
+    pub(super) is_reply: bool,
 }
 
 impl<'a> Output<'a> {
-    pub(super) fn new(message: &'a mut Message, context: &'a PublishContext<'a>) -> Result<Self, String> {
+    pub(super) fn new(
+        message: &'a mut Message,
+        context: &'a PublishContext<'a>,
+        is_reply: bool,
+    ) -> Result<Self, String> {
         let id = message.message_id.clone().ok_or("the message has no id")?;
         let event_type = message.event_type();
         if event_type.as_str().trim().is_empty() {
@@ -52,7 +59,21 @@ impl<'a> Output<'a> {
                 .filter(|id| !id.trim().is_empty())
                 .map(|id| if id.len() > MAX_CORRELATION_BYTES { guid(&id).into() } else { id });
         }
-        Ok(Self { message, context, id, event_type, payload })
+        Ok(Self { message, context, id, event_type, payload, is_reply })
+    }
+
+    /// Splits an event type that lists its base types after semicolons. The first one becomes the message's type.
+    pub(super) fn split_types(&mut self) -> Result<Vec<String>, String> {
+        let types = Vec::from_iter(self.event_type.as_str().split(';').map(|name| name.trim().to_owned()));
+        if types.iter().any(String::is_empty) {
+            return Err(format!("the list of types {:?} has an empty entry", self.event_type));
+        }
+        if let [first, _, ..] = &types[..] {
+            self.event_type = first.as_str().into();
+            self.message.subject = Some(first.as_str().into());
+            self.set(property::EVENT_TYPE_ID, first);
+        }
+        Ok(types)
     }
 
     pub(super) fn set(&mut self, name: &str, value: impl ToString) {
@@ -104,12 +125,15 @@ impl<'a> Output<'a> {
             .or(cause.message_id.as_ref().map(MessageId::as_str))
     }
 
+    /// The first of these names that the handled message has as a member of its envelope or as a property.
+    pub(super) fn cause_value(&self, names: &[&str]) -> Option<String> {
+        let PublishContext { cause, decoded_cause, .. } = self.context;
+        names.iter().find_map(|name| scalar_text(decoded_cause.attributes.get(*name).or(cause.property(name))?))
+    }
+
     /// Continues the handled message's conversation in any framework, or starts one.
     pub(super) fn conversation_id(&self) -> String {
-        let PublishContext { cause, decoded_cause, .. } = self.context;
-        [NSERVICEBUS_CONVERSATION_ID, BAREWIRE_CONVERSATION_ID, "conversationId", "ConversationId"]
-            .into_iter()
-            .find_map(|name| scalar_text(decoded_cause.attributes.get(name).or(cause.property(name))?))
+        self.cause_value(&[NSERVICEBUS_CONVERSATION_ID, CONVERSATION_ID, "conversationId", "ConversationId"])
             .unwrap_or_else(|| guid(self.cause_id().unwrap_or(self.id.as_str())))
     }
 }

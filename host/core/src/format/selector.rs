@@ -100,7 +100,13 @@ pub(super) fn apply(
         let explain = |reason| format!("cannot read `type_from` ({selector}): {reason}");
         if let Some(name) = selector.select(input, decoded).map_err(explain)? {
             check_type(&name).map_err(explain)?;
+            // A class name that the format declares is the selected type under a shorter name, so it stays.
+            let class = name.split('[').next().and_then(dotnet::class_name);
+            let alias = decoded.event_types.iter().find(|known| Some(known.as_str()) == class).cloned();
             decoded.event_types = dotnet::with_aliases(name.into());
+            if let Some(alias) = alias.filter(|alias| !decoded.event_types.contains(alias)) {
+                decoded.event_types.push(alias);
+            }
         }
     }
     if let Some(selector) = id_from {

@@ -1,20 +1,69 @@
-//! Wolverine, according to its `EnvelopeMapper` and `AzureServiceBusEnvelopeMapper`.
+//! Wolverine, according to its `EnvelopeMapper`, `AzureServiceBusEnvelopeMapper` and `Envelope.CreateForResponse`.
 
 use super::{
-    Decoded, dotnet,
+    Decoded, ReplyTo, cloudevents, dotnet,
+    ids::guid,
     input::{Input, w3c_trace},
+    publish::{CONVERSATION_ID, Output},
 };
+use crate::message::property;
 
 pub(super) const PROTOCOL_VERSION: &str = "wolverine-protocol-version";
+const MESSAGE_TYPE: &str = "message-type";
+const MESSAGE_ID: &str = "id";
 
-/// On Service Bus the type is the subject and the id is the message id. Other transports put both in headers.
-pub(super) fn read(input: &Input<'_>) -> Decoded {
-    let type_header = input.header("message-type");
-    Decoded {
-        event_types: dotnet::type_names(type_header.as_deref().or(input.message.subject.as_deref())),
+/// On Service Bus and RabbitMQ, the type is the subject and the id is the message id. Elsewhere both are headers.
+pub(super) fn read(input: &Input<'_>) -> Result<Decoded, String> {
+    let type_header = input.header(MESSAGE_TYPE);
+    let name = type_header.as_deref().or(input.message.subject.as_deref());
+    let event = if is_cloud_event(input, name) { cloudevents::read(input)? } else { Decoded::default() };
+    let decoded = Decoded {
+        event_types: dotnet::type_names(name.or(event.event_types.first().map(|name| name.as_str()))),
         correlation_id: input.header("correlation-id").map(Into::into),
-        trace: w3c_trace(input.header("parent-id"), None),
+        trace: w3c_trace(input.header("parent-id"), None).or(event.trace),
+        reply_to: reply_to(input),
+        payload: event.payload,
+        payload_content_type: event.payload_content_type,
+        attributes: event.attributes,
         ..Decoded::default()
+    };
+    Ok(decoded.with_id(type_header.and_then(|_| input.header(MESSAGE_ID))))
+}
+
+/// `InteropWithCloudEvents` changes only the body. An event with another type than the message's is the payload itself.
+fn is_cloud_event(input: &Input<'_>, name: Option<&str>) -> bool {
+    input.text().is_ok_and(|text| text.contains("\"specversion\""))
+        && input.envelope().is_ok_and(|envelope| {
+            cloudevents::is_envelope(&envelope) && (name.is_none() || envelope.text("type").as_deref() == name)
+        })
+}
+
+fn reply_to(input: &Input<'_>) -> Option<ReplyTo> {
+    let address = input.header("reply-uri")?;
+    let queue = ["rabbitmq://queue/", "asb://queue/"].into_iter().find_map(|prefix| address.strip_prefix(prefix))?;
+    ReplyTo::new(&address, queue, input.header("reply-requested").is_some())
+}
+
+/// A consumer replaces an id that is not a GUID at every delivery. A requester finds its reply by the conversation id.
+pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
+    output.split_types()?;
+    output.ensure_content_type();
+    let id = output.assign_guid();
+    output.set(MESSAGE_ID, id);
+    output.set(MESSAGE_TYPE, output.event_type.clone());
+    output.set(PROTOCOL_VERSION, "1.0");
+    let cause = output.context.cause;
+    // A retry has another message id, and carries the original in a property.
+    let request_id = cause.text_property(property::INBOX_MESSAGE_ID).or(cause.message_id.as_ref().map(AsRef::as_ref));
+    if let Some(request_id) = request_id.filter(|_| output.is_reply) {
+        output.set(CONVERSATION_ID, guid(request_id));
+        output.set("is-response", "true");
+        for name in ["saga-id", "tenant-id"] {
+            if let Some(value) = output.cause_value(&[name]) {
+                output.set_default(name, value);
+            }
+        }
     }
-    .with_id(type_header.and_then(|_| input.header("id")))
+    output.set_default(CONVERSATION_ID, guid(&output.conversation_id()));
+    Ok(())
 }

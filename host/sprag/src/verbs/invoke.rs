@@ -192,7 +192,7 @@ fn run_input(args: &InvokeArgs, endpoint: &Endpoint, config: &Config) -> Result<
         session: message.session_id.clone(),
         enqueued_at: sprag_clock::now(),
         attempt: args.attempt,
-        destinations: Arc::new(resources::PublishList(endpoint.publish.clone())),
+        destinations: Arc::new(resources::PublishList::new(endpoint)),
         state: Arc::new(args.state.as_deref().map(state_file::read).transpose()?.unwrap_or_default()),
         max_body: resources::largest_body(endpoint, config),
         trace: decoded.trace.clone(),

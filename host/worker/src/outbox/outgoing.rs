@@ -48,7 +48,7 @@ pub(crate) fn prepare_messages(
         let name = outgoing.entity.clone();
         // A timer returns to this endpoint as it is, and the runtime has counted its hop.
         if !outgoing.message.is_timer() {
-            outgoing.message.set_property(property::HOP_COUNT, Value::Long(machine::next_hop(cause.message)?));
+            mark_as_published(&mut outgoing.message, machine::next_hop(cause.message)?);
             address(config, cause, outgoing).map_err(|why| Failure::new(kind::COMPONENT_ERROR, why))?;
         }
         kafka_key::inherit(config, &name, &mut outgoing.message, cause.message);
@@ -57,6 +57,14 @@ pub(crate) fn prepare_messages(
         check_limits(config, &name, outgoing, payload_size)?;
     }
     Ok(())
+}
+
+/// A message with a hop count must repeat its type in the subject, or receivers take its properties for copies.
+fn mark_as_published(message: &mut Message, hops: i64) {
+    message.set_property(property::HOP_COUNT, Value::Long(hops));
+    if message.subject.is_none() {
+        message.subject = message.text_property(property::EVENT_TYPE_ID).map(Into::into);
+    }
 }
 
 /// Messages caused by a notification are marked, so that they cause no further notifications.
@@ -76,13 +84,16 @@ fn address(config: &EndpointConfig, cause: &Cause<'_>, outgoing: &mut Outgoing) 
     {
         *reply_to = reply_queue.entity.as_str().into();
     }
+    // The runtime puts a reply's queue into `to`. It stays there only if the destination does not name that queue.
+    let is_reply = outgoing.message.to.is_some();
+    outgoing.message.to.take_if(|queue| **queue == *outgoing.entity.as_str());
     outgoing.entity = destination.entity.clone();
-    encode(config, cause, outgoing)?;
+    encode(config, cause, outgoing, is_reply)?;
     outgoing.entity = destination.stored_name();
     Ok(())
 }
 
-fn encode(config: &EndpointConfig, cause: &Cause<'_>, outgoing: &mut Outgoing) -> Result<(), String> {
+fn encode(config: &EndpointConfig, cause: &Cause<'_>, outgoing: &mut Outgoing, is_reply: bool) -> Result<(), String> {
     if let Some(address) = ReplyAddress::of(cause.message).filter(|address| address.matches(outgoing)) {
         address.format(&mut outgoing.message);
         return Ok(());
@@ -104,7 +115,7 @@ fn encode(config: &EndpointConfig, cause: &Cause<'_>, outgoing: &mut Outgoing) -
         }
     }
     let context = PublishContext { endpoint: &config.name, entity, now, cause, decoded_cause };
-    format::encode(message, format, &context)
+    if is_reply { format::encode_reply(message, format, &context) } else { format::encode(message, format, &context) }
 }
 
 /// `name` is the destination as the handler wrote it.

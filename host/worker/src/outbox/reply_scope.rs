@@ -40,6 +40,10 @@ impl Destinations for RequestDestinations {
         self.all.check_call(name)
     }
 
+    fn reply_queue(&self, queue: &str) -> Result<EntityName, String> {
+        self.all.reply_queue(queue)
+    }
+
     fn resolve(&self, name: &EntityName) -> Result<ResolvedDestination, String> {
         self.all.resolve(name)
     }

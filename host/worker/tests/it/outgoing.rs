@@ -82,7 +82,7 @@ async fn a_message_that_goes_in_a_circle_fails(bench: Bench) {
     })
     .await;
     for (id, hops) in [("E31", 31), ("E32", 32)] {
-        let mut message = event(id, id);
+        let mut message = Message { subject: Some("Order".into()), ..event(id, id) };
         message.set_property(property::HOP_COUNT, Value::Long(hops));
         world.send(vec![message]).await;
     }

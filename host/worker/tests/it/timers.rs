@@ -22,6 +22,7 @@ fn change_timer(input: &RunInput, id: Option<&str>) -> UnitOfWork {
     let outgoing = id.map(|id| {
         let mut message = event("s", id);
         (message.session_id, message.scheduled_for) = (input.session.clone(), Some(input.enqueued_at));
+        message.subject = Some("Order".into());
         message.set_property(property::HOP_COUNT, Value::Long(0));
         Timer { id, name: "t" }.mark(&mut message);
         Outgoing { entity: input.source_entity.clone(), message }

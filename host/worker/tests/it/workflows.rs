@@ -310,6 +310,7 @@ async fn a_refused_message_fails_its_step() {
     })
     .await;
     let mut start = message("o", "start", ORDER, "");
+    start.subject = Some(ORDER.into());
     start.set_property(property::HOP_COUNT, Value::Long(32));
     fixture.world.send(vec![start]).await;
     let refusal = "the message has passed through 32 handlers, which indicates a loop";

@@ -17,7 +17,7 @@ use sprag_core::{
 use sprag_engine::{Inbound, Rejection};
 
 use super::{
-    CONTENT_TYPE_HEADER, CORRELATION_HEADER, ID_HEADER, PREFIX, REPLY_TO_HEADER, TYPE_HEADER,
+    CONTENT_TYPE_HEADER, CORRELATION_HEADER, ID_HEADER, PREFIX, REPLY_TO_HEADER, TYPE_HEADER, copied_type,
     headers::{HeaderEncoding, text_or_binary},
     identifier, key,
     schemas::{Schemas, split_id},
@@ -113,6 +113,7 @@ impl<'a> Decoder<'a> {
         message.set_property("kafka.offset", Value::Long(offset));
         message.properties.extend(timestamp.map(|at| ("kafka.timestamp".into(), Value::Long(at.0))));
         let value_fault = self.set_value(&mut message, record).err();
+        copied_type::remove_copied_subject(&mut message, record.value.as_deref().unwrap_or_default());
         mark_unverified(&mut message);
         let decoded_key = self.set_key(&mut message, record);
         let session = match &decoded_key {

@@ -1,6 +1,7 @@
 //! Converts between Kafka's records and Sprag's messages.
 
 mod connect;
+mod copied_type;
 mod headers;
 mod id_scope;
 mod identifier;

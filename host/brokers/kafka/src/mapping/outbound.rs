@@ -13,7 +13,7 @@ use sprag_core::{
 };
 
 use super::{
-    CONTENT_TYPE_HEADER, CORRELATION_HEADER, ID_HEADER, PREFIX, REPLY_TO_HEADER, TOMBSTONE, TYPE_HEADER,
+    CONTENT_TYPE_HEADER, CORRELATION_HEADER, ID_HEADER, PREFIX, REPLY_TO_HEADER, TOMBSTONE, TYPE_HEADER, copied_type,
     headers::quote_spring_headers, identifier, schemas::KEY_HEADER,
 };
 use crate::client::{Header, OutgoingRecord};
@@ -51,6 +51,10 @@ pub(crate) fn outbound(message: &Message) -> Result<OutgoingRecord, MappingError
         headers.retain(|(name, _)| name != KEY_HEADER);
     }
     if !is_tombstone(message, &value) {
+        if message.property(property::HOP_COUNT).is_some() {
+            let check = copied_type::header_value(message.event_type().as_str(), &value);
+            headers.push((copied_type::HEADER.to_owned(), Some(check.into())));
+        }
         return Ok(OutgoingRecord { key, partition_key: None, value: Some(value), headers });
     }
     // It would announce an envelope that the record does not have.

@@ -166,6 +166,24 @@ fn copied_properties_bring_no_type_envelope_or_reply_address() {
     assert_eq!(through_kafka(&next_request).reply_to_session_id, None);
 }
 
+/// The headers are those that MassTransit's raw serializer adds to the ones that it has received.
+#[test]
+fn a_type_header_that_another_application_copied_gives_way_to_the_records_own_type() {
+    let mut published = forwarded(record(b"{}", &[]), "InvoiceRequested");
+    published.body = Body::Data(r#"{"total":1}"#.into());
+    let copy = |own_headers: &[(&str, &str)]| {
+        let mut copy = record(br#"{"n":0}"#, own_headers);
+        copy.headers.get_or_insert_default().extend(outbound(&published).unwrap().headers);
+        let message = accepted(copy, &options(None));
+        (message.event_type(), format::decode(&message, &options(None).formats))
+    };
+    let (undecoded, decoded) = copy(&[("MT-MessageType", "urn:message:Shop:InvoiceIssued"), ("MessageId", "own")]);
+    assert!(decoded.event_types.contains(&"InvoiceIssued".into()), "{decoded:?}");
+    assert!(!decoded.event_types.contains(&"InvoiceRequested".into()) && undecoded.as_str().is_empty());
+    assert_eq!(decoded.deduplication_id, Some("own".into()));
+    assert_eq!(copy(&[]).1.event_types, ["InvoiceRequested".into()]);
+}
+
 #[test]
 fn a_tombstone_has_no_value_in_any_publish_format() {
     use PublishFormat::{BareWire, CloudEvents, CloudEventsBinary, MassTransit, NServiceBus, NimBus, Plain};

@@ -113,7 +113,8 @@ fn mark_tombstone(message: &mut Message) {
 }
 
 fn set_default_type(message: &mut Message, derived: RecordType, options: &SourceOptions) {
-    if !has_type(message) && message.event_type().as_str().is_empty() && options.formats.type_from.is_none() {
+    let is_configured = options.formats.type_from.is_some() || options.formats.default_type.is_some();
+    if !has_type(message) && message.event_type().as_str().is_empty() && !is_configured {
         message.subject = Some(derived.name.into());
         message.properties.extend(derived.alias.map(|alias| (TYPE_ALIAS.into(), Value::string(alias))));
     }

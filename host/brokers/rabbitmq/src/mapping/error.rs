@@ -21,4 +21,6 @@ pub enum MappingError {
     MissingSession,
     #[error("`routing_key` needs a string or integer property {0:?}, which the message does not have")]
     MissingProperty(String),
+    #[error("the message is not a reply, so it has no reply queue")]
+    MissingReplyQueue,
 }

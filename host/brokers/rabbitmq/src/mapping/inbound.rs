@@ -7,14 +7,14 @@ use sprag_connector::{REPLY_SESSION_HEADER, is_reserved_header};
 use sprag_core::{
     format::{Format, FormatConfig, Selector},
     ids::{MessageId, SessionId},
-    message::{Body, Message, Rare, Value},
+    message::{Body, Message, Rare, Value, property::BAREWIRE_TYPE},
     reserved_ids::mark_unverified,
     time::Timestamp,
 };
 use sprag_engine::{Inbound, Rejection};
 
 use super::{
-    BAREWIRE_TYPE, PREFIX, ROUTING_HEADERS,
+    PREFIX, ROUTING_HEADERS,
     values::{self, MAX_DEPTH},
 };
 

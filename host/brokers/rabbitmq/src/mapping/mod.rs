@@ -1,5 +1,7 @@
 //! Converts between AMQP 0-9-1 messages and Sprag's.
 
+#[cfg(test)]
+mod capture_tests;
 mod error;
 mod inbound;
 mod outbound;
@@ -17,5 +19,3 @@ pub use routing_key::RoutingKey;
 const PREFIX: &str = "rabbitmq.";
 /// RabbitMQ reads these headers as additional routing keys.
 pub(crate) const ROUTING_HEADERS: [&str; 2] = ["CC", "BCC"];
-/// BareWire carries this header in the `type` property.
-const BAREWIRE_TYPE: &str = "BW-MessageType";

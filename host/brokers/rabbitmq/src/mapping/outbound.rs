@@ -9,7 +9,7 @@ use sprag_connector::{REPLY_SESSION_HEADER, redirects_reply};
 use sprag_core::message::{Body, Message, Value};
 
 use super::{
-    BAREWIRE_TYPE, MappingError, PREFIX, ROUTING_HEADERS, RoutingKey,
+    MappingError, PREFIX, ROUTING_HEADERS, RoutingKey,
     values::{self, short_string},
 };
 
@@ -45,9 +45,7 @@ fn write_properties(message: &Message) -> Result<BasicProperties, MappingError> 
     let expiration = expiration.map(|time| time.to_string());
     let event_type = message.event_type();
     // BareWire selects consumers by class name. A header for another type was copied from the handled message.
-    let class_name = message.text_property(BAREWIRE_TYPE).filter(|name| {
-        event_type.as_str().split(',').next().and_then(|full| full.rsplit(['.', ':', '+']).next()) == Some(name)
-    });
+    let class_name = message.barewire_class(event_type.as_str());
     let rare = message.rare.as_deref();
     let encoding = rare.and_then(|rare| rare.content_encoding.as_deref());
     let texts: [(&str, Option<&str>, Setter); 7] = [

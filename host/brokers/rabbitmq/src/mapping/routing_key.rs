@@ -17,6 +17,8 @@ enum KeySegment {
     EventType,
     Session,
     Property(String),
+    /// No template has this.
+    ReplyQueue,
 }
 
 impl Default for RoutingKey {
@@ -53,6 +55,10 @@ impl FromStr for RoutingKey {
 }
 
 impl RoutingKey {
+    pub(crate) fn reply_queue() -> Self {
+        Self(vec![KeySegment::ReplyQueue])
+    }
+
     pub(super) fn render(&self, message: &Message) -> Result<ShortString, MappingError> {
         let render = |part: &KeySegment| match part {
             KeySegment::Text(text) => Ok(text.clone()),
@@ -60,6 +66,7 @@ impl RoutingKey {
             KeySegment::Session => {
                 message.session_id.as_ref().map(ToString::to_string).ok_or(MappingError::MissingSession)
             }
+            KeySegment::ReplyQueue => message.to.as_deref().map(str::to_owned).ok_or(MappingError::MissingReplyQueue),
             KeySegment::Property(name) => {
                 let value = message.property(name).and_then(scalar_text);
                 value.ok_or_else(|| MappingError::MissingProperty(name.clone()))

@@ -6,7 +6,7 @@ use lapin::{
     types::{AMQPValue, FieldTable},
 };
 use sprag_core::{
-    format::{self, Decoded, FormatConfig, PublishContext, PublishFormat, Selector},
+    format::{FormatConfig, Selector},
     message::{Body, Message, MessageType, Value, property},
     reserved_ids::ReservedIds,
     time::Timestamp,
@@ -15,7 +15,6 @@ use sprag_engine::Inbound;
 
 use super::{RoutingKey, inbound, outbound};
 
-const ID: &str = "181c0000-6393-3630-36a4-08daf4e7c6da";
 const PAYLOAD: &str = r#"{"payer":"Ada"}"#;
 
 fn headers(pairs: &[(&str, &str)]) -> BasicProperties {
@@ -29,10 +28,6 @@ fn headers(pairs: &[(&str, &str)]) -> BasicProperties {
 fn receive(properties: &BasicProperties, body: impl AsRef<[u8]>, session_from: Option<&str>) -> Inbound {
     let selector: Option<Selector> = session_from.map(|text| text.parse().unwrap());
     inbound("shop", "eu.paid", properties, body.as_ref().to_vec(), selector.as_ref(), &FormatConfig::default())
-}
-
-fn envelope(id: &str, member: &str) -> String {
-    format!(r#"{{"messageId":"{id}","messageType":["urn:message:Shop:Paid"],"{member}":{PAYLOAD}}}"#)
 }
 
 #[test]
@@ -68,62 +63,14 @@ fn properties_from_pika_are_read_and_written_back() {
     assert_eq!(receive(&decimal, "", None).message.text_property("d"), Some("-0.042"));
 }
 
-/// Follows BareWire's `RabbitMqHeaderMapper`, MassTransit's `RabbitMqSendTransportContext` and NServiceBus's
-/// `BasicPropertiesExtensions`.
 #[test]
-fn frameworks_are_read_as_they_appear_on_rabbitmq() {
-    let barewire = headers(&[]).with_type("Paid".into());
-    let raw = headers(&[("MessageId", ID), ("MT-MessageType", "urn:message:Shop:Paid;urn:message:Shop:IEvent")]);
-    let types = ("NServiceBus.EnclosedMessageTypes", "Shop.Paid, Shop, Version=1.0.0.0, Culture=neutral");
-    let nservicebus = headers(&[("NServiceBus.MessageId", ID), types]).with_type("Shop.Paid".into());
-    for (properties, content_type, body, event_type) in [
-        (barewire.clone(), "application/json", PAYLOAD.to_owned(), "Paid"),
-        (barewire, "application/vnd.barewire+json", envelope("new-each-time", "body"), "Paid"),
-        (headers(&[]), "application/vnd.masstransit+json", envelope(ID, "message"), "urn:message:Shop:Paid"),
-        (raw, "application/json", PAYLOAD.to_owned(), "urn:message:Shop:Paid"),
-        (nservicebus, "application/json", format!("\u{feff}{PAYLOAD}"), "Shop.Paid"),
-    ] {
-        let properties = properties.with_message_id(ID.into()).with_content_type(content_type.into());
-        let message = receive(&properties, &body, Some("$.payer")).message;
-        let decoded = format::decode(&message, &FormatConfig::default());
-        assert_eq!(message.session_id, Some("Ada".into()), "{body}");
-        assert_eq!(decoded.event_types[0].as_str(), event_type);
-        assert!(decoded.event_types.contains(&"Paid".into()));
-        let id = decoded.deduplication_id.or(message.message_id.clone()).unwrap();
-        assert_eq!(id.as_str().replace('-', ""), ID.replace('-', ""), "{body}");
-    }
-}
-
-#[test]
-fn published_messages_have_the_properties_that_consumers_read() {
-    for (format, event_type, content_type, id) in [
-        (PublishFormat::BareWire, "Paid", "application/json", ID.to_owned()),
-        (PublishFormat::MassTransit, "Shop.Paid", "application/vnd.masstransit+json", ID.replace('-', "")),
-        (PublishFormat::NServiceBus, "Shop.Paid", "application/json", ID.to_owned()),
-    ] {
-        let mut message = Message {
-            message_id: Some(ID.into()),
-            session_id: Some("Ada".into()),
-            subject: Some("Shop.Paid".into()),
-            body: Body::Data(PAYLOAD.into()),
-            ..Message::default()
-        };
-        message.set_property("shard", Value::Long(7));
-        let context = PublishContext {
-            endpoint: &"billing".into(),
-            entity: &"shop".into(),
-            now: Timestamp(0),
-            cause: &Message::default(),
-            decoded_cause: &Decoded::default(),
-        };
-        format::encode(&mut message, format, &context).unwrap();
-        let written = outbound(&message, &"eu.{shard}.{session}.{type}".parse().unwrap()).unwrap();
-        assert_eq!(written.routing_key.as_str(), "eu.7.Ada.Shop.Paid");
-        assert_eq!(written.properties.kind(), &Some(event_type.into()));
-        assert_eq!(written.properties.content_type(), &Some(content_type.into()));
-        assert_eq!(written.properties.message_id(), &Some(id.into()));
-        assert_eq!(receive(&written.properties, "", Some("session-id")).message.session_id, message.session_id);
-    }
+fn a_routing_key_and_the_session_header_come_from_the_message() {
+    let mut message =
+        Message { session_id: Some("Ada".into()), subject: Some("Shop.Paid".into()), ..Message::default() };
+    message.set_property("shard", Value::Long(7));
+    let written = outbound(&message, &"eu.{shard}.{session}.{type}".parse().unwrap()).unwrap();
+    assert_eq!(written.routing_key.as_str(), "eu.7.Ada.Shop.Paid");
+    assert_eq!(receive(&written.properties, "", Some("session-id")).message.session_id, message.session_id);
 }
 
 #[test]

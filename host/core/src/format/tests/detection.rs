@@ -32,8 +32,46 @@ fn headers_copied_by_a_handler_neither_route_nor_deduplicate() {
     let mut sent = message("", &[("BW-MessageType", "Order"), ("message-id", GUID), ("EventTypeId", "Line")], ORDER);
     assert_eq!(types(&auto(&sent)), ["Line", "Order"]);
     sent.set_property(property::HOP_COUNT, Value::Long(1));
-    let decoded = auto(&sent);
+    let decoded = auto(&with_subject("Line", sent));
     assert_eq!((types(&decoded), ids(&decoded)), (vec!["Line"], [None, None]));
+}
+
+/// On Service Bus and the built-in brokers, these frameworks leave the subject empty, or put something else into it.
+#[test]
+fn properties_that_another_application_copied_decide_neither_type_nor_id() {
+    for mark in [property::HOP_COUNT, property::SCHEDULE, property::INGRESS] {
+        for (subject, type_header, id_header) in [
+            ("", ("MT-MessageType", "urn:message:Shop:Issued"), "MessageId"),
+            ("", ("BW-MessageType", "Issued"), "message-id"),
+            ("", ("NServiceBus.EnclosedMessageTypes", "Shop.Issued, Shop"), "NServiceBus.MessageId"),
+            ("Issued/own", ("rbs2-msg-type", "Shop.Issued, Shop"), "rbs2-msg-id"),
+        ] {
+            let headers = [type_header, (id_header, "own"), ("EventTypeId", "Requested"), (mark, "1")];
+            let copy = with_subject(subject, message("", &headers, ORDER));
+            let decoded = auto(&copy);
+            assert!(types(&decoded).contains(&"Issued") && !types(&decoded).contains(&"Requested"), "{decoded:?}");
+            assert_eq!((copy.event_type().as_str(), ids(&decoded)), (subject, [Some("own"); 2]), "{mark}");
+        }
+    }
+}
+
+#[test]
+fn a_copy_without_a_type_of_its_own_has_none() {
+    let copy = message("", &[("EventTypeId", "Requested"), (property::HOP_COUNT, "1")], ORDER);
+    assert_eq!(auto(&copy), Decoded::default());
+    assert!(missing_type_reason(&copy).contains("`EventTypeId` was copied"));
+    let declared = FormatConfig { type_from: "EventTypeId".parse().ok(), ..FormatConfig::default() };
+    assert_eq!(types(&decode(&copy, &declared)), ["Requested"]);
+}
+
+#[test]
+fn a_handler_that_copies_a_request_does_not_pass_on_its_reply_address() {
+    let headers = [("MT-MessageType", "urn:message:A:B"), ("MT-Response-Address", "sb://shop/eu/bus?autodelete=300")];
+    let mut request = message("", &headers, ORDER);
+    assert_eq!(&*auto(&request).reply_to.unwrap().queue, "eu/bus");
+    request.set_property(property::HOP_COUNT, Value::Long(1));
+    request.set_property(property::EVENT_TYPE_ID, Value::string("Next"));
+    assert_eq!(auto(&with_subject("Next", request)).reply_to, None);
 }
 
 #[test]

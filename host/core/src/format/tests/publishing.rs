@@ -7,6 +7,15 @@ use crate::time::Timestamp;
 const DERIVED_GUID: &str = "ba7816bf-8f01-8fea-8141-40de5dae2223";
 
 fn publish(format: PublishFormat, body: &str) -> Result<Message, String> {
+    publish_with(format, "Shop.Paid", &[], body)
+}
+
+fn publish_with(
+    format: PublishFormat,
+    event_type: &str,
+    more: &[(&str, Value)],
+    body: &str,
+) -> Result<Message, String> {
     let headers = [
         ("NServiceBus.MessageId", "cause"),
         ("NServiceBus.ConversationId", GUID),
@@ -20,9 +29,10 @@ fn publish(format: PublishFormat, body: &str) -> Result<Message, String> {
         cause: &cause,
         decoded_cause: &auto(&cause),
     };
-    let properties = [("EventTypeId", "Shop.Paid"), ("SpragHops", "1"), ("traceparent", TRACE), ("ce-subject", "s")];
+    let properties = [("EventTypeId", event_type), ("SpragHops", "1"), ("traceparent", TRACE), ("ce-subject", "s")];
     let mut sent =
-        Message { message_id: Some("abc".into()), ..with_subject("Shop.Paid", message("", &properties, body)) };
+        Message { message_id: Some("abc".into()), ..with_subject(event_type, message("", &properties, body)) };
+    sent.properties.extend(more.iter().map(|(name, value)| ((*name).into(), value.clone())));
     encode(&mut sent, format, &context).map(|()| sent)
 }
 
@@ -52,6 +62,38 @@ fn cloudevents_carry_any_body_and_the_handlers_attributes() {
     }
 }
 
+/// The specification's "Naming Conventions" and "Type System", and what the .NET SDK's AMQP binding accepts.
+#[test]
+fn cloudevents_have_valid_attributes() {
+    for format in [PublishFormat::CloudEvents, PublishFormat::CloudEventsBinary] {
+        let error = publish_with(format, "T", &[("cloudEvents:tenant_id", Value::string("a"))], ORDER).unwrap_err();
+        assert!(error.contains(r#""tenant_id" is not a valid attribute name"#), "{error}");
+    }
+    let extensions = [
+        ("cloudEvents:count", Value::Long(7)),
+        ("cloudEvents:flag", Value::Bool(true)),
+        ("cloudEvents:big", Value::Long(1 << 31)),
+        ("cloudEvents:ratio", Value::Double(0.5)),
+    ];
+    let binary = publish_with(PublishFormat::CloudEventsBinary, "T", &extensions, "not JSON").unwrap();
+    assert_headers(&binary, &[("cloudEvents:count", "7"), ("cloudEvents:flag", "true"), ("cloudEvents:ratio", "0.5")]);
+    assert_eq!(binary.content_type.as_deref(), Some("application/octet-stream"));
+    let structured = auto(&publish_with(PublishFormat::CloudEvents, "T", &extensions, ORDER).unwrap()).attributes;
+    let expected = [Value::Long(7), Value::Bool(true), Value::string("2147483648"), Value::string("0.5")];
+    assert_eq!(["count", "flag", "big", "ratio"].map(|name| structured[name].clone()), expected);
+}
+
+#[test]
+fn a_list_of_base_types_is_published_under_its_first_type() {
+    use PublishFormat::{BareWire, MassTransit, NServiceBus, Wolverine};
+    for format in [BareWire, MassTransit, NServiceBus, Wolverine] {
+        let sent = publish_with(format, "Shop.Paid; Shop.IEvent", &[], ORDER).unwrap();
+        assert_eq!((sent.event_type().as_str(), sent.subject.as_deref()), ("Shop.Paid", Some("Shop.Paid")));
+        assert_eq!(types(&auto(&sent)).contains(&"Shop.IEvent"), [MassTransit, NServiceBus].contains(&format));
+        assert!(publish_with(format, "Shop.Paid;", &[], ORDER).unwrap_err().contains("an empty entry"));
+    }
+}
+
 #[test]
 fn nimbus_gets_routing_headers_a_session_and_a_correlation_id() {
     let sent = publish(PublishFormat::NimBus, ORDER).unwrap();
@@ -61,29 +103,18 @@ fn nimbus_gets_routing_headers_a_session_and_a_correlation_id() {
     assert!(publish(PublishFormat::NimBus, "<xml/>").unwrap_err().contains("not valid JSON"));
 }
 
+/// The tests of the RabbitMQ mapping compare the other headers with those that the frameworks' consumers accepted.
 #[test]
-fn dotnet_frameworks_get_guids_and_continue_the_conversation() {
-    let sent = publish(PublishFormat::BareWire, ORDER).unwrap();
-    assert_headers(&sent, &[("BW-MessageType", "Paid"), ("message-id", DERIVED_GUID), ("conversation-id", GUID)]);
-    assert_eq!(sent.message_id, Some(DERIVED_GUID.into()));
-
-    let headers = [
-        ("NServiceBus.MessageId", DERIVED_GUID),
-        ("NServiceBus.ConversationId", GUID),
-        ("NServiceBus.RelatedTo", "cause"),
-        ("NServiceBus.ContentType", "application/json"),
-        ("NServiceBus.TimeSent", "2026-01-05 10:00:00:123000 Z"),
-    ];
+fn dotnet_frameworks_get_derived_guids_and_continue_each_others_conversation() {
+    for format in [PublishFormat::BareWire, PublishFormat::Wolverine] {
+        let sent = publish(format, ORDER).unwrap();
+        assert_headers(&sent, &[("conversation-id", GUID)]);
+        assert_eq!(sent.message_id, Some(DERIVED_GUID.into()));
+    }
+    let headers = [("NServiceBus.RelatedTo", "cause"), ("NServiceBus.TimeSent", "2026-01-05 10:00:00:123000 Z")];
     assert_headers(&publish(PublishFormat::NServiceBus, ORDER).unwrap(), &headers);
 
     let properties = auto(&publish(PublishFormat::MassTransit, ORDER).unwrap()).attributes;
-    let members = [
-        ("messageId", DERIVED_GUID),
-        ("correlationId", DERIVED_GUID),
-        ("conversationId", GUID),
-        ("messageType", r#"["urn:message:Shop:Paid"]"#),
-        ("headers.MT-Activity-Id", TRACE),
-    ];
-    assert!(!properties.contains_key("headers.EventTypeId"));
+    let members = [("messageId", DERIVED_GUID), ("correlationId", DERIVED_GUID), ("conversationId", GUID)];
     assert_headers(&Message { properties, ..Message::default() }, &members);
 }

@@ -88,18 +88,16 @@ fn nimbus_after_its_forwarding_rule() {
     assert_eq!((types(&decoded), ids(&decoded)), (vec!["com.example.placed", "placed"], [Some(GUID), None]));
 }
 
+/// On Service Bus, these are headers. The tests of the RabbitMQ mapping read captured messages.
 #[test]
-fn barewire_raw_and_in_either_envelope() {
+fn barewire_headers() {
     let headers = [("BW-MessageType", "OrderPlaced"), ("message-id", GUID), ("correlation-id", "c")];
     let decoded = read_as(Format::BareWire, &message("application/json", &headers, ORDER));
     assert_eq!((types(&decoded), ids(&decoded)), (vec!["OrderPlaced"], [Some(GUID); 2]));
     assert_eq!(decoded.correlation_id.as_deref(), Some("c"));
-    for (content_type, member) in [("application/vnd.barewire+json", "body"), (masstransit::CONTENT_TYPE, "message")] {
-        let body =
-            format!(r#"{{"messageId":"new","messageType":["urn:message:Shop:OrderPlaced"],"{member}":{ORDER}}}"#);
-        let decoded = read_as(Format::BareWire, &message(content_type, &headers, body));
-        assert_eq!((types(&decoded)[0], ids(&decoded), payload(&decoded)), ("OrderPlaced", [Some(GUID); 2], ORDER));
-    }
+    let body = format!(r#"{{"messageId":"new","messageType":["urn:message:Shop:OrderPlaced"],"message":{ORDER}}}"#);
+    let decoded = read_as(Format::BareWire, &message(masstransit::CONTENT_TYPE, &headers, body));
+    assert_eq!((types(&decoded)[0], ids(&decoded), payload(&decoded)), ("OrderPlaced", [Some(GUID); 2], ORDER));
 }
 
 #[test]
@@ -160,6 +158,13 @@ fn rebus_and_wolverine() {
     let decoded = read_as(Format::Wolverine, &with_subject("Shop.OrderPlaced", wolverine));
     assert_eq!((types(&decoded), ids(&decoded)), (vec!["Shop.OrderPlaced", "OrderPlaced"], [None, None]));
     assert_eq!(decoded.trace.unwrap().traceparent, TRACE);
+}
+
+#[test]
+fn a_wolverine_message_whose_class_holds_a_cloudevent_is_not_unwrapped() {
+    let sent = message("application/json", &[("wolverine-protocol-version", "1.0")], cloud_event(r#""data":1"#));
+    assert_eq!(read_as(Format::Wolverine, &with_subject("Shop.Archived", sent.clone())).payload, None);
+    assert_eq!(payload(&read_as(Format::Wolverine, &with_subject("com.example.placed", sent))), "1");
 }
 
 #[test]

@@ -125,6 +125,9 @@ pub(crate) fn localize(mut config: Config) -> Config {
         if let Some(source) = endpoint.servicebus.take() {
             declare_connector(&mut config, &endpoint.source, source);
         }
+        if !endpoint.reply_queues.is_empty() {
+            config.queues.push(config::default_queue(endpoint.reply_queues_name().as_str()));
+        }
         endpoint.store = StoreRef::Embedded(endpoint.store.name().to_owned());
         endpoint.circuit = None;
         endpoint.resolver = None;
@@ -195,6 +198,7 @@ fn localize_schedules(config: &mut Config) {
 struct SingleBroker {
     real: Arc<dyn Destinations>,
     names: DestinationNames,
+    endpoint: config::Endpoint,
 }
 
 impl Destinations for SingleBroker {
@@ -206,6 +210,11 @@ impl Destinations for SingleBroker {
     fn check_call(&self, name: &EntityName) -> Result<(), String> {
         self.real.check_call(name)?;
         if name.as_str().contains('/') { self.names.resolve(name, None, &|_| false).map(drop) } else { Ok(()) }
+    }
+
+    /// A requester's temporary queue does not exist here.
+    fn reply_queue(&self, queue: &str) -> Result<EntityName, String> {
+        config::check_reply_queue(&self.endpoint.reply_queues, queue).map(|()| self.endpoint.reply_queues_name())
     }
 
     fn resolve(&self, name: &EntityName) -> Result<ResolvedDestination, String> {
@@ -263,10 +272,11 @@ impl Project for Sandbox {
             assembled.formats.reserved_ids = Default::default();
             if *is_remote {
                 // A remote broker has entities that the configuration does not declare.
-                assembled.destinations = Arc::new(resources::PublishList(endpoint.publish.clone()));
+                assembled.destinations = Arc::new(resources::PublishList::new(endpoint));
             }
+            let names = DestinationNames::new(&self.config);
             assembled.destinations =
-                Arc::new(SingleBroker { real: assembled.destinations, names: DestinationNames::new(&self.config) });
+                Arc::new(SingleBroker { real: assembled.destinations, names, endpoint: endpoint.clone() });
             assembled
         });
         Ok(endpoints.collect())
