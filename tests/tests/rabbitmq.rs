@@ -2,6 +2,8 @@
 //!
 //! Starting a server is expensive, so each test runs several scenarios on one.
 
+mod frameworks;
+
 use std::{collections::BTreeMap, fs, ops::Range, path::Path};
 
 use serde_json::{Value, json};
@@ -295,6 +297,7 @@ fn the_embedded_engine_consumes_and_publishes_over_tls() {
     assert_eq!(host.stop(), Some(0));
     until("all messages are acknowledged", PATIENCE, || (counts(&server, "work") == (0, 0)).then_some(()));
     timeouts::check_quorum_queue_on_the_embedded_engine(&server);
+    frameworks::check(&server);
 }
 
 /// The server's URL with other ports on loopback.
