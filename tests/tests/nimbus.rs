@@ -1,11 +1,15 @@
 //! An endpoint in a NimBus system, behind NimBus's forwarding rules on a strict broker. Expected responses follow
 //! NimBus's `StrictMessageHandler`, `ResponseService` and `ResolverService`.
 
+mod captured;
+mod outcomes;
 mod pauses;
 mod reprocess;
 mod requests;
+mod responses;
 mod routing_keys;
 pub(crate) mod system;
+mod takeover;
 
 use serde_json::{Value as Json, json};
 use sprag_core::message::{Body, Message};
@@ -47,6 +51,21 @@ fn published_events_reach_a_nimbus_subscriber() {
     }
 }
 
+/// NimBus derives the message id from the payload, so the id alone would make the second report a duplicate.
+#[test]
+fn each_event_with_one_message_id_runs_once_and_publishes_under_its_own_ids() {
+    let system = System::new("inbox = false");
+    let _host = system.place.run();
+    let reporting = event("on", &json!({ "report": "billing" }));
+    let ids = [(); 2].map(|()| system.exchange("shop", reporting.clone(), "ResolutionResponse").get("EventId"));
+    let redelivery = with(reporting, &[("To", "billing"), ("From", "shop"), ("EventId", &ids[0])]);
+    system.exchange("billing", redelivery, "ResolutionResponse");
+    system.exchange("shop", event("marker", &json!({ "report": "billing" })), "ResolutionResponse");
+    let reports = [(); 3].map(|()| system.receive("crm/crm"));
+    assert_eq!(reports.each_ref().map(|report| report.get("ParentMessageId")), ["on", "on", "marker"]);
+    assert_ne!(reports[0].0.message_id, reports[1].0.message_id);
+}
+
 #[test]
 fn the_resolver_gets_a_response_to_every_request() {
     let system = System::new("retry = { attempts = 2, base = '10ms' }");
@@ -70,7 +89,7 @@ fn the_resolver_gets_a_response_to_every_request() {
 
     let blocker = system.exchange("shop", event("b", &failing()), "ErrorResponse").get("EventId");
     system.response(&blocker, "ErrorResponse");
-    system.exchange("shop", event("b", &failing()), "SkipResponse");
+    let same_payload = system.exchange("shop", event("b", &failing()), "DeferralResponse").get("EventId");
     let parked = [(); 2].map(|()| system.exchange("shop", event("c", &done()), "DeferralResponse"));
     assert_ne!(parked[0].0.message_id, parked[1].0.message_id);
 
@@ -100,6 +119,11 @@ fn the_resolver_gets_a_response_to_every_request() {
 
     system.place.sprag(&["skip", &blocker, "--reason", "test"]).done();
     system.response(&blocker, "SkipResponse");
+    for _ in 0..2 {
+        system.response(&same_payload, "ErrorResponse");
+    }
+    system.place.sprag(&["skip", &same_payload, "--reason", "test"]).done();
+    system.response(&same_payload, "SkipResponse");
     system.response(&parked[0].get("EventId"), "ResolutionResponse");
     system.response(&parked[1].get("EventId"), "SkipResponse");
 }

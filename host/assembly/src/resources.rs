@@ -210,6 +210,7 @@ impl Resources {
             keep_bodies: endpoint.keep_bodies,
             resolver: resolver(endpoint),
             nimbus: NimbusConfig {
+                has_topology: nimbus_topic(endpoint).is_some(),
                 commands: endpoint.nimbus_commands,
                 // `sprag test` moves the source to the embedded engine, and keeps the keys.
                 routing_keys: (nimbus_topic(endpoint).is_some() || !endpoint.routing_keys.is_empty())

@@ -14,7 +14,7 @@ use crate::{
     },
     message::Message,
     named_enum::named_enum,
-    outcome::{Failure, Outcome},
+    outcome::{Failure, Outcome, kind},
     run::UnitOfWork,
     session_state::SessionState,
     time::Timestamp,
@@ -193,6 +193,10 @@ pub struct OutcomeWrite {
 }
 
 impl OutcomeWrite {
+    pub fn is_left_by_nimbus(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| error.kind == kind::LEFT_BY_NIMBUS)
+    }
+
     /// An event of which no more is known than that it was there: a store takes this only where it has no outcome (P8).
     pub fn pending(event_id: EventId, at: Timestamp) -> Self {
         Self {

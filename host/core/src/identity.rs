@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use crate::{
     hex::hex,
-    ids::{Digest, EndpointName, MessageId},
+    ids::{Digest, EndpointName, EventId, MessageId},
 };
 
 /// Longest message id the inbox takes, in UTF-16 units (spec 3, step 1).
@@ -68,6 +68,16 @@ pub fn stored_correlation_id(id: &str) -> String {
 /// The id of the `ordinal`-th message that `handler` sends while it handles `source` (P30): the same in every run.
 pub fn outgoing_id(endpoint: &EndpointName, source: &str, handler: &str, ordinal: u32) -> MessageId {
     derived(&["outgoing", endpoint.as_str(), source, handler, &ordinal.to_string()])
+}
+
+/// The key of the decision on an event's first message, where several events may have one message id.
+pub fn decision_id(event_id: &EventId) -> MessageId {
+    derived(&["decision", event_id.as_str()])
+}
+
+/// Takes the place of a source id that several events may have.
+pub fn shared_source(source: &str, event_id: &EventId) -> String {
+    derived(&["event", source, event_id.as_str()]).to_string()
 }
 
 /// The id of the retry that follows attempt `attempt` of the event whose first delivery was `source`.

@@ -49,6 +49,8 @@ pub mod kind {
     pub const STORE_ERROR: &str = "store-error";
     pub const HANDOFF_EXPIRED: &str = "handoff-expired";
     pub const HANDOFF_FAILED: &str = "handoff-failed";
+    /// NimBus blocked the session before this endpoint took over.
+    pub const LEFT_BY_NIMBUS: &str = "left-by-nimbus";
     pub const NO_HANDLER: &str = "no-handler";
     /// The source takes no copy of the message: with what a host adds, it is larger than it may be (A42).
     pub const TOO_LARGE_TO_MOVE: &str = "too-large-to-move";
@@ -63,6 +65,10 @@ pub struct Failure {
 }
 
 impl Failure {
+    pub fn left_by_nimbus() -> Self {
+        Self::new(kind::LEFT_BY_NIMBUS, "NimBus left this event failed or handed off")
+    }
+
     pub fn new(kind: impl Into<String>, text: impl Into<String>) -> Self {
         Self { kind: kind.into(), text: text.into() }
     }

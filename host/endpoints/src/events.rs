@@ -3,7 +3,7 @@
 use sprag_api::Result;
 use sprag_core::{
     effect::HistoryLine,
-    identity::outgoing_id,
+    identity::{outgoing_id, shared_source},
     ids::{EventId, MessageId},
     seal::Seal,
 };
@@ -39,8 +39,9 @@ pub fn has_unlisted(seal: &Seal, event: &EventRow, run: &HistoryLine, is_wanted:
     let Some(source) = &event.outcome.source_id else { return false };
     let Some(handler) = &run.handler else { return false };
     let Some(published) = &run.published else { return false };
+    let on_nimbus_topology = seal.id_seed(&shared_source(source.as_str(), &event.outcome.event_id));
     // Releases up to 0.3.0 used the source id itself.
-    [seal.id_seed(source.as_str()), source.to_string()].iter().any(|seed| {
+    [seal.id_seed(source.as_str()), on_nimbus_topology, source.to_string()].iter().any(|seed| {
         let mut ordinals = (0..published.count).skip(published.first.len());
         ordinals.any(|ordinal| is_wanted(&outgoing_id(&event.endpoint, seed, handler.as_str(), ordinal)))
     })

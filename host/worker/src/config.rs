@@ -178,6 +178,8 @@ impl Default for QueryConfig {
 /// An endpoint's part in a NimBus system.
 #[derive(Debug, Clone, Default)]
 pub struct NimbusConfig {
+    /// The source is on NimBus's topology.
+    pub has_topology: bool,
     /// Apply the Manager's unsigned commands.
     pub commands: bool,
     /// Events published to this topic are made readable for NimBus.

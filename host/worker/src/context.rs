@@ -70,7 +70,7 @@ impl<'a> ClaimContext<'a> {
 }
 
 pub(crate) fn decided(delivery: &Delivery, arrival: &Arrival, commit: Commit) -> Decided {
-    Decided { delivery: delivery.clone(), message_id: arrival.message_id.clone(), commit }
+    Decided { delivery: delivery.clone(), message_id: arrival.decision_id(), commit }
 }
 
 /// A fetched message and its decoded form.

@@ -15,6 +15,7 @@ use sprag_transport::{Error, Peeked, Place, SCAN_LIMIT, SEARCH_LIMIT};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
+pub use crate::inbox::identify::check;
 use crate::{
     calls,
     config::EndpointConfig,
@@ -179,7 +180,7 @@ pub fn read(config: &EndpointConfig, seal: &Seal, dead: &Peeked) -> Arrival {
         id_assigned: dead.id_assigned,
         message: Arc::new(dead.message.clone()),
     };
-    Arrival::read(&config.source, &delivery, seal, &config.formats)
+    crate::nimbus::read(config, seal, &delivery)
 }
 
 /// The same under the event id that the store tracks it by.

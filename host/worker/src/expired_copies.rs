@@ -70,7 +70,7 @@ impl Expired<'_> {
     }
 
     fn contains_event(&self, messages: &[Peeked]) -> bool {
-        let is_same = |it: Arrival| it.source_id() == self.letter.source_id() && it.session == self.letter.session;
+        let is_same = |it: Arrival| it.id_source() == self.letter.id_source() && it.session == self.letter.session;
         messages.iter().map(self.read).any(is_same)
     }
 }

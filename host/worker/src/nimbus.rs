@@ -4,6 +4,7 @@ mod commands;
 pub(crate) mod drain_requests;
 pub(crate) mod replies;
 pub mod routing_keys;
+pub(crate) mod takeover;
 
 use serde_json::{Value as Json, json};
 use sprag_core::{
@@ -14,6 +15,7 @@ use sprag_core::{
     machine::{self, Answer, Arrival, Claim, Known},
     message::{Delivery, MessageType, property},
     outcome::Outcome,
+    seal::Seal,
     session_state::SessionState,
     time::Timestamp,
 };
@@ -60,9 +62,14 @@ impl Request {
                 return Some(Self::Heartbeat);
             }
             MessageType::Retry if is_from("Retry") && nimbus::has_headers(message) => {
-                let is_due =
-                    state.block.as_ref().is_some_and(|it| it.is_of(&arrival.event_id) || arrival.is_copy_of(it));
-                return (!is_due).then_some(Self::StaleRetry);
+                return match state.block.as_ref().filter(|it| it.is_of(&arrival.event_id) || arrival.is_copy_of(it)) {
+                    None => Some(Self::StaleRetry),
+                    // The retry is unsigned and has a payload, so it needs the trust that a resubmission needs.
+                    Some(block) if block.attempt == 0 && config.nimbus.commands => {
+                        Some(Self::Command(ActionKind::Resubmit))
+                    }
+                    Some(_) => None,
+                };
             }
             MessageType::Resubmission => ActionKind::Resubmit,
             MessageType::Skip => ActionKind::Skip,
@@ -167,9 +174,15 @@ fn heartbeat(config: &EndpointConfig, arrival: &Arrival, now: Timestamp) -> Resp
     response
 }
 
+/// Reads a delivery by the rules of the endpoint's topology.
+pub(crate) fn read(config: &EndpointConfig, seal: &Seal, delivery: &Delivery) -> Arrival {
+    let arrival = Arrival::read(&config.source, delivery, seal, &config.formats);
+    trust_source_id(config, Arrival { on_nimbus_topology: config.nimbus.has_topology, ..arrival })
+}
+
 /// Identifies a copy that NimBus made by its `InboxMessageId`, so that the inbox records the original message.
 /// The property is unsigned, so it counts only where senders are trusted with commands.
-pub(crate) fn trust_source_id(config: &EndpointConfig, arrival: Arrival) -> Arrival {
+fn trust_source_id(config: &EndpointConfig, arrival: Arrival) -> Arrival {
     let message = &arrival.message;
     if !config.nimbus.commands || !nimbus::has_headers(message) || message.property(property::SIGNATURE).is_some() {
         return arrival;

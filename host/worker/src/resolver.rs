@@ -6,6 +6,7 @@
 
 use std::{fmt::Display, time::Duration};
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 use sprag_core::{
     effect::{ActionResult, Commit, Effect, HistoryKind, OutcomeGuard, OutcomeWrite, StoreWrite},
@@ -45,8 +46,35 @@ pub(crate) fn log_unanswered(config: &EndpointConfig, arrival: &Arrival, why: &d
 pub(crate) struct Response {
     pub(crate) outcome: OutcomeWrite,
     pub(crate) payload: Option<String>,
-    /// The result and duration of the run that led to the outcome.
-    pub(crate) run: Option<(End, Duration)>,
+    /// The request's `EventTypeId`. A CloudEvent's own type can differ from it.
+    pub(crate) event_type: String,
+    pub(crate) handoff: Option<Handoff>,
+    /// The duration of the run that led to the outcome.
+    pub(crate) took: Duration,
+}
+
+/// Each response replaces the Resolver's record, so these details are stored with the event's message for later ones.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Handoff {
+    reason: String,
+    external_id: Option<String>,
+    expected_by: Option<Timestamp>,
+}
+
+impl Handoff {
+    fn of(end: &End) -> Option<Self> {
+        let End::Handoff { reason, external_id, expected_by } = end else { return None };
+        Some(Self { reason: clip(reason), external_id: external_id.as_deref().map(clip), expected_by: *expected_by })
+    }
+
+    /// `None` for a handoff that release 0.5.0 or an earlier one has stored.
+    fn stored_in(kept: &Message) -> Option<Self> {
+        serde_json::from_str(kept.text_property(nimbus::HANDOFF)?).ok()
+    }
+}
+
+fn type_id(message: &Message) -> Option<String> {
+    message.text_property(property::EVENT_TYPE_ID).map(str::to_owned)
 }
 
 impl Response {
@@ -57,7 +85,22 @@ impl Response {
     }
 
     fn of_write(arrival: &Arrival, write: &OutcomeWrite) -> Self {
-        Self { outcome: write.clone(), payload: payload(&arrival.message, &arrival.decoded), run: None }
+        Self {
+            outcome: write.clone(),
+            payload: payload(&arrival.message, &arrival.decoded),
+            event_type: type_id(&arrival.message).unwrap_or_else(|| write.event_type.to_string()),
+            handoff: None,
+            took: Duration::ZERO,
+        }
+    }
+
+    /// An action of Sprag's own operators names its event by the decoded type, or not at all.
+    async fn of_action(config: &EndpointConfig, arrival: &Arrival, write: &OutcomeWrite) -> Result<Self, Error> {
+        let mut response = Self::of_write(arrival, write);
+        if let Some(kept) = config.store.kept_message(&config.name, &write.event_id).await? {
+            response.event_type = type_id(&kept).unwrap_or(response.event_type);
+        }
+        Ok(response)
     }
 
     fn duplicate(arrival: &Arrival, at: Timestamp) -> Self {
@@ -70,7 +113,13 @@ impl Response {
     pub(crate) async fn current(config: &EndpointConfig, arrival: &Arrival) -> Result<Option<Self>, Error> {
         let Some(row) = find_event(config, &arrival.event_id).await? else { return Ok(None) };
         let mut response = Self::of_write(arrival, &row.outcome);
-        if let Some(kept) = config.store.kept_message(&config.name, &arrival.event_id).await? {
+        let Some(kept) = config.store.kept_message(&config.name, &arrival.event_id).await? else {
+            return Ok(Some(response));
+        };
+        response.event_type = type_id(&kept).unwrap_or(response.event_type);
+        response.handoff = Handoff::stored_in(&kept);
+        // A repeated completion carries the job's result, which the Resolver has in place of the payload.
+        if arrival.kind != MessageType::HandoffCompleted || row.outcome.outcome != Outcome::Completed {
             response.payload = payload(&kept, &format::decode(&kept, &config.formats));
         }
         Ok(Some(response))
@@ -84,8 +133,18 @@ impl Response {
         write: &StoreWrite,
     ) -> Result<Option<Self>, Error> {
         let outcome = write.outcome.as_ref();
+        // The Resolver gets no copy of a retry or a redelivery, and already knows more about NimBus's own blocker.
+        let is_repeat = arrival.repeated || arrival.message.message_type() == MessageType::Retry;
+        if is_repeat && outcome.is_some_and(OutcomeWrite::is_left_by_nimbus) {
+            return Ok(None);
+        }
         if let Some(outcome) = outcome.filter(|outcome| outcome.guard != OutcomeGuard::IfAbsent) {
-            return Ok(Some(Self::of_write(arrival, outcome)));
+            return match arrival.kind {
+                MessageType::Skip | MessageType::SkipSession | MessageType::HandoffCompleted => {
+                    Self::of_action(config, arrival, outcome).await.map(Some)
+                }
+                _ => Ok(Some(Self::of_write(arrival, outcome))),
+            };
         }
         if let Some(ActionResult::Conflict { text }) = write.action.as_ref().map(|action| &action.result)
             && known.action.is_some_and(|action| action.by == OPERATOR)
@@ -166,7 +225,7 @@ impl Response {
             (nimbus::FROM, endpoint.as_str()),
             (property::MESSAGE_TYPE, kind),
             (property::EVENT_ID, event_id),
-            (property::EVENT_TYPE_ID, write.event_type.as_str()),
+            (property::EVENT_TYPE_ID, &self.event_type),
             (property::PARENT_MESSAGE_ID, parent),
             (property::ORIGINATING_MESSAGE_ID, inherited(property::ORIGINATING_MESSAGE_ID).unwrap_or(first_id)),
             (nimbus::ORIGINATING_FROM, sender.unwrap_or(nimbus::SELF)),
@@ -189,13 +248,13 @@ impl Response {
                 message.set_property(name, Value::string(clip(text)));
             }
         };
-        match (write.outcome, &self.run) {
+        match (write.outcome, &self.handoff) {
             (Outcome::DeadLettered, _) => {
                 let (kind, text) = write.error.as_ref().map_or(("", ""), |error| (&*error.kind, &*error.text));
                 set(property::DEAD_LETTER_REASON, write.reason.as_deref().or(Some(kind)));
                 set(property::DEAD_LETTER_DESCRIPTION, Some(text));
             }
-            (Outcome::Handoff, Some((End::Handoff { reason, external_id, expected_by }, _))) => {
+            (Outcome::Handoff, Some(Handoff { reason, external_id, expected_by })) => {
                 set("HandoffReason", Some(reason));
                 set("ExternalJobId", external_id.as_deref());
                 set("ExpectedBy", expected_by.map(|time| time.to_string()).as_deref());
@@ -209,16 +268,17 @@ impl Response {
                 set(&format!("CloudEvent{name}"), attributes.get(&*name.to_lowercase()).and_then(Value::as_str));
             }
         }
-        message.set_property(property::RETRY_COUNT, Value::Int(i32::try_from(write.attempts).unwrap_or(i32::MAX)));
+        let retries = if arrival.kind == MessageType::Retry { arrival.follows } else { 0 };
+        message.set_property(property::RETRY_COUNT, Value::Int(i32::try_from(retries).unwrap_or(i32::MAX)));
         let millis = |time: Duration| Value::Long(i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
-        let took = self.run.as_ref().map_or(Duration::ZERO, |(_, took)| *took);
+        let took = self.took;
         message.set_property("ProcessingTimeMs", millis(took));
         message.set_property("QueueTimeMs", millis(write.at.since(arrival.enqueued_at).saturating_sub(took)));
     }
 
     fn body(&self) -> Body {
         let write = &self.outcome;
-        let content = json!({ "EventTypeId": write.event_type.as_str(), "EventJson": self.payload });
+        let content = json!({ "EventTypeId": self.event_type, "EventJson": self.payload });
         let error = match (&write.error, write.outcome) {
             (Some(error), _) => json!({ "ErrorText": error.text, "ErrorType": error.kind }),
             (None, Outcome::Skipped | Outcome::Deferred) => json!({ "ErrorText": write.reason, "ErrorType": null }),
@@ -265,7 +325,7 @@ async fn due_response(
     config: &EndpointConfig,
     arrival: &Arrival,
     known: &Known<'_>,
-    write: &StoreWrite,
+    write: &mut StoreWrite,
     run: Option<&RunOutput>,
 ) -> Result<Option<Outgoing>, Error> {
     let Some(resolver) = &config.resolver else { return Ok(None) };
@@ -277,9 +337,15 @@ async fn due_response(
         log_unanswered(config, arrival, &error);
         return Ok(None);
     }
-    let run = run.map(|run| (run.end.clone(), run.took));
-    let response = Response::for_commit(config, arrival, known, write).await?;
-    Ok(response.and_then(|response| Response { run, ..response }.into_outgoing(config, arrival)))
+    let Some(mut response) = Response::for_commit(config, arrival, known, write).await? else { return Ok(None) };
+    response.took = run.map_or(Duration::ZERO, |run| run.took);
+    if let Some(handoff) = run.and_then(|run| Handoff::of(&run.end))
+        && let Some(kept) = write.outcome.as_mut().and_then(|event| event.keep.as_mut())
+    {
+        kept.set_property(nimbus::HANDOFF, Value::string(json!(handoff).to_string()));
+        response.handoff = Some(handoff);
+    }
+    Ok(response.into_outgoing(config, arrival))
 }
 
 pub(crate) async fn after_commit(config: &EndpointConfig, arrival: &Arrival, written: Written, now: Timestamp) {

@@ -33,7 +33,8 @@ use crate::{
     fence::Fence,
     intake::Pass,
     limits::Placement,
-    nimbus, observer,
+    nimbus::{self, takeover},
+    observer,
     signal::Counters,
     trace::{self, Ending},
     workflows::{ClaimTries, must_pass_block},
@@ -201,6 +202,7 @@ impl Holder<'_> {
             }
         };
         let is_foreign = !self.has_recounted && self.live.state.to_bytes().as_deref() != stored.as_deref();
+        let is_inherited = takeover::is_inherited(&endpoint.config, &self.live.state);
         let recount = Recount { endpoint, claim, session };
         let events =
             recount.unresolved_events(&self.live.state, is_foreign).await.map_err(|error| self.lost(&error))?;
@@ -208,6 +210,11 @@ impl Holder<'_> {
         if !self.has_recounted {
             let result = recount.verify(&mut self.live.state, is_foreign, &events).await;
             self.has_recounted = result.map_err(|error| self.lost(&error))?;
+        }
+        let has_inherited_copies = self.has_recounted && self.live.state.parked > 0;
+        if is_inherited || has_inherited_copies && endpoint.config.nimbus.has_topology {
+            let result = Box::pin(takeover::adopt(endpoint, claim, session, &mut self.live.state)).await;
+            result.map_err(|error| self.lost(&error))?;
         }
         Ok(())
     }
@@ -235,10 +242,9 @@ impl Holder<'_> {
 
     fn decode(&self, delivery: Delivery) -> Incoming {
         let Endpoint { config, rules, .. } = self.context.endpoint;
-        let arrival = Arrival::read(&config.source, &delivery, &rules.seal, &config.formats);
+        let arrival = nimbus::read(config, &rules.seal, &delivery);
         let subject = || self.context.endpoint.subject(&arrival);
         let is_reported = config.limiter.as_ref().is_some_and(|limiter| limiter.was_deferred(&subject(), &arrival));
-        let arrival = nimbus::trust_source_id(config, arrival);
         Incoming { delivery, arrival, is_reported: is_reported.into(), memos: None.into() }
     }
 
@@ -511,7 +517,7 @@ impl Holder<'_> {
             }
             // A recount includes the copies that NimBus has parked, which have no signature.
             let is_numbered = parked.delivery.message.property(property::DEFERRAL_SEQUENCE).is_some();
-            if config.nimbus.topic.is_some() && is_numbered && parked.arrival.parked_as.is_none() {
+            if config.nimbus.has_topology && is_numbered && parked.arrival.parked_as.is_none() {
                 inherited += 1;
             }
             // An empty receive before this message was wrong, so it proves nothing about the next.

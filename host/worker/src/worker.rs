@@ -30,7 +30,7 @@ use crate::{
     erasure::{self, Presence},
     flight::{EndedRun, FlightRecorder},
     handlers::Handlers,
-    nimbus::drain_requests,
+    nimbus::{drain_requests, takeover},
     outbox::{
         self, HostOutbox, delayed,
         sink::{Broker, Brokers, Sinks},
@@ -236,6 +236,7 @@ impl Worker {
             upkeep.spawn(upkeep::follow_pause(Arc::clone(endpoint), self.stop.clone()));
             upkeep.spawn(crate::admission::source_status::watch(Arc::clone(endpoint)));
             upkeep.spawn(drain_requests::forward(Arc::clone(endpoint)));
+            upkeep.spawn(takeover::find_sessions(Arc::clone(endpoint)));
             upkeep.spawn(dead_letters::watch(Arc::clone(endpoint)));
             if let Some(inbox) = endpoint.config.inbox.clone() {
                 upkeep.spawn(upkeep::measure_inbox(Arc::clone(endpoint), self.stop.clone()));

@@ -57,13 +57,13 @@ fn messages_that_nimbus_parked_go_first_without_a_state_or_a_request() {
 #[test]
 fn a_running_host_repeats_no_handoff_and_overtakes_nothing_that_nimbus_parks() {
     let system = System::new("");
-    let _host = system.place.run();
+    let host = system.place.run();
     let handoff = event("job", &json!({ "end": { "as": "handoff", "reason": "import" } }));
-    system.exchange("shop", handoff.clone(), "PendingHandoffResponse");
+    let id = system.exchange("shop", handoff.clone(), "PendingHandoffResponse").get("EventId");
     system.set_session_state(&Json::Null);
-    system.exchange("shop", handoff.clone(), "SkipResponse");
-    let under_message_id = with(handoff, &[("To", "billing"), ("From", "shop"), ("EventId", "job")]);
-    system.exchange("billing", under_message_id, "SkipResponse");
+    let redelivery = with(handoff, &[("To", "billing"), ("From", "shop"), ("EventId", &id)]);
+    system.exchange("billing", redelivery, "PendingHandoffResponse");
+    assert_eq!(host.outcome(&id, "handoff")["attempts"], 1);
 
     system.set_session_state(&json!({ "BlockedByEventId": "other", "DeferredCount": 1, "NextDeferralSequence": 8 }));
     system.send("billing", parked_copy());

@@ -19,7 +19,7 @@ fn request(id: &str, end: &Json) -> Message {
         correlation_id: Some(id.into()),
         reply_to: Some("shop".into()),
         reply_to_session_id: Some(REPLY_SESSION.into()),
-        ..with(event(id, &replying(end)), &[("OriginatingFrom", "shop")])
+        ..event(id, &replying(end))
     }
 }
 

@@ -5,13 +5,16 @@
 use std::{fs, sync::Arc};
 
 use serde_json::{Value as Json, json};
-use sprag_core::message::{Body, Message, Value, uuid_text};
+use sprag_core::{
+    ids::SequenceNumber,
+    message::{Body, Message, Value, uuid_text},
+};
 use sprag_servicebus::{
     Config, ConnectionString, EntitySettings, ServiceBus,
     administration::{self, Administration, Entity, Path, Rule, Setting},
 };
 use sprag_tests::host::{Host, PATIENCE, Place};
-use sprag_transport::{MessageReceiver as _, MessageSender as _, Session, Settlement};
+use sprag_transport::{MessageBrowser as _, MessageReceiver as _, MessageSender as _, Part, Session, Settlement};
 use tokio::runtime::{Builder, Runtime};
 
 pub(super) const HANDLER: &str =
@@ -63,25 +66,29 @@ impl Namespace {
     }
 }
 
-fn forwarding(producer: &str, event_type: &str, consumer: &str) -> String {
-    format!(
-        r#"[[topic]]
-name = "{producer}"
-[[topic.subscriptions]]
-name = "{consumer}"
-forward_to = "{consumer}"
-[[topic.subscriptions.rules]]
+/// The producer's topic, with a subscription that forwards these types.
+pub(super) fn forwarding(producer: &str, event_types: &[&str], consumer: &str) -> String {
+    let rule = |event_type: &&str| {
+        format!(
+            r#"[[topic.subscriptions.rules]]
 name = "{event_type}"
 filter = "user.EventTypeId = '{event_type}' AND user.From IS NULL"
 action = "SET user.From = '{producer}'; SET user.EventId = newid(); SET user.To = '{consumer}';"
 "#
+        )
+    };
+    let rules: String = event_types.iter().map(rule).collect();
+    format!(
+        "[[topic]]\nname = '{producer}'\n[[topic.subscriptions]]\nname = '{consumer}'\nforward_to = '{consumer}'\n{rules}"
     )
 }
 
-const RECEIVERS: &str = r#"
+const CRM: &str = r#"
 [[topic]]
 name = "crm"
 subscriptions = [{ name = "crm", requires_session = true, lock_duration = "5m", filter = "user.To = 'crm'" }]
+"#;
+pub(super) const RESOLVER: &str = r#"
 [[topic]]
 name = "Resolver"
 subscriptions = [{ name = "Resolver", requires_session = true, lock_duration = "5m" }]
@@ -89,23 +96,33 @@ subscriptions = [{ name = "Resolver", requires_session = true, lock_duration = "
 
 pub(super) struct System {
     pub(super) place: Place,
-    client: ServiceBus,
+    pub(super) client: ServiceBus,
+    pub(super) runtime: Runtime,
+    /// The subscription of the endpoint under test.
+    source: String,
     administration: Administration,
-    runtime: Runtime,
     _namespace: Namespace,
 }
 
 impl System {
-    /// The endpoint's host is not started yet.
+    /// The endpoint's host is not started yet. It has an inbox, unless `settings` say otherwise.
     pub(super) fn new(settings: &str) -> Self {
-        let rules = forwarding("shop", "Conformance", "billing") + &forwarding("billing", "Report", "crm");
-        let namespace = Namespace::start(&(rules + RECEIVERS));
+        let rules = forwarding("shop", &["Conformance"], "billing") + &forwarding("billing", &["Report"], "crm");
         let endpoint = "name = 'billing'\nsource = { topology = 'nimbus', transport = 'azure' }\nsingle_host = true";
-        let config = format!("[[endpoint]]\n{endpoint}\ninbox = {{}}\n{settings}\n{HANDLER}");
-        let place = namespace.project(&config, &[("conformance-rust", "echo")]);
+        let inbox = if settings.starts_with("inbox") { "" } else { "inbox = {}" };
+        let config = format!("[[endpoint]]\n{endpoint}\n{inbox}\n{settings}\n{HANDLER}");
+        Self::start(&(rules + CRM + RESOLVER), &config, ("conformance-rust", "echo"), "billing", &["crm/crm"])
+    }
+
+    /// The test can receive from the Resolver's subscription, the endpoint's, and the `others`.
+    pub(super) fn start(entities: &str, config: &str, handler: (&str, &str), endpoint: &str, others: &[&str]) -> Self {
+        let namespace = Namespace::start(entities);
+        let place = namespace.project(config, &[handler]);
         place.sprag(&["topology", "apply"]).done();
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-        let entities = ["Resolver/Resolver", "crm/crm", "billing/billing"].map(|name| EntitySettings {
+        let source = format!("{endpoint}/{endpoint}");
+        let names = [&["Resolver/Resolver", &source], others].concat();
+        let entities = names.into_iter().map(|name| EntitySettings {
             name: name.into(),
             requires_session: true,
             lock_duration: 5 * PATIENCE,
@@ -115,9 +132,9 @@ impl System {
         let port = Some(namespace.administration_port);
         let options = administration::Config { port, ..administration::Config::new(connection.clone()) };
         let administration = Administration::new(options).expect("an administration client");
-        let config = Config { entities: entities.into(), ..Config::new(connection) };
+        let config = Config { entities: entities.collect(), nimbus: vec![endpoint.into()], ..Config::new(connection) };
         let client = runtime.block_on(async { ServiceBus::new(config) }).expect("a client");
-        Self { place, client, administration, runtime, _namespace: namespace }
+        Self { place, client, runtime, source, administration, _namespace: namespace }
     }
 
     pub(super) fn update(&self, path: &Path, settings: &[Setting]) -> Entity {
@@ -164,8 +181,31 @@ impl System {
     }
 
     pub(super) fn set_session_state(&self, state: &Json) {
-        let bytes = Some(state.to_string().into());
-        self.in_session("billing/billing", async |session| session.set_state(bytes).await).expect("the state is set");
+        self.set_state_of(SESSION, state);
+    }
+
+    /// NimBus clears a state to zero bytes.
+    pub(super) fn set_state_of(&self, id: &str, state: &Json) {
+        let bytes = Some(if state.is_null() { String::new() } else { state.to_string() }.into());
+        self.lock_session(&self.source, id, async |session| session.set_state(bytes).await).expect("the state is set");
+    }
+
+    pub(super) fn state_of(&self, id: &str) -> Json {
+        let state = self.lock_session(&self.source, id, async |session| session.state().await);
+        serde_json::from_slice(&state.expect("the broker answers").expect("a state")).expect("JSON")
+    }
+
+    /// The retries and deadlines of a session, including those that were released.
+    pub(super) fn scheduled(&self, session: &str) -> Vec<Message> {
+        let (source, session) = (self.source.as_str().into(), session.into());
+        let peek = self.client.peek(&source, Part::Scheduled, Some(&session), SequenceNumber(0), 100);
+        self.runtime.block_on(peek).expect("the broker answers").into_iter().map(|peeked| peeked.message).collect()
+    }
+
+    /// Delivers a copy of a scheduled message now.
+    pub(super) fn release(&self, message: Message) {
+        let message = Message { scheduled_for: None, ..message };
+        self.runtime.block_on(self.client.enqueue(&self.source.as_str().into(), message)).expect("the message is sent");
     }
 
     /// Abandons the endpoint's first message until the broker dead-letters it.
@@ -263,7 +303,7 @@ pub(super) fn event(id: &str, payload: &Json) -> Message {
         body: Body::Data(format!(r#"{{"EventContent":{},"ErrorContent":null}}"#, json!(content)).into()),
         ..Message::default()
     };
-    let origin = ["OriginatingMessageId", "ParentMessageId", "OriginatingFrom"].map(|name| (name, "self"));
+    let origin = [("OriginatingMessageId", "self"), ("ParentMessageId", "self"), ("OriginatingFrom", "shop")];
     let kind = [("To", "Conformance"), ("EventTypeId", "Conformance"), ("MessageType", "EventRequest")];
     with(message, &[origin, kind].concat())
 }
@@ -271,5 +311,6 @@ pub(super) fn event(id: &str, payload: &Json) -> Message {
 /// A request as `ManagerClient` sends it, without a message id.
 pub(super) fn command(kind: &str, event_id: &str, payload: &Json) -> Message {
     let message = Message { message_id: None, ..event("", payload) };
+    let message = with(message, &[("OriginatingFrom", "self")]);
     with(message, &[("To", "billing"), ("From", "Manager"), ("MessageType", kind), ("EventId", event_id)])
 }

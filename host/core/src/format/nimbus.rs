@@ -1,5 +1,9 @@
 //! NimBus, according to its `MessageHelper` and `PublisherClient`. The payload is a JSON string inside the envelope.
 
+use std::collections::BTreeMap;
+
+use serde_json::value::RawValue;
+
 use super::{
     Decoded, cloudevents, dotnet,
     input::Input,
@@ -17,6 +21,8 @@ pub const ORIGINATING_FROM: &str = "OriginatingFrom";
 pub const ROUTING_KEY: &str = "RoutingKey";
 /// On a control message and its retries: the message id of the Manager's command that caused it.
 pub const COMMAND_ID: &str = "SpragCommandId";
+/// On the kept message of a handoff: its details as JSON, for later responses.
+pub const HANDOFF: &str = "SpragHandoff";
 /// The sender of operators' commands.
 pub const MANAGER: &str = "Manager";
 /// The address and topic of the service that tracks outcomes.
@@ -80,6 +86,14 @@ pub(super) fn read(input: &Input<'_>) -> Result<Decoded, String> {
         attributes: envelope.attributes(&["EventContent"]),
         ..Decoded::default()
     })
+}
+
+/// The body of a structured CloudEvent with another payload. `None` if the event or the payload is not JSON.
+pub fn replace_cloud_event_data(body: &[u8], payload: &str) -> Option<String> {
+    let mut members: BTreeMap<String, &RawValue> = serde_json::from_slice(body).ok()?;
+    members.retain(|name, _| !name.eq_ignore_ascii_case("data") && !name.eq_ignore_ascii_case("data_base64"));
+    members.insert("data".to_owned(), serde_json::from_str(payload).ok()?);
+    serde_json::to_string(&members).ok()
 }
 
 /// Whether a published message has the event type and JSON body that NimBus's envelope needs.

@@ -74,6 +74,8 @@ pub struct Arrival {
     pub reserved_ids: ReservedIds,
     /// The workflow that has sent this call.
     pub return_address: Option<Box<ReturnAddress>>,
+    /// Set by the worker. It selects the rules in `nimbus`.
+    pub on_nimbus_topology: bool,
 }
 
 impl Arrival {
@@ -159,6 +161,7 @@ impl Arrival {
             reserved_id: None,
             reserved_ids: reserved_ids.clone(),
             return_address: if is_call { ReturnAddress::of(message, seal).map(Box::new) } else { None },
+            on_nimbus_topology: false,
         };
         if !sealed {
             arrival.avoid_reserved_event_id();
@@ -237,7 +240,7 @@ impl Arrival {
         }
     }
 
-    /// What ids of outgoing messages and retries are derived from (P30).
+    /// The source id, or the place of a message without a usable one.
     pub fn source_text(&self) -> &str {
         self.source_id().filter(|_| self.unusable.is_none()).map_or(self.place.as_str(), |id| id.as_str())
     }

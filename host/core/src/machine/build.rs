@@ -9,6 +9,7 @@ use crate::{
         ActionResult, ActionWrite, Commit, Decision, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite,
         Published, StoreWrite,
     },
+    format::nimbus,
     identity,
     ids::MessageId,
     message::{Message, MessageType, Origin, Value, property},
@@ -33,9 +34,9 @@ pub(super) fn decided(
     rest: Vec<Effect>,
 ) -> Commit {
     let rest = with_state(arrival, known, rest);
-    if let Some(message_id) = &arrival.message_id {
+    if let Some(message_id) = arrival.decision_id() {
         write.decision = Some(Decision {
-            message_id: message_id.clone(),
+            message_id,
             outcome: write.outcome.as_ref().map_or(Outcome::Skipped, |outcome| outcome.outcome),
             attempt: write.outcome.as_ref().map_or(0, |outcome| outcome.attempts),
             rest: rest.clone(),
@@ -335,6 +336,7 @@ pub fn without_delivery_fields(mut message: Message) -> Message {
         }
     }
     message.properties.remove(property::SINCE_ATTEMPT);
+    message.properties.remove(nimbus::HANDOFF);
     // Any other value is the producer's own, and may be what `type_from` reads.
     if message.text_property(property::MESSAGE_TYPE).and_then(MessageType::from_name).is_some() {
         message.properties.remove(property::MESSAGE_TYPE);
@@ -457,6 +459,9 @@ fn parked_copy(rules: &Rules, arrival: &Arrival, sequence: u32) -> Message {
     copy.message_id = Some(arrival.wire_id.clone().unwrap_or_else(|| identity::anonymous_copy_id(&arrival.place)));
     if arrival.kind != MessageType::Event {
         set_kind(&mut copy, arrival.kind);
+    } else if arrival.message.text_property(property::MESSAGE_TYPE) == Some(MessageType::Event.name()) {
+        // NimBus dead-letters a copy without it, should it take the endpoint back.
+        copy.set_property(property::MESSAGE_TYPE, Value::string(MessageType::Event.name()));
     }
     let mut put = |name: &str, value: Option<Value>| {
         if let Some(value) = value {
@@ -549,15 +554,20 @@ pub(super) fn fail(rules: &Rules, arrival: &Arrival, known: &Known<'_>, fail: Fa
     }
     let mut rest = vec![];
     if let Some(at) = retry_at {
-        let id = rules.seal.conceal(&identity::retry_id(&rules.endpoint, arrival.source_text(), attempt));
+        let id = rules.seal.conceal(&identity::retry_id(&rules.endpoint, &arrival.id_source(), attempt));
         rest.push(stand_in(rules, arrival, known, MessageType::Retry, id, attempt, at));
     }
-    // A handoff that has lost its block can fail while another event blocks the session.
-    if rules.sessions && known.state.block.as_ref().is_none_or(|block| block.is_of(&arrival.event_id)) {
+    if may_block(rules, arrival, known) {
         rest.push(Effect::SetState(blocked(arrival, known, BlockKind::Failure, attempt)));
     }
     rest.push(Effect::Complete);
     decided(rules, arrival, known, write, rest)
+}
+
+/// An event never replaces another's block. It can end under one if it is a handoff that has lost its own block, or a
+/// resubmission on NimBus's topology.
+pub(super) fn may_block(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> bool {
+    rules.sessions && known.state.block.as_ref().is_none_or(|block| block.is_of(&arrival.event_id))
 }
 
 /// The state with this event blocking it. A parked copy that blocks still counts as parked, since it is completed only after this write:

@@ -129,7 +129,9 @@ fn failed(
     retry_after: Option<std::time::Duration>,
 ) -> crate::effect::Commit {
     let since = build::since_attempt(arrival, known, ended.attempt);
-    let delay = rules.retry.as_ref().and_then(|policy| {
+    // NimBus would report a retry that does not own the block as completed, should it take the endpoint back.
+    let has_passed_block = rules.sessions && !build::may_block(rules, arrival, known);
+    let delay = rules.retry.as_ref().filter(|_| !has_passed_block).and_then(|policy| {
         policy.delay(Failed {
             failure: &failure,
             event_type: arrival.event_type.as_str(),
@@ -177,10 +179,10 @@ fn handoff(
     };
     let mut rest = vec![];
     if let Some(expected_by) = expected_by {
-        let id = rules.seal.conceal(&identity::handoff_expiry_id(&rules.endpoint, arrival.source_text(), attempt));
+        let id = rules.seal.conceal(&identity::handoff_expiry_id(&rules.endpoint, &arrival.id_source(), attempt));
         rest.push(build::stand_in(rules, arrival, known, MessageType::HandoffExpired, id, attempt, expected_by));
     }
-    if rules.sessions {
+    if build::may_block(rules, arrival, known) {
         rest.push(Effect::SetState(build::blocked(arrival, known, BlockKind::Handoff, attempt)));
     }
     rest.push(Effect::Complete);

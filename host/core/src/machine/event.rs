@@ -9,7 +9,7 @@ use super::{
 use crate::{
     effect::{Commit, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
     format,
-    message::Origin,
+    message::{Origin, property},
     outcome::{Failure, Outcome, clip, kind},
     session_state::{Block, SkipParked},
 };
@@ -53,17 +53,26 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
     run_or(rules, arrival, known, build::attempts(arrival, known).saturating_add(1), unsupported)
 }
 
-/// A block that NimBus wrote has no row here. The copy then becomes the row, so that an operator can resubmit it.
+/// The store has no message for a block that NimBus wrote. The copy is then kept, so that an operator can resubmit it.
 fn copy_of_blocker(rules: &Rules, arrival: &Arrival, known: &Known<'_>, block: &Block) -> Commit {
     let reason = Some("a copy of the message that blocks the session".to_owned());
-    let outcome = known.answer.outcome.is_none().then(|| OutcomeWrite {
-        guard: OutcomeGuard::IfAbsent,
+    let stored = known.answer.outcome.as_ref();
+    let has_no_message = stored.is_none_or(|stored| stored.outcome == Outcome::Failed && stored.attempts == 0);
+    let outcome = has_no_message.then(|| OutcomeWrite {
+        guard: if stored.is_some() { OutcomeGuard::Newer } else { OutcomeGuard::IfAbsent },
         reason: reason.clone(),
+        error: arrival.on_nimbus_topology.then(Failure::left_by_nimbus),
         keep: build::kept(arrival),
         ..build::outcome(arrival, known, Outcome::Failed, block.attempt)
     });
     let line = HistoryLine { reason, ..build::history(arrival, known, HistoryKind::Duplicate, None, block.attempt) };
     build::complete_with(rules, arrival, known, StoreWrite { outcome, history: Some(line), ..Default::default() })
+}
+
+/// Also that of a copy without a valid signature, such as NimBus's. A forged number only gets its own message skipped.
+fn parking_number(arrival: &Arrival) -> Option<u32> {
+    let claimed = arrival.message.property(property::DEFERRAL_SEQUENCE).filter(|_| arrival.origin == Origin::Parked);
+    arrival.parked_as.or_else(|| u32::try_from(claimed?.as_i64()?).ok())
 }
 
 fn skipped_with_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>, skip: &SkipParked) -> Commit {
@@ -109,7 +118,7 @@ pub(super) fn run_or(
     unsupported: impl FnOnce(&Rules, &Arrival, &Known<'_>) -> Next,
 ) -> Next {
     if let Some(skip) = &known.state.skip_parked
-        && arrival.parked_as.is_some_and(|number| number < skip.below)
+        && parking_number(arrival).is_some_and(|number| number < skip.below)
     {
         return Next::Commit(skipped_with_session(rules, arrival, known, skip));
     }

@@ -16,6 +16,7 @@ mod event;
 mod facts;
 mod guards;
 mod lease;
+mod nimbus;
 mod operator;
 mod ownership;
 mod recount;
@@ -174,8 +175,12 @@ fn carry_out(rules: &Rules, arrival: &Arrival, known: &Known<'_>, decision: &Dec
         .as_ref()
         .is_none_or(|stored| stored.outcome == decision.outcome && stored.attempts <= decision.attempt);
     let own = known.state.block_of(&arrival.event_id);
-    let is_failed_handoff = matches!(arrival.kind, MessageType::HandoffExpired | MessageType::HandoffFailed);
-    if still && is_failed_handoff && !decision.rest.iter().any(|effect| matches!(effect, Effect::SetState(_))) {
+    let may_pass_block = match arrival.kind {
+        MessageType::HandoffExpired | MessageType::HandoffFailed => true,
+        MessageType::Resubmission => arrival.on_nimbus_topology,
+        _ => false,
+    };
+    if still && may_pass_block && !decision.rest.iter().any(|effect| matches!(effect, Effect::SetState(_))) {
         // It has failed behind another event's block, and its retry may not be scheduled yet.
         return whole();
     }

@@ -3,7 +3,7 @@
 use super::{
     Arrival, Known, Next, Rules, StoredOutcome, build, event,
     facts::{is_backing_off, is_drainable, open_action},
-    stand_in, workflows,
+    stand_in, without_suffix, workflows,
 };
 use crate::{
     action::Action,
@@ -89,7 +89,11 @@ fn resubmission(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
         let reason = Some(build::DUPLICATE.to_owned());
         return Next::Commit(resolve(rules, arrival, known, Outcome::Completed, reason, "already handled"));
     }
+    // NimBus runs it at once, which puts an old dead letter ahead of the newer events that wait.
+    let passes_block =
+        arrival.on_nimbus_topology && arrival.origin == Origin::Main && stored(known) != Some(Outcome::Deferred);
     match &known.state.block {
+        Some(block) if !block.is_of(&arrival.event_id) && passes_block => {}
         Some(block) if !block.is_of(&arrival.event_id) => return stand_in::wait_behind(rules, arrival, known),
         Some(block) if block.kind == BlockKind::Handoff => {
             return Next::Commit(build::ignore(rules, arrival, known, "the event waits for its handoff"));
@@ -209,6 +213,7 @@ fn resolve(
 fn cancel_scheduled(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Option<Effect> {
     let block = known.state.block_of(&arrival.event_id)?;
     let source = block.source_id.as_ref().or(arrival.stands_for.as_ref())?.as_str();
+    let source = &arrival.id_source_of(source);
     let id = match block.kind {
         BlockKind::Failure => identity::retry_id(&rules.endpoint, source, block.attempt),
         BlockKind::Handoff => identity::handoff_expiry_id(&rules.endpoint, source, block.attempt),
@@ -246,7 +251,12 @@ fn skip_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Ac
     let mut write = StoreWrite { action: build::applied(known, "skipped"), ..Default::default() };
     if let Some(block) = &known.state.block {
         write.finals.extend(block.source_id.clone());
-        let blocker = Arrival { event_id: block.event_id.clone(), ..arrival.clone() };
+        let blocker = Arrival {
+            event_id: block.event_id.clone(),
+            producer_id: without_suffix(block.event_id.as_str()).unwrap_or(block.event_id.as_str()).into(),
+            stands_for: block.source_id.clone(),
+            ..arrival.clone()
+        };
         write.outcome = Some(OutcomeWrite {
             reason: Some(reason.clone()),
             message_id: None,

@@ -29,6 +29,7 @@ impl Answer {
 impl Arrival {
     pub fn ownership(&self, answer: &Answer) -> Ownership {
         match answer.owner.as_ref().filter(|owner| owner.source_id.is_some()) {
+            Some(owner) if owner.session == self.session && self.is_known_by_event_id() => Ownership::Own,
             Some(owner) if owner.source_id.as_ref() != self.source_id() => Ownership::Other,
             // One message id can be unresolved in two sessions, and an operator needs a row to free each of them.
             Some(owner) if owner.session == self.session => Ownership::Own,
@@ -50,8 +51,10 @@ impl Arrival {
     pub fn is_copy_of(&self, block: &Block) -> bool {
         let same_uuid =
             || uuid_of(self.producer_id.as_str()).is_some_and(|id| Some(id) == uuid_of(block.event_id.as_str()));
-        block.source_id.is_some() && block.source_id.as_ref() == self.source_id()
-            || self.decoded.format == Format::NimBus && self.unsigned_control.is_none() && same_uuid()
+        let is_from_nimbus = self.on_nimbus_topology || self.decoded.format == Format::NimBus;
+        let is_other_event = self.may_share_source_id() && !self.has_producer_id_of(block.event_id.as_str());
+        block.source_id.is_some() && block.source_id.as_ref() == self.source_id() && !is_other_event
+            || is_from_nimbus && self.unsigned_control.is_none() && same_uuid()
     }
 
     /// The delivery under the next event id to try. Every copy of a message tries the same ids in the same order.

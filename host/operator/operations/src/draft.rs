@@ -3,6 +3,7 @@
 use sprag_api::{Caller, Error, EventAction, Result};
 use sprag_core::{
     action::ActionKind,
+    format::nimbus,
     machine,
     message::{Message, Value, property},
     outcome::Outcome,
@@ -118,6 +119,13 @@ pub(super) fn not_kept(row: &query::EventRow) -> Error {
 pub(super) fn resubmission(kept: Option<Message>, row: &query::EventRow, request: &EventAction) -> Result<Message> {
     let mut message = match (kept, &request.body) {
         (Some(message), _) => message,
+        (None, _) if row.outcome.is_left_by_nimbus() => {
+            return Err(Error::Conflict(format!(
+                "only NimBus has the message of event {:?}; resubmit it from NimBus's web application, with \
+                 `nimbus_commands = true` on the endpoint",
+                row.outcome.event_id.as_str()
+            )));
+        }
         // With a replacement body, the event's row is enough to rebuild the message.
         (None, Some(_)) => empty_message(row),
         (None, None) => return Err(not_kept(row)),
@@ -125,7 +133,7 @@ pub(super) fn resubmission(kept: Option<Message>, row: &query::EventRow, request
     if let Some(body) = &request.body {
         message.body = body.clone();
     }
-    for name in property::RESERVED.into_iter().chain(["DeadLetterSource"]) {
+    for name in property::RESERVED.into_iter().chain(["DeadLetterSource", nimbus::HANDOFF]) {
         if !property::OF_THE_EVENT.contains(&name) {
             message.properties.remove(name);
         }

@@ -24,7 +24,7 @@ use sprag_endpoints::{
     dead_letters::{BATCH_SIZE, DROP_VERB, DeadLetterQueue, DeadLetterSelection},
 };
 use sprag_macros::async_trait;
-use sprag_store::{NewAction, Question};
+use sprag_store::NewAction;
 use sprag_transport::{DeadLetterAction, Peeked, SEARCH_LIMIT, Taken};
 use sprag_worker::{EndpointConfig, calls, dead_letters, signal::Signals};
 
@@ -261,15 +261,7 @@ impl DeadLetterService {
         if arrival.kind == MessageType::Event && call.is_some_and(|call| machine::is_other_request(&arrival, &call)) {
             return Ok(ReplayPlan::Requeue);
         }
-        let question = Question {
-            endpoint: &endpoint.name,
-            message_id: arrival.message_id.as_ref(),
-            source_id: arrival.stands_for.as_ref(),
-            event_id: &arrival.event_id,
-            inbox: false,
-            outcome: true,
-        };
-        let answer = endpoint.store.check(question).await?;
+        let answer = dead_letters::check(endpoint, &arrival).await?;
         // The event is kept for longer than its final ids.
         let outcome = answer.outcome.map(|stored| stored.outcome);
         let event = arrival.event_id.as_str();

@@ -40,11 +40,16 @@ pub(super) fn check_state(
         ActionKind::Skip => {
             matches!(now, Outcome::Failed | Outcome::Handoff | Outcome::Deferred | Outcome::Unsupported)
         }
-        // A completion may follow the deadline while the event still blocks (P14). The worker checks that.
+        // A completion may follow the deadline while the event still blocks (P14). The worker checks that. NimBus's
+        // block does not say whether it is a handoff's.
         ActionKind::HandoffComplete => {
             now == Outcome::Handoff
                 || (now == Outcome::Failed
-                    && row.outcome.error.as_ref().is_some_and(|error| error.kind == kind::HANDOFF_EXPIRED))
+                    && row
+                        .outcome
+                        .error
+                        .as_ref()
+                        .is_some_and(|error| [kind::HANDOFF_EXPIRED, kind::LEFT_BY_NIMBUS].contains(&&*error.kind)))
         }
         ActionKind::HandoffFail => now == Outcome::Handoff,
         ActionKind::SkipSession | ActionKind::MendSession => {

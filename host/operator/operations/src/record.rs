@@ -269,6 +269,9 @@ impl<'a> Wanted<'a> {
         if !dead_letters::is_of_event(&arrival) || arrival.session != self.event.session {
             return false;
         }
+        if arrival.may_share_source_id() {
+            return arrival.has_producer_id_of(self.event.event_id.as_str());
+        }
         let is_same = |arrival: &Arrival| match &self.event.source_id {
             Some(source) => arrival.source_id() == Some(source),
             None => arrival.event_id == self.event.event_id,

@@ -143,9 +143,10 @@ impl SessionDetailService {
 }
 
 fn finish(mut detail: SessionDetail) -> Result<SessionDetail> {
-    let SessionDetail { session, waiting, events, workflows, state, notes, .. } = &mut detail;
+    let SessionDetail { session, waiting, events, parked, workflows, state, notes, .. } = &mut detail;
     if waiting.is_empty()
         && events.items.is_empty()
+        && parked.items.is_empty()
         && workflows.is_empty()
         && state.items.is_empty()
         && notes.is_empty()

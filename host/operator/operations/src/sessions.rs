@@ -9,6 +9,7 @@ use sprag_core::{
     message::{Message, Value, property},
     seal::Seal,
     session_state::{Block, SessionState},
+    time::Timestamp,
 };
 use sprag_endpoints::{AuditWriter, EndpointDirectory, messages::fresh_id};
 use sprag_macros::async_trait;
@@ -286,7 +287,8 @@ pub(crate) async fn line(endpoint: &EndpointConfig, info: SessionInfo) -> Result
     let waits_for = |block: Block| view::BlockedBy {
         event_id: Some(block.event_id),
         kind: block.kind.name().to_owned(),
-        since: Some(block.since.into()),
+        // NimBus stores no time.
+        since: (block.since != Timestamp::default()).then(|| block.since.into()),
     };
     let blocked_by = match SessionState::from_bytes(info.state.as_deref()) {
         Err(_) => Some(unreadable()),

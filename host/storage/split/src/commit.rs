@@ -313,8 +313,8 @@ impl Pipeline {
 /// Whether the inbox record tells a redelivery all that the decision would: complete the message without running it.
 fn needs_no_decision(decided: &Decided) -> bool {
     let Some(Effect::Store(write)) = decided.commit.effects.first() else { return false };
-    let (Some(decision), [recorded]) = (&write.decision, &*write.record) else { return false };
-    decision.message_id == *recorded
+    let Some(decision) = &write.decision else { return false };
+    write.record.len() == 1
         && decision.rest == [Effect::Complete]
         && write.action.is_none()
         && decided.delivery.origin == Origin::Main

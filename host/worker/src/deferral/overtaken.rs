@@ -17,6 +17,9 @@ pub(crate) async fn is_overtaken_by_copy(config: &EndpointConfig, arrival: &Arri
         return Ok(false);
     }
     let Some(source_id) = &arrival.stands_for else { return Ok(false) };
+    if arrival.may_share_source_id() {
+        return Ok(false);
+    }
     let mut rows = config.store.find_events(source_id.as_str()).await?;
     rows.retain(|row| {
         row.endpoint == config.name

@@ -245,6 +245,6 @@ pub(crate) fn new_trigger(endpoint: &Endpoint, session: &SessionId) -> Message {
     machine::drain_trigger(Some(session.clone()), endpoint.rules.seal.conceal(&id))
 }
 
-fn stopping() -> Error {
+pub(crate) fn stopping() -> Error {
     Error::Unavailable("the host is stopping".to_owned())
 }

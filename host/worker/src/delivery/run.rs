@@ -200,7 +200,7 @@ fn run_input(
         attempt,
         delivery_count: machine::delivery_count(arrival, &context.known),
         source: arrival.source_text().to_owned(),
-        id_seed: Some(endpoint.rules.seal.id_seed(arrival.source_text())),
+        id_seed: Some(endpoint.rules.seal.id_seed(&arrival.id_source())),
         source_entity: config.source.clone(),
         destinations: config.destinations_for(&arrival.message),
         state: state_reader(context, speculative),

@@ -11,6 +11,7 @@ use sprag_core::{
     ids::{EventId, EventType, MessageId, SessionId},
     machine::{Answer, Arrival, EventOwner, Ownership},
     message::{MessageType, Origin},
+    outcome::Outcome,
     session_state::Block,
 };
 use sprag_store::{Error, Question};
@@ -144,7 +145,7 @@ pub(crate) async fn identify_new(
 ) -> Result<Vec<Identified>, Error> {
     let undecoded = |arrival: &&Arrival| (arrival.wire_id != arrival.message_id).then(|| arrival.undecoded()).flatten();
     let undecoded: Vec<_> = arrivals.iter().map(undecoded).collect();
-    let (mut taken, mut questions, mut candidates) = (HashSet::with_capacity(arrivals.len()), vec![], vec![]);
+    let (mut taken, mut asked, mut candidates) = (HashSet::with_capacity(arrivals.len()), vec![], vec![]);
     for (&arrival, undecoded) in arrivals.iter().zip(&undecoded) {
         let ids = [arrival.message_id.as_ref(), arrival.stands_for.as_ref(), arrival.wire_id.as_ref()];
         let ids = ids.into_iter().flatten().map(MessageId::as_str).chain([arrival.event_id.as_str()]);
@@ -153,9 +154,10 @@ pub(crate) async fn identify_new(
         }
         let Some(reservation) = reservations.try_reserve(arrival) else { break };
         taken.extend(ids);
-        questions.extend([arrival].into_iter().chain(undecoded).map(|arrival| question(config, arrival)));
-        candidates.push((arrival, reservation, questions.len()));
+        asked.extend([arrival].into_iter().chain(undecoded).map(|arrival| (arrival, arrival.decision_id())));
+        candidates.push((arrival, reservation, asked.len()));
     }
+    let questions = asked.iter().map(|(arrival, id)| question(config, arrival, id.as_ref())).collect();
     let answers = config.store.check_all(questions).await?;
     let unknown = answers.iter().take_while(|answer| **answer == Answer::default()).count();
     let new = candidates.into_iter().take_while(|(.., asked)| *asked <= unknown).map(|(arrival, reservation, _)| {
@@ -220,15 +222,24 @@ async fn known_undecoded(
     Ok(is_known.then_some(undecoded))
 }
 
-async fn check(config: &EndpointConfig, arrival: &Arrival) -> Result<Answer, Error> {
-    config.store.check(question(config, arrival)).await
+/// What the store knows about a delivery under its present event id.
+pub async fn check(config: &EndpointConfig, arrival: &Arrival) -> Result<Answer, Error> {
+    let decision_id = arrival.decision_id();
+    let mut answer = config.store.check(question(config, arrival, decision_id.as_ref())).await?;
+    // Releases up to 0.5.0 stored every decision under the message id. A crash may have left one without its block.
+    let may_lack_block =
+        answer.outcome.as_ref().is_some_and(|it| matches!(it.outcome, Outcome::Failed | Outcome::Handoff));
+    if may_lack_block && answer.decision.is_none() && arrival.was_seen() && decision_id != arrival.message_id {
+        answer.decision = config.store.check(question(config, arrival, arrival.message_id.as_ref())).await?.decision;
+    }
+    Ok(arrival.own_answer(answer))
 }
 
-fn question<'a>(config: &'a EndpointConfig, arrival: &'a Arrival) -> Question<'a> {
+fn question<'a>(config: &'a EndpointConfig, arrival: &'a Arrival, decision_id: Option<&'a MessageId>) -> Question<'a> {
     Question {
         endpoint: &config.name,
-        message_id: arrival.message_id.as_ref(),
-        source_id: arrival.stands_for.as_ref(),
+        message_id: decision_id,
+        source_id: arrival.queried_source_id(),
         event_id: &arrival.event_id,
         inbox: config.inbox.is_some(),
         outcome: true,

@@ -3,7 +3,7 @@
 use serde_json::Value as Json;
 use sprag_core::{
     action::ActionKind,
-    effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
+    effect::{OutcomeWrite, StoreWrite},
     format::{self, Format},
     identity,
     ids::{ActionId, MessageId},
@@ -18,6 +18,7 @@ use sprag_store::{Error, NewAction, query::AuditEntry};
 use crate::{
     endpoint::Endpoint,
     fence::Fence,
+    nimbus::takeover,
     resolver::{self, OPERATOR, Response, log_refusal},
 };
 
@@ -46,27 +47,39 @@ pub(super) async fn apply(
     }
     let newest_seen = config.store.action_snapshot().await?.newest;
     let block = state.block.as_ref().filter(|block| block.is_of(&arrival.event_id));
-    let event = match (resolver::find_event(config, &arrival.event_id).await?, kind, block) {
+    let mut row = resolver::find_event(config, &arrival.event_id).await?;
+    // A crash, or release 0.5.0, may have left NimBus's parked copies without rows.
+    if let Some(session) = arrival.session.as_ref().filter(|_| row.is_none() && state.parked > 0) {
+        takeover::adopt_parked(endpoint, session).await.map_err(|error| Error::Unavailable(error.to_string()))?;
+        row = resolver::find_event(config, &arrival.event_id).await?;
+    }
+    let event = match (row, kind, block) {
         (Some(row), ..) => row.outcome,
         (None, ActionKind::Skip | ActionKind::HandoffComplete, None) | (None, ActionKind::HandoffFail, _) => {
             return Ok(Some(command.acknowledge()));
         }
         (None, ..) => command.adopt(block).await?,
     };
-    let can_resubmit = matches!(event.outcome, Outcome::Failed | Outcome::DeadLettered | Outcome::Unsupported);
+    let can_resubmit =
+        !matches!(event.outcome, Outcome::Pending | Outcome::Deferred | Outcome::Handoff | Outcome::Completed);
     match kind {
         _ if endpoint.rules.sessions && event.session != arrival.session => {
             command.refuse("the event belongs to another session").await
         }
         // An event can be final and still block its session, for example when the broker dead-letters its retry.
         ActionKind::Skip | ActionKind::Resubmit if block.is_some() && event.outcome.is_final() => {
-            command.create_action(&event, newest_seen).await
+            command.create_action(&event, event.source_id.as_ref(), newest_seen).await
         }
         ActionKind::Skip if event.outcome == Outcome::DeadLettered => Ok(Some(command.acknowledge())),
+        ActionKind::HandoffFail if event.is_left_by_nimbus() => Ok(Some(command.acknowledge())),
+        // Like `resubmit --again`, it runs under a new source id.
+        ActionKind::Resubmit if event.outcome == Outcome::Skipped => {
+            command.create_action(&event, None, newest_seen).await
+        }
         ActionKind::Resubmit if !can_resubmit => {
             command.refuse(&format!("the event is {}", event.outcome.name())).await
         }
-        _ => command.create_action(&event, newest_seen).await,
+        _ => command.create_action(&event, event.source_id.as_ref().or(event.message_id.as_ref()), newest_seen).await,
     }
 }
 
@@ -83,6 +96,7 @@ impl Command<'_> {
     async fn refuse(&self, reason: &str) -> Result<Option<Response>, Error> {
         log_refusal(&self.endpoint.config, self.arrival, reason);
         let current = Response::current(&self.endpoint.config, self.arrival).await?;
+        let current = current.filter(|response| !response.outcome.is_left_by_nimbus());
         Ok(Some(current.unwrap_or_else(|| self.failure(Failure::new("command-refused", reason)))))
     }
 
@@ -102,26 +116,24 @@ impl Command<'_> {
         Response { payload: self.payload(), ..response }
     }
 
-    /// Records an event that NimBus left unresolved before this endpoint took over.
+    /// Records an event that only NimBus knows, such as one of its dead letters.
     async fn adopt(&self, block: Option<&Block>) -> Result<OutcomeWrite, Error> {
-        let now = self.endpoint.now();
-        let event_id = &self.arrival.event_id;
-        let source_id = block.and_then(|block| block.source_id.clone()).unwrap_or_else(|| event_id.as_str().into());
-        let reason = Some("left unresolved by NimBus".to_owned());
+        let source_id = block.and_then(|block| block.source_id.clone());
         let event = OutcomeWrite {
-            outcome: Outcome::Failed,
-            reason: reason.clone(),
-            message_id: Some(source_id.clone()),
-            source_id: Some(source_id),
-            ..self.arrival.undecided(now)
+            session: self.arrival.session.clone(),
+            event_type: self.arrival.event_type.clone(),
+            ..takeover::unresolved_event(&self.arrival.event_id, source_id, self.endpoint.now())
         };
-        let line = HistoryLine { reason, ..HistoryLine::new(event_id.clone(), HistoryKind::Decided, now) };
-        let write = StoreWrite { outcome: Some(event.clone()), history: Some(line), ..StoreWrite::default() };
-        self.fence.track(write).await?;
+        self.fence.track(StoreWrite { outcome: Some(event.clone()), ..StoreWrite::default() }).await?;
         Ok(event)
     }
 
-    async fn create_action(&self, event: &OutcomeWrite, newest_seen: ActionId) -> Result<Option<Response>, Error> {
+    async fn create_action(
+        &self,
+        event: &OutcomeWrite,
+        source_id: Option<&MessageId>,
+        newest_seen: ActionId,
+    ) -> Result<Option<Response>, Error> {
         let config = &self.endpoint.config;
         let kept = config.store.kept_message(&config.name, &event.event_id).await?;
         let (message, is_edit) = match (self.kind, kept) {
@@ -132,7 +144,11 @@ impl Command<'_> {
             // The retry of a failed handoff is a copy of this message.
             (ActionKind::HandoffFail, Some(kept)) => (kept, false),
             (ActionKind::Resubmit, None) => (Message::clone(&self.arrival.message), false),
-            _ => (Message { body: Body::None, ..Message::clone(&self.arrival.message) }, false),
+            _ => {
+                // The response repeats a handoff's result.
+                let body = self.payload().map_or(Body::None, |result| Body::Data(result.into()));
+                (Message { body, ..Message::clone(&self.arrival.message) }, false)
+            }
         };
         let reason = Some(self.reason() + if is_edit { " (edited)" } else { "" });
         let audit = AuditEntry {
@@ -154,7 +170,7 @@ impl Command<'_> {
             idempotency_key: Some(self.id.to_string()),
             is_edit,
             newest_seen,
-            control: self.control_message(message, event),
+            control: self.control_message(message, event, source_id),
             source: config.source.clone(),
         };
         self.fence.confirm().await.map_err(|error| match error {
@@ -176,29 +192,27 @@ impl Command<'_> {
         if !is_retyped && resolver::payload(kept, &decoded).as_ref() == Some(&payload) {
             return None;
         }
-        let body = match decoded.payload {
-            None if !is_retyped => Body::Data(payload.into()),
-            Some(_)
-                if !is_retyped
-                    && decoded.format == Format::NimBus
-                    && !decoded.attributes.contains_key("specversion") =>
-            {
-                command.body.clone()
+        let body = match (&decoded.payload, &kept.body) {
+            _ if is_retyped => None,
+            (None, _) => Some(Body::Data(payload.into())),
+            (Some(_), Body::Data(envelope)) if decoded.attributes.contains_key("specversion") => {
+                format::nimbus::replace_cloud_event_data(envelope, &payload).map(|body| Body::Data(body.into()))
             }
-            // The stored headers would describe another type or envelope.
-            _ => return Some(Message::clone(command)),
+            (Some(_), _) => (decoded.format == Format::NimBus).then(|| command.body.clone()),
         };
+        // The stored headers would describe another type or envelope.
+        let Some(body) = body else { return Some(Message::clone(command)) };
         let mut edited = Message { body, ..kept.clone() };
         edited.properties.remove(format::nimbus::ROUTING_KEY);
         Some(edited)
     }
 
-    fn control_message(&self, message: Message, event: &OutcomeWrite) -> Message {
+    fn control_message(&self, message: Message, event: &OutcomeWrite, source_id: Option<&MessageId>) -> Message {
         let mut message = machine::without_delivery_fields(message);
         (message.message_id, message.session_id) = (Some(self.id.clone()), event.session.clone());
         machine::set_kind(&mut message, self.kind.message_type());
         message.set_property(property::EVENT_ID, Value::string(event.event_id.as_str()));
-        if let Some(source) = event.source_id.as_ref().or(event.message_id.as_ref()) {
+        if let Some(source) = source_id {
             message.set_property(property::INBOX_MESSAGE_ID, Value::string(source.as_str()));
         }
         let command_id = resolver::delivery_id(self.arrival);

@@ -75,8 +75,7 @@ fn sent(outcome: Outcome, error: Option<Failure>) -> (Message, Json) {
 }
 
 fn respond(arrival: &Arrival, write: &OutcomeWrite) -> (Message, Json) {
-    let response =
-        Response { run: Some((End::Done, Duration::from_millis(1_500))), ..Response::of_write(arrival, write) };
+    let response = Response { took: Duration::from_millis(1_500), ..Response::of_write(arrival, write) };
     let message =
         response.into_message(&"billing".into(), arrival, limits::STANDARD_MESSAGE_BYTES).expect("a response");
     let Body::Data(bytes) = &message.body else { panic!("a body of data") };
@@ -100,7 +99,7 @@ fn a_completed_event_as_the_resolver_reads_it() {
     ] {
         assert_eq!(text(name).as_deref(), Some(expected), "{name}");
     }
-    assert_eq!(message.property("RetryCount"), Some(&Value::Int(2)));
+    assert_eq!(message.property("RetryCount"), Some(&Value::Int(0)), "it is not the response to a retry");
     assert_eq!(message.property("ProcessingTimeMs"), Some(&Value::Long(1_500)));
     assert_eq!(message.property("QueueTimeMs"), Some(&Value::Long(2_500)));
     assert_eq!(

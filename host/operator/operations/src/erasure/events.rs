@@ -61,7 +61,9 @@ impl Job<'_> {
                 self.add_published(endpoint, line, &mut replies).await?;
             }
 
-            let ids = history.iter().map(|line| &line.message_id).chain([&outcome.message_id, &outcome.source_id]);
+            let on_nimbus_topology = Some(sprag_core::identity::decision_id(event));
+            let own = [&outcome.message_id, &outcome.source_id, &on_nimbus_topology];
+            let ids = history.iter().map(|line| &line.message_id).chain(own);
             for id in BTreeSet::from_iter(ids.flatten()) {
                 calls.extend(find_call(store, endpoint, event, id).await?);
                 decisions.extend(has_decision_with_data(store, endpoint, event, id).await?.then(|| id.clone()));

@@ -24,7 +24,6 @@ use sprag_core::{
 use sprag_endpoints::{MaskBudget, ReportMask, caller_of, kept::as_first_delivery};
 use sprag_replay::{NotHandled, Recording, Replay, Report, RunContext, Sandbox, StateChange, Status, stub::Stubs};
 use sprag_runtime::StateReader as _;
-use sprag_store::Question;
 use sprag_transport::Peeked;
 use sprag_worker::{
     EndpointConfig, dead_letters,
@@ -141,7 +140,7 @@ impl Rehearser<'_> {
         let endpoint = self.endpoint;
         let event = listings::find(&self.service.directory, id.as_str(), Some(&endpoint.name)).await?.1.outcome;
         if is_handoff {
-            self.finished.extend(event.source_id);
+            self.finished.extend(event.source_id.filter(|_| !endpoint.nimbus.has_topology));
             let why_not = Some("it waits for its handoff, which is assumed to complete".to_owned());
             let event_id = event.event_id;
             let endpoint = endpoint.name.clone();
@@ -177,15 +176,7 @@ impl Rehearser<'_> {
     async fn run_parked(&mut self, peeked: &Peeked) -> Result<Option<RehearsalEnd>> {
         let endpoint = self.endpoint;
         let arrival = dead_letters::identify(endpoint, &self.service.seal, peeked).await?;
-        let question = Question {
-            endpoint: &endpoint.name,
-            message_id: arrival.message_id.as_ref(),
-            source_id: arrival.stands_for.as_ref(),
-            event_id: &arrival.event_id,
-            inbox: endpoint.inbox.is_some(),
-            outcome: true,
-        };
-        let stored = endpoint.store.check(question).await?;
+        let stored = dead_letters::check(endpoint, &arrival).await?;
         // A resubmission also runs an event that was dead-lettered.
         let is_done = if arrival.kind == MessageType::Event { stored.is_done() } else { stored.source_recorded };
         let why_not = if !dead_letters::is_of_event(&arrival) || arrival.unsigned_control.is_some() {
@@ -256,7 +247,9 @@ impl Rehearser<'_> {
         }
         self.state.discard_reads();
         // A discarded or dead-lettered message is final even without an inbox.
-        if result != Status::Completed || endpoint.inbox.is_some() {
+        let is_finished =
+            if result == Status::Completed { endpoint.inbox.is_some() } else { !arrival.may_share_source_id() };
+        if is_finished {
             self.finished.extend(arrival.source_id().cloned());
         }
 
@@ -298,7 +291,7 @@ impl Rehearser<'_> {
             endpoint: endpoint.name.clone(),
             source_entity: endpoint.source.clone(),
             source: arrival.source_text().to_owned(),
-            id_seed: Some(self.service.seal.id_seed(arrival.source_text())),
+            id_seed: Some(self.service.seal.id_seed(&arrival.id_source())),
             message_id: identity::usable(arrival.wire_id.as_ref()).ok().cloned(),
             event_id: arrival.producer_id.clone(),
             event_type: arrival.event_type.clone(),

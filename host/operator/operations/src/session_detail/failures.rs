@@ -97,7 +97,8 @@ impl<'a> FailureReader<'a> {
         let workflow = workflows
             .iter()
             .find(|it| it.id.endpoint == event.endpoint && it.event_id.as_ref() == Some(&event.event_id));
-        let subject = workflow.map_or(&event.event_type, |workflow| &workflow.id.event_type);
+        let event_type = workflow.map_or(&event.event_type, |workflow| &workflow.id.event_type).as_str();
+        let subject = if event_type.is_empty() { "An event" } else { event_type };
         let predicate = match event.outcome {
             Outcome::DeadLettered => "is a dead letter",
             Outcome::Unsupported => "has no handler",

@@ -39,14 +39,16 @@ impl Search<'_> {
             arrival.event_id = block.event_id.clone();
         }
         world.note(format_args!("receive {:?} {:.8} from {origin:?}", arrival.kind, arrival.event_id.as_str()));
-        world.ids.extend(arrival.message_id.clone());
+        world.ids.extend(arrival.decision_id());
         let event = arrival.event_id.as_str();
         if arrival.kind == MessageType::Resubmission && world.outcome(event) == Some(Outcome::DeadLettered) {
             world.reopened.insert(event.to_owned());
         }
         let lease = self.take_lease(&mut world, &arrival);
         let call = machine::call_id(&arrival, state).map(|id| world.call(id));
-        let answer = world.check(arrival.message_id.as_ref(), arrival.stands_for.as_ref(), &arrival.event_id);
+        let decision_id = arrival.decision_id();
+        let answer =
+            arrival.own_answer(world.check(decision_id.as_ref(), arrival.queried_source_id(), &arrival.event_id));
         let action = world.actions.iter().find(|action| Some(action.id) == arrival.action).cloned();
         let former_blockers = self.former_blockers.clone();
         let known = Known {
@@ -175,8 +177,8 @@ impl Search<'_> {
         }
         assert!(world.apply(effects, origin), "the store rejected the lock holder's commit{}", world.schedule);
         let settles = effects.iter().any(|effect| matches!(effect, Effect::Complete | Effect::DeadLetter { .. }));
-        if let Some(id) = arrival.message_id.as_ref().filter(|_| settles) {
-            ready(world.store_mut().decision_done(&endpoint(), id));
+        if let Some(id) = arrival.decision_id().filter(|_| settles) {
+            ready(world.store_mut().decision_done(&endpoint(), &id));
         }
         let (state, state_changed) = machine::after_commit(known, arrival, commit);
         match origin {

@@ -48,6 +48,20 @@ fn dead_letters_and_discards() {
 }
 
 #[test]
+fn a_resubmission_that_is_dead_lettered() {
+    Scope::new("ab", &[Failure, Resubmit, DeadLetter, Crash]).explore();
+}
+
+#[test]
+fn different_events_with_one_message_id_on_nimbus_topology() {
+    let explore =
+        |messages, incidents| Scope { nimbus: true, inbox: false, ..Scope::new(messages, incidents) }.explore();
+    explore("aba", &[Failure, Skip, Discard, Crash]);
+    explore("ab", &[Handoff, SettleHandoff, Failure, Crash]);
+    explore("ab", &[DeadLetter, Failure, Resubmit, Failure, Crash]);
+}
+
+#[test]
 fn without_sessions() {
     Scope { sessions: false, ..Scope::new("aa", &[Failure, Handoff, Resubmit, Crash]) }.explore();
 }

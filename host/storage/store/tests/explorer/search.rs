@@ -8,8 +8,8 @@ use std::{
 use sprag_core::{
     action::{Action, ActionKind, ActionState},
     call::{Progress, Ticket},
-    effect::Effect,
-    machine::{Answer, Arrival, Rules},
+    effect::{Effect, OutcomeWrite},
+    machine::{Answer, Arrival, DUPLICATE, Rules},
     message::{Message, MessageType, Origin, Value, property},
     outcome::Outcome,
     retry::{Jitter, RetryPolicy, Schedule, Strategy},
@@ -17,7 +17,7 @@ use sprag_core::{
     session_state::Block,
 };
 
-use crate::world::{Incident, World, endpoint};
+use crate::world::{Incident, SHARED_ID, World, endpoint};
 
 /// Far more than any scope reaches, so that an endless search fails before it exhausts memory.
 pub(crate) const MAX_WORLDS: usize = 200_000;
@@ -32,19 +32,25 @@ pub(crate) struct Scope {
     pub(crate) inbox: bool,
     /// Each message is a call, and one with an earlier letter is its caller's repeat.
     pub(crate) calls: bool,
+    /// On NimBus's topology, a letter is an event id, and all messages have one message id.
+    pub(crate) nimbus: bool,
 }
 
 impl Scope {
     pub(crate) fn new(messages: &'static str, incidents: &'static [Incident]) -> Self {
-        Self { messages, incidents, sessions: true, leases: false, inbox: true, calls: false }
+        Self { messages, incidents, sessions: true, leases: false, inbox: true, calls: false, nimbus: false }
     }
 
     pub(crate) fn explore(&self) {
         for atomic in [true, false] {
             let mut start = World::new(atomic, self.inbox, self.incidents);
+            start.nimbus = self.nimbus;
             for (nonce, id) in self.messages.chars().map(String::from).enumerate() {
                 let mut message = self.message(&id.to_lowercase());
-                if id != id.to_lowercase() {
+                if self.nimbus {
+                    message.message_id = Some(SHARED_ID.into());
+                }
+                if self.nimbus || id != id.to_lowercase() {
                     message.set_property(property::EVENT_ID, Value::string(id.as_str()));
                     start.ids.insert(id.as_str().into());
                 }
@@ -233,7 +239,9 @@ impl Search<'_> {
         assert!(!answer.own_recorded && !answer.source_recorded, "a recorded message runs{schedule}");
         assert!(self.scope.events().contains(event), "a copy runs as a second event{schedule}");
         let is_reopened = world.reopened.contains(event) && arrival.kind != MessageType::Event;
-        assert!(!answer.is_final || is_reopened, "a message with a final outcome runs{schedule}");
+        // There, the final id may be another event's.
+        let is_final = if self.scope.nimbus { world.is_resolved(event) } else { answer.is_final };
+        assert!(!is_final || is_reopened, "a message with a final outcome runs{schedule}");
         for earlier in self.scope.events().iter().filter(|other| self.scope.sessions && other.as_str() < event) {
             assert!(
                 world.is_resolved(earlier) || world.reopened.contains(earlier),
@@ -253,6 +261,10 @@ impl Search<'_> {
         assert!(repeats <= world.failed_handoffs, "effects are applied twice: {ledger}{schedule}");
         for event in self.scope.events().iter().filter(|event| world.outcome(event) == Some(Outcome::Completed)) {
             assert!(ledger.contains(event), "{event} completed without its effects{schedule}");
+        }
+        if self.scope.nimbus {
+            let is_dropped = |event: &OutcomeWrite| event.reason.as_deref() == Some(DUPLICATE);
+            assert!(!world.events().iter().any(is_dropped), "an event is taken for another's copy{schedule}");
         }
         if self.scope.calls {
             self.scope.events().iter().for_each(|event| check_answer(world, event));

@@ -27,6 +27,8 @@ use sprag_store::{Answer, Error, Question, Versioned, lease::Leases as _, memory
 pub(crate) const NOW: Timestamp = Timestamp(10);
 /// The state key to which each successful run appends its event's name.
 pub(crate) const LEDGER: &str = "ledger";
+/// The message id of every event on NimBus's topology.
+pub(crate) const SHARED_ID: &str = "shared";
 
 /// Something that may happen at most as often as a scope lists it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,6 +106,7 @@ pub(crate) struct World {
     /// A message whose run has ended, with the commit that it has not made yet.
     pub(crate) overlapping: Option<(Queued, Commit)>,
     pub(crate) inbox: bool,
+    pub(crate) nimbus: bool,
     /// Events that were resubmitted as dead letters, or whose block was reset.
     pub(crate) reopened: BTreeSet<String>,
     /// Events whose last decision scheduled a retry or a deadline.
@@ -135,6 +138,7 @@ impl World {
             late: None,
             overlapping: None,
             inbox,
+            nimbus: false,
             reopened: BTreeSet::new(),
             awaits_control_message: BTreeSet::new(),
             failed_handoffs: 0,
@@ -198,7 +202,7 @@ impl World {
             id_assigned: false,
             message: Arc::new(Message::clone(&queued.message)),
         };
-        Arrival::read(&"q".into(), &delivery, seal, &Default::default())
+        Arrival { on_nimbus_topology: self.nimbus, ..Arrival::read(&"q".into(), &delivery, seal, &Default::default()) }
     }
 
     /// Opens an operator's action, and sends `control` as its message.
@@ -210,7 +214,8 @@ impl World {
         control.set_property(property::ACTION_ID, Value::Long(id.0));
         if let Some(event) = event {
             control.set_property(property::EVENT_ID, Value::string(event));
-            control.set_property(property::INBOX_MESSAGE_ID, Value::string(event));
+            control
+                .set_property(property::INBOX_MESSAGE_ID, Value::string(if self.nimbus { SHARED_ID } else { event }));
         }
         seal.sign(&mut control);
         self.actions.push(Action {

@@ -125,6 +125,12 @@ pub(super) const DELIVERY: Group = Group {
             advice: "Fix the job's error and resubmit the event, or skip it.",
         },
         Kind {
+            name: "left-by-nimbus",
+            meaning: "NimBus failed or handed off the event before Sprag took its endpoint over.",
+            advice: "NimBus's web application has its error and its message. Resubmit it there, skip it, or complete its \
+                     handoff.",
+        },
+        Kind {
             name: "command-refused",
             meaning: "Sprag refused a command from NimBus. This kind appears in the response to NimBus.",
             advice: "The error and the host's log have the reason. Correct it, and repeat the command.",
