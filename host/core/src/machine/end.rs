@@ -29,6 +29,15 @@ pub(super) fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, ende
                 rest,
             ))
         }
+        // Only a success or a skip ends the block that an operator is repairing (P10). Retries would fail likewise.
+        End::DeadLetter { reason, text }
+            if arrival.kind == MessageType::Resubmission && known.state.is_blocked_by(&arrival.event_id) =>
+        {
+            let line = build::run_line(arrival, known, &ended, Some(Outcome::Failed));
+            let failure = Failure::new(clip(&reason), text);
+            let fail = build::Fail { failure, attempt: ended.attempt, delay: None, line, run: Some(&ended) };
+            Concluded::Commit(build::fail(rules, arrival, known, fail))
+        }
         End::DeadLetter { reason, text } => {
             Concluded::Commit(dead_letter(rules, arrival, known, &ended, &reason, &text))
         }

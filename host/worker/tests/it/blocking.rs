@@ -15,6 +15,7 @@ on_every_store! {
     a_skip_drains_in_order_and_what_comes_meanwhile_runs_after
     a_bad_result_blocks
     a_resubmission_that_nobody_handles_keeps_the_block
+    a_resubmission_that_is_dead_lettered_keeps_the_block
     skipping_a_session_skips_what_waits_in_it
     a_parked_one_that_fails_blocks_again
     one_parked_event_is_skipped_alone
@@ -128,6 +129,28 @@ async fn a_resubmission_that_nobody_handles_keeps_the_block(bench: Bench) {
     world.act_and_wait(ActionKind::Resubmit, "E1").await;
     world.until_outcomes(&["E1", "E2"], Outcome::Completed).await;
     assert_eq!(world.script.began(), ["E1", "E1", "E2"]);
+    world.end().await;
+}
+
+/// P10: a mistyped edit must not let the parked events overtake.
+async fn a_resubmission_that_is_dead_lettered_keeps_the_block(bench: Bench) {
+    let world = World::start(bench, Setup::default(), |input, number| match (input.event_id.as_str(), number) {
+        ("E1", 1) => fails("no"),
+        ("E1", 2) => End::DeadLetter { reason: "bad-body".into(), text: "not JSON".into() },
+        _ => End::Done,
+    })
+    .await;
+    world.send_events("s", &["E1", "E2"]).await;
+    world.until_outcome("E2", Outcome::Deferred).await;
+    world.act_and_wait(ActionKind::Resubmit, "E1").await;
+    world.send_events("s", &["E3"]).await;
+    world.until_outcome("E3", Outcome::Deferred).await;
+    let row = world.row("E1").await.expect("it is known").outcome;
+    let error = row.error.expect("an error");
+    assert_eq!((row.outcome, &*error.kind, &*error.text), (Outcome::Failed, "bad-body", "not JSON"));
+    world.act_and_wait(ActionKind::Resubmit, "E1").await;
+    world.until_outcomes(&["E1", "E2", "E3"], Outcome::Completed).await;
+    assert_eq!(world.script.began(), ["E1", "E1", "E1", "E2", "E3"]);
     world.end().await;
 }
 
