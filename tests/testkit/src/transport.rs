@@ -163,7 +163,17 @@ impl Bench {
             full.correlation_id = Some("c0ffee".into());
             full.rare_mut().priority = Some(9);
         }
-        full
+        self.without_broker_times(&full)
+    }
+
+    /// Service Bus replaces the sender's creation and expiry times with its own.
+    pub(crate) fn without_broker_times(&self, message: &Message) -> Message {
+        let mut message = message.clone();
+        if self.far {
+            message.rare_mut().creation_time = None;
+            message.rare_mut().absolute_expiry_time = None;
+        }
+        message
     }
 
     /// The session that is offered next.

@@ -266,7 +266,7 @@ pub async fn enqueued_and_outgoing_messages_arrive_once(bench: &Bench) {
     bench.relay().await;
     let arrived = bench.peek("elsewhere", Part::Active).await;
     assert_eq!(peeked_ids(&arrived), ["out-1", "out-2"]);
-    assert_eq!(arrived[0].message, full);
+    assert_eq!(bench.without_broker_times(&arrived[0].message), full);
     let expected: &[&str] = if bench.far { &["trigger", "trigger", "out-3"] } else { &["trigger", "out-3"] };
     assert_eq!(peeked_ids(&bench.peek_settled("sessions", Part::Active, expected.len()).await), expected);
 }

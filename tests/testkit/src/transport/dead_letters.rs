@@ -82,7 +82,7 @@ pub async fn what_is_replayed_is_as_it_was(bench: &Bench) {
     assert_eq!(peeked_ids(&bench.peek("plain-two", Part::DeadLetters).await), ["stays"]);
     for count in 1..=2 {
         let delivery = bench.take("plain-two").await;
-        assert_eq!((&*delivery.message, delivery.delivery_count), (&sent, count));
+        assert_eq!((&bench.without_broker_times(&delivery.message), delivery.delivery_count), (&sent, count));
         bench
             .transport
             .settle(&entity("plain-two"), delivery.lock, Settlement::Abandon)

@@ -18,13 +18,13 @@ pub async fn what_is_sent_is_received_whole(bench: &Bench) {
     let session = bench.offered("sessions").await;
     assert_eq!(session.id().as_str(), "customer-1");
     let delivery = next(&*session).await;
-    assert_eq!(*delivery.message, full);
+    assert_eq!(bench.without_broker_times(&delivery.message), full);
     assert_eq!((delivery.delivery_count, delivery.max_delivery_count, delivery.id_assigned), (1, 10, false));
     complete(&*session, &delivery).await;
 
     let plain = Message { session_id: None, ..full };
     bench.transport.send(&entity("plain"), vec![plain.clone()]).await.expect("it is taken");
-    assert_eq!(*bench.take("plain").await.message, plain);
+    assert_eq!(bench.without_broker_times(&bench.take("plain").await.message), plain);
 }
 
 /// A83: no bytes, no body, a value, several sections: none is taken for another.
