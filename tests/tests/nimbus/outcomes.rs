@@ -1,4 +1,4 @@
-//! Replays the scenarios of `tests/captures/nimbus/outcomes.json`, with fakes of NimBus's publisher, Manager and Resolver.
+//! Replays the captured scenarios, with fakes of NimBus's publisher, Manager and Resolver.
 
 use std::{
     collections::{BTreeMap, HashSet},

@@ -112,6 +112,12 @@ fn empty_message(row: &query::EventRow) -> Message {
 
 pub(super) fn not_kept(row: &query::EventRow) -> Error {
     let event = row.outcome.event_id.as_str();
+    if row.outcome.is_left_by_nimbus() {
+        return Error::Conflict(format!(
+            "only NimBus has the message of event {event:?}; resubmit it from NimBus's web application, with \
+             `nimbus_commands = true` on the endpoint"
+        ));
+    }
     Error::Conflict(format!("the message of event {event:?} is no longer stored; supply one with --body"))
 }
 
@@ -119,16 +125,9 @@ pub(super) fn not_kept(row: &query::EventRow) -> Error {
 pub(super) fn resubmission(kept: Option<Message>, row: &query::EventRow, request: &EventAction) -> Result<Message> {
     let mut message = match (kept, &request.body) {
         (Some(message), _) => message,
-        (None, _) if row.outcome.is_left_by_nimbus() => {
-            return Err(Error::Conflict(format!(
-                "only NimBus has the message of event {:?}; resubmit it from NimBus's web application, with \
-                 `nimbus_commands = true` on the endpoint",
-                row.outcome.event_id.as_str()
-            )));
-        }
-        // With a replacement body, the event's row is enough to rebuild the message.
-        (None, Some(_)) => empty_message(row),
-        (None, None) => return Err(not_kept(row)),
+        // With a replacement body, the event's row is enough to rebuild the message, if it has the type.
+        (None, Some(_)) if !row.outcome.is_left_by_nimbus() => empty_message(row),
+        (None, _) => return Err(not_kept(row)),
     };
     if let Some(body) = &request.body {
         message.body = body.clone();

@@ -87,7 +87,7 @@ pub(crate) async fn adopt(
     let parked = adopt_parked(endpoint, session).await?;
     let Some(block) = &mut state.block else { return Ok(()) };
     adopt_blocker(endpoint, session, block).await.map_err(store_error)?;
-    info!(endpoint = %endpoint.config.name, %session, event = %block.event_id, parked, "took over a session that NimBus had blocked");
+    info!(endpoint = %endpoint.config.name, %session, event = %block.event_id, parked, "took over a blocked session");
     if block.since == Timestamp::default() {
         block.since = endpoint.now();
     }

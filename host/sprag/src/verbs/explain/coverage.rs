@@ -48,6 +48,7 @@ const NOT_KINDS: &[&str] = &[
     "NaN",
     "PostgreSQL",
     "RuleName",
+    "SpragTypeCheck",
     // Only the rehearsal of a cancellation gets this kind, and its results are discarded.
     "unspecified",
 ];

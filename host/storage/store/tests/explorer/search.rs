@@ -206,9 +206,9 @@ impl Search<'_> {
         let (events, schedule) = (self.scope.events(), &world.schedule);
         let blocker = world.broker.state.block.as_ref().map(|block| block.event_id.to_string());
         let has_failed = |event: &&String| matches!(world.outcome(event), Some(Outcome::Failed | Outcome::Handoff));
-        let has_no_block = |event: &&String| {
-            !self.scope.sessions || self.scope.incidents.contains(&Incident::Reset) && world.reopened.contains(*event)
-        };
+        // On NimBus's topology, a resubmission can fail under another event's block.
+        let may_lack_block = self.scope.nimbus || self.scope.incidents.contains(&Incident::Reset);
+        let has_no_block = |event: &&String| !self.scope.sessions || may_lack_block && world.reopened.contains(*event);
         if let Some(event) = blocker.as_ref().or_else(|| events.iter().filter(has_no_block).find(has_failed)) {
             assert!(
                 !world.awaits_control_message.contains(event),

@@ -127,8 +127,8 @@ pub(super) const DELIVERY: Group = Group {
         Kind {
             name: "left-by-nimbus",
             meaning: "NimBus failed or handed off the event before Sprag took its endpoint over.",
-            advice: "NimBus's web application has its error and its message. Resubmit it there, skip it, or complete its \
-                     handoff.",
+            advice: "NimBus's web application has its error and its message. Resubmit it there, skip it, or complete \
+                     its handoff.",
         },
         Kind {
             name: "command-refused",
