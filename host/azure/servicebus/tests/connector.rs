@@ -290,6 +290,19 @@ fn a_session_whose_link_keeps_failing_backs_off_and_does_not_stop_the_others() {
 }
 
 #[test]
+fn messages_before_an_oversized_one_are_stored_and_completed() {
+    simulate(async {
+        let fixture = Fixture::new(true, 10).await;
+        fixture.send((0..3).map(|number| numbered(0, number))).await;
+        fixture.send([Message { body: Body::Data(vec![b'x'; 2_000].into()), ..numbered(0, 3) }]).await;
+        let _connector = fixture.start_on(Proxy::with_size_limit(1_024).connect(&fixture.broker), UNLIMITED);
+        until(async || active(&fixture.broker.engine).await == 1).await;
+        assert_each_once(&fixture.stored().await, 3, true);
+        assert_eq!(peek(&fixture.broker.engine, Part::DeadLetters).await.len(), 0);
+    });
+}
+
+#[test]
 fn a_message_after_a_quiet_period_is_stored_on_its_first_delivery() {
     for has_sessions in [true, false] {
         simulate(async {

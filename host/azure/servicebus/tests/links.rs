@@ -21,7 +21,9 @@ use tokio::{
 };
 
 use crate::support::{
-    EVENTUALLY, HOUR, any_port, config, is_lost, message,
+    EVENTUALLY, HOUR, any_port, config, is_lost,
+    log::Warnings,
+    message,
     proxy::{Action, Peer, Proxy},
     queue,
     simulated::{SimulatedBroker, simulate},
@@ -30,6 +32,7 @@ use crate::support::{
 
 const SECOND: Duration = Duration::from_secs(1);
 const DETACH_DELAY: Duration = Duration::from_millis(200);
+const SIZE_LIMIT_ERROR: &str = "max-message-size of 1024";
 /// The end of each kind of link's name, and of its address.
 const LINKS: [(&str, &str); 7] = [
     ("ask", "$cbs"),
@@ -154,10 +157,6 @@ fn oversized(session: Option<&str>) -> Message {
     Message { body: Body::Data(vec![b'x'; 2_000].into()), ..message(session, "large") }
 }
 
-fn assert_names_size_limit(error: &Error) {
-    assert!(matches!(error, Error::Unavailable(text) if text.contains("max-message-size of 1024")), "{error:?}");
-}
-
 #[test]
 fn a_failing_session_names_its_cause_and_backs_off_alone() {
     simulate(async {
@@ -168,10 +167,12 @@ fn a_failing_session_names_its_cause_and_backs_off_alone() {
         client.send(&orders, vec![oversized(Some("poisoned"))]).await.expect("the broker takes it");
         let accept = async || client.accept_next(&orders, HOUR).await.expect("no error").expect("a session");
         let mut attempts = Vec::new();
+        let warnings = Warnings::capture();
         for _ in 0..12 {
             let session = accept().await;
             attempts.push(Instant::now());
-            assert_names_size_limit(&session.receive(EVENTUALLY).await.expect_err("the link fails"));
+            is_lost(session.receive(EVENTUALLY).await);
+            warnings.assert_logged(SIZE_LIMIT_ERROR);
             assert_eq!(session.remaining(), Duration::ZERO);
             is_lost(session.renew().await);
             session.release(Duration::ZERO).await.expect("it is released");
@@ -205,10 +206,12 @@ fn a_request_that_follows_the_failure_names_its_cause() {
         client.send(&orders, vec![oversized(Some("s"))]).await.expect("the broker takes it");
         let session = client.accept_next(&orders, HOUR).await.expect("no error").expect("a session");
         session.state().await.expect("the link works");
+        let warnings = Warnings::capture();
         session.prefetch(1);
         // The client's detach is in transit.
         sleep(3 * latency).await;
-        assert_names_size_limit(&session.state().await.expect_err("the link has failed"));
+        is_lost(session.state().await);
+        warnings.assert_logged(SIZE_LIMIT_ERROR);
     });
 }
 
@@ -218,7 +221,8 @@ fn a_receiver_without_sessions_names_the_same_cause() {
         let broker = start_broker().await;
         let (client, _network) = Proxy::with_size_limit(1_024).connect(&broker);
         client.send(&"mails".into(), vec![oversized(None)]).await.expect("the broker takes it");
-        assert_names_size_limit(&client.receive(&"mails".into(), 1, EVENTUALLY).await.expect_err("the link fails"));
+        let error = client.receive(&"mails".into(), 1, EVENTUALLY).await.expect_err("the link fails");
+        assert!(matches!(&error, Error::Unavailable(text) if text.contains(SIZE_LIMIT_ERROR)), "{error:?}");
     });
 }
 

@@ -1,21 +1,23 @@
-//! A lock is granted at an unknown time after its request, so a long wait must not make it look expired.
+//! When a lock counts as held. A long wait for it must not make it look expired, and a failed link ends it.
 
 use std::{sync::Arc, time::Duration};
 
 use sprag_core::{
     effect::{Commit, Effect, HistoryKind, StoreWrite},
-    message::Delivery,
+    message::{Body, Delivery, Message},
 };
 use sprag_embedded::EntitySpec;
 use sprag_engine::{Claim, CommitError, Decided, Engine as _, Note};
+use sprag_servicebus::ServiceBus;
 use sprag_split::{Parts, SplitEngine};
 use sprag_store::{memory::MemoryStore, prelude::*};
 use sprag_testkit::{network::Network, store::sample};
-use sprag_transport::{MessageReceiver as _, MessageSender as _};
+use sprag_transport::{EntityMonitor as _, Error, MessageReceiver as _, MessageSender as _};
 use tokio::time::sleep;
 
 use crate::support::{
     message,
+    proxy::Proxy,
     simulated::{SimulatedBroker, simulate},
 };
 
@@ -27,6 +29,19 @@ const CLAIM_WAIT: Duration = Duration::from_secs(30);
 
 async fn start_broker(requires_session: bool) -> SimulatedBroker {
     SimulatedBroker::start(vec![EntitySpec { requires_session, lock_duration: LOCK, ..EntitySpec::queue(QUEUE) }]).await
+}
+
+fn split_engine(client: ServiceBus, store: Arc<MemoryStore>) -> SplitEngine {
+    SplitEngine::new(Parts {
+        endpoint: sample::endpoint(),
+        source: QUEUE.into(),
+        transport: Arc::new(client),
+        store,
+        expected: None,
+        is_shared: true,
+        external: Default::default(),
+        endpoint_fence: Default::default(),
+    })
 }
 
 /// A direct-mode claim of a message that arrived after a quiet period.
@@ -43,16 +58,7 @@ impl Fixture {
         let broker = start_broker(requires_session).await;
         let (client, network) = broker.connect(|_| {});
         let store = Arc::new(MemoryStore::new());
-        let engine = SplitEngine::new(Parts {
-            endpoint: sample::endpoint(),
-            source: QUEUE.into(),
-            transport: Arc::new(client),
-            store: store.clone(),
-            expected: None,
-            is_shared: true,
-            external: Default::default(),
-            endpoint_fence: Default::default(),
-        });
+        let engine = split_engine(client, store.clone());
         let send_later = async {
             sleep(QUIET).await;
             broker.engine.send(&QUEUE.into(), vec![message(Some("s"), "m")]).await.expect("the broker takes it");
@@ -133,5 +139,31 @@ fn a_named_session_is_held_after_a_slow_connection_attempt() {
         let accept = async { client.accept(&QUEUE.into(), &"s".into(), Duration::ZERO).await };
         let (session, ()) = tokio::join!(accept, recover);
         assert_eq!(session.expect("the session is free").state().await.expect("the lock is fresh"), None);
+    });
+}
+
+#[test]
+fn a_message_before_an_oversized_one_is_completed() {
+    simulate(async {
+        let broker = start_broker(true).await;
+        let (client, _network) = Proxy::with_size_limit(1_024).connect(&broker);
+        let large = Message { body: Body::Data(vec![b'x'; 2_000].into()), ..message(Some("s"), "large") };
+        client.send(&QUEUE.into(), vec![message(Some("s"), "small"), large]).await.expect("the broker takes them");
+        let engine = split_engine(client, Arc::new(MemoryStore::new()));
+        let mut commits = Vec::new();
+        for _ in 0..2 {
+            let claim = engine.claim(1, CLAIM_WAIT).await.expect("receiving works").pop().expect("a claim");
+            claim.state().await.expect("the lock is held");
+            let delivery = claim.fetch(16).await.expect("the first message fits").pop().expect("a message");
+            // The handler runs.
+            sleep(LOCK / 10).await;
+            let commit = Commit { endpoint: sample::endpoint(), effects: vec![Effect::Complete] };
+            commits.push(claim.commit(vec![Decided { delivery, message_id: None, commit }]).await);
+            let next = claim.fetch(16).await;
+            assert!(matches!(next, Err(Error::LockLost)), "{next:?} after {commits:?}");
+            claim.release(Duration::ZERO).await.expect("it is released");
+        }
+        assert!(matches!(commits[..], [Err(CommitError::LockLost), Ok(_)]), "{commits:?}");
+        assert_eq!(broker.engine.describe(&QUEUE.into()).await.expect("the queue exists").active, 1);
     });
 }

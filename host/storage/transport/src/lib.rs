@@ -519,8 +519,8 @@ pub trait SessionChecks: Send + Sync {
 
 /// A session that this host holds. Dropping it without [`Session::release`] gives it back when its lock lapses at the latest.
 ///
-/// If a remote broker's link fails, the lock ends with it. Calls then fail with [`Error::Unavailable`], which names the
-/// cause, and leave [`Session::remaining`] at zero. Only [`Session::renew`] reports [`Error::LockLost`].
+/// If a remote broker's link ends, the lock ends with it. Calls then fail with [`Error::LockLost`], and the transport
+/// logs the cause.
 #[async_trait]
 pub trait Session: SessionChecks {
     fn id(&self) -> &SessionId;

@@ -24,7 +24,7 @@ use tokio::{
     sync::{Mutex, mpsc, oneshot, watch},
     time::{Instant, sleep},
 };
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::{
     alerts::{BLOCKED_RECHECK, SourceAlerts},
@@ -198,14 +198,7 @@ impl Reader {
             }
             self.read_session(&*session, preview?).await
         };
-        let result = match self.while_renewing(read, || async { session.renew().await.map(drop) }).await {
-            // Only this session has ended. The transport delays it if it keeps failing, and the others continue.
-            Err(error @ Error::Unavailable(_)) if session.remaining().is_zero() => {
-                warn!(queue = %self.queue.name, session = %session.id(), %error, "cannot read a session; retrying");
-                Ok(())
-            }
-            result => result,
-        };
+        let result = self.while_renewing(read, || async { session.renew().await.map(drop) }).await;
         result.and(session.release(delay).await)
     }
 
@@ -220,7 +213,9 @@ impl Reader {
         if is_delivered_once || preview.iter().any(|first| first.delivery_count > 1) {
             self.store(&mut preview).await?;
         }
-        let mut wanted = self.demand.window(!is_alone && allows_prefetch(&preview));
+        // Requests nothing. The transport allows no prefetch in a session that has just failed.
+        let may_prefetch = session.prefetch(0);
+        let mut wanted = self.demand.window(may_prefetch && !is_alone && allows_prefetch(&preview));
         drop(preview);
         let mut stored = session.receive_many(wanted).await?;
         wanted -= stored.len();
@@ -230,7 +225,7 @@ impl Reader {
         }
         while !stored.is_empty() {
             self.store(&mut stored).await?;
-            let is_prefetching = allows_prefetch(&stored);
+            let is_prefetching = may_prefetch && allows_prefetch(&stored);
             if !is_prefetching {
                 self.complete(&std::mem::take(&mut stored), complete).await?;
             }

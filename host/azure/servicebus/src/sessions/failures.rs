@@ -40,13 +40,23 @@ impl SessionFailures {
         let mut sessions = self.sessions.lock();
         sessions.retain(|_, failure| now < failure.retry_at + FORGET_AFTER);
         let Some(mut backoff) = sessions.get(&key).map(|earlier| earlier.backoff) else {
-            debug!(%source, %session, %cause, "a session was lost");
+            // An expired lock and a lost connection say nothing about this session.
+            if cause.is_lock_lost() || matches!(cause, Fault::Gone(_)) {
+                debug!(%source, %session, %cause, "a session was lost");
+            } else {
+                warn!(%source, %session, %cause, "a session's link has ended, and its lock with it");
+            }
             sessions.insert(key, Failure { cause, backoff: self.backoff, retry_at: now, is_held: false });
             return;
         };
         let delay = backoff.next_delay();
         warn!(%source, %session, %cause, again_in = ?delay, "a session keeps failing; retrying it after a delay");
         sessions.insert(key, Failure { cause, backoff, retry_at: now + delay, is_held: false });
+    }
+
+    /// Whether the session has failed since one of its messages was last settled.
+    pub(super) fn contains(&self, source: &EntityName, session: &SessionId) -> bool {
+        self.sessions.lock().contains_key(&(source.clone(), session.clone()))
     }
 
     pub(super) fn reset(&self, source: &EntityName, session: &SessionId) {

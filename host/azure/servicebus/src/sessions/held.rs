@@ -1,7 +1,10 @@
 //! A session that this host holds on its own receive link.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -49,8 +52,10 @@ pub(crate) struct HeldSession {
     prefetched_at: Mutex<Option<Instant>>,
     /// A delivery was settled, or the lock has ended.
     changed: Notify,
-    /// The error of all calls after the session has ended.
-    ended: OnceLock<Error>,
+    has_ended: AtomicBool,
+    /// False if the session had failed before it was accepted. A prefetched message may have ended its link, and would
+    /// do so again before the messages ahead of it are settled.
+    may_prefetch: bool,
 }
 
 impl HeldSession {
@@ -104,39 +109,36 @@ impl HeldSession {
         Ok(Self {
             route: namespace.route(source),
             link: namespace.register(source, &id, link),
+            may_prefetch: !namespace.failures.contains(source, &id),
             lock: SessionLock::new(namespace, source, id, requested_at),
             unsettled: Unsettled::default(),
             prefetched_at: Mutex::default(),
             changed: Notify::new(),
-            ended: OnceLock::new(),
+            has_ended: AtomicBool::new(false),
         })
     }
 
     /// Fails if the session has ended, its lock has expired or its link has closed. Sends no request.
     fn check(&self) -> Result<(), Error> {
-        if let Some(error) = self.ended.get() {
-            return Err(error.clone());
+        if self.has_ended.load(Relaxed) {
+            return Err(Error::LockLost);
         }
         self.lock.check()?;
         self.link.end().map_or(Ok(()), |fault| Err(self.lose(fault)))
     }
 
-    /// Ends the session because of `cause`. The error names it, unless the broker has just taken the lock back or the
-    /// connection is gone.
+    /// Ends the session, and logs and counts its first `cause`. Whatever that is, the broker has released the lock.
     fn lose(&self, cause: Fault) -> Error {
-        let error = self.ended.get_or_init(|| {
-            let is_lock_lost = cause.is_lock_lost() || matches!(cause, Fault::Gone(_));
-            let error = if is_lock_lost { Error::LockLost } else { Error::Unavailable(cause.to_string()) };
+        if !self.has_ended.swap(true, Relaxed) {
             self.lock.namespace.failures.record(&self.lock.source.name, &self.lock.id, cause);
-            error
-        });
+        }
         self.end();
-        error.clone()
+        Error::LockLost
     }
 
     /// Makes all further calls fail.
     fn end(&self) {
-        self.ended.get_or_init(|| Error::LockLost);
+        self.has_ended.store(true, Relaxed);
         self.lock.expire();
         self.unsettled.all().clear();
         self.changed.notify_waiters();
@@ -159,7 +161,8 @@ impl HeldSession {
     async fn close_after(&self, pause: Duration) {
         self.lock.parked.close().await;
         let unsettled = self.unsettled.all().drain().map(|(_, (arrival, _))| arrival).collect();
-        let (link, expires_at) = (Arc::clone(&self.link), self.lock.expires_at());
+        let link = Arc::clone(&self.link);
+        let expires_at = self.lock.expires_at();
         self.end();
         if pause.is_zero() {
             // Closing the link returns unsettled and buffered messages without counting a delivery.
@@ -232,9 +235,8 @@ impl Session for HeldSession {
         self.lock.remaining()
     }
 
-    /// Once the session has ended for any cause, the error is a lost lock, so that the caller stops renewing.
     async fn renew(&self) -> Result<Duration, Error> {
-        self.check().map_err(|_ended| Error::LockLost)?;
+        self.check()?;
         let requested_at = Instant::now();
         let expiry = self.outcome(Management::of_link(&self.link).renew_session().await).await?;
         self.lock.namespace.check_lock_duration(&self.lock.source.name, requested_at, expiry);
@@ -276,16 +278,16 @@ impl Session for HeldSession {
         if limit == 0 {
             return Ok(Vec::new());
         }
-        self.deliver(limit, Instant::now()).await
+        self.deliver(if self.may_prefetch { limit } else { 1 }, Instant::now()).await
     }
 
     /// The session's lock covers the buffered messages, so none expires on its own.
     fn prefetch(&self, count: usize) -> bool {
-        if !self.link.client.throttle.is_paused() {
+        if self.may_prefetch && !self.link.client.throttle.is_paused() {
             self.prefetched_at.lock().get_or_insert_with(Instant::now);
             self.link.prefetch(count);
         }
-        true
+        self.may_prefetch
     }
 
     async fn receive_parked(&self) -> Result<Parked, Error> {
