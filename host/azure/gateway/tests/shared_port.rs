@@ -2,7 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests, where a panic is the answer")]
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    time::Duration,
+};
 
 use sprag_embedded::EntitySpec;
 use sprag_gateway::{
@@ -11,12 +14,12 @@ use sprag_gateway::{
     amqp::{Config, Tls},
 };
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex},
     net::TcpStream,
-    time::timeout,
+    time::{Instant, advance, timeout},
 };
 
-use crate::support::{Broker, PATIENCE, file, through_tls, token, until};
+use crate::support::{Broker, ManualClock, PATIENCE, SimulatedBroker, file, through_tls, token, until};
 
 const LOOPBACK: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const EVERYWHERE: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
@@ -63,6 +66,19 @@ async fn ask(port: SocketAddr, is_tls: bool, request: &str) -> String {
     } else {
         exchange(TcpStream::connect(address).await.unwrap(), request).await
     }
+}
+
+/// Sends a request that asks to keep the connection, and reads one response.
+async fn status_on(stream: &mut TcpStream, host: &str, headers: &str) -> u16 {
+    let request = format!("GET /q HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(stream.read_u8().await.unwrap().into());
+    }
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+    stream.read_exact(&mut vec![0; length.parse().unwrap()]).await.unwrap();
+    head[9..12].parse().unwrap()
 }
 
 #[tokio::test]
@@ -123,11 +139,58 @@ async fn http_connections_count_towards_the_limit_and_end_at_a_stop() {
     let mut broker = Broker::with(vec![EntitySpec::queue("q")], config).await;
     let address = broker.handle.address().unwrap();
     let mut kept_alive = TcpStream::connect(address).await.unwrap();
-    kept_alive.write_all(b"GET /q HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+    assert_eq!(status_on(&mut kept_alive, "localhost", &authorization("root", "secret")).await, 200);
     until("it is counted", || broker.handle.counts().connections == 1).await;
     let response = ask(address, false, &request("GET", "localhost", &authorization("root", "secret"))).await;
     assert!(response.starts_with("HTTP/1.1 503"), "{response}");
     broker.begin_stop();
     broker.stopped().await;
     assert_eq!(broker.handle.counts().connections, 0);
+}
+
+#[tokio::test]
+async fn a_refusal_closes_the_connection() {
+    let root = authorization("root", "secret");
+    for (administration, host, headers, status) in [
+        (Some(LOOPBACK), "localhost", "", 401),
+        (None, "localhost", root.as_str(), 403),
+        (Some(LOOPBACK), "rebound.test", &root, 421),
+    ] {
+        let broker = Broker::with(vec![EntitySpec::queue("q")], config(LOOPBACK, administration)).await;
+        let mut stream = TcpStream::connect(broker.handle.address().unwrap()).await.unwrap();
+        assert_eq!(status_on(&mut stream, host, headers).await, status);
+        // Had the connection stayed open, it would answer this. Writing to a closed one may fail.
+        let next = async {
+            stream.write_all(request("GET", host, headers).as_bytes()).await?;
+            stream.read_u8().await
+        };
+        assert!(next.await.is_err(), "{status}");
+    }
+}
+
+#[test]
+fn an_http_client_without_a_key_ends_at_the_handshake_deadline() {
+    // The second client never reads its response, which does not fit into the stream.
+    for sent in ["GET /q HTTP/1.1\r\n", "GET /q HTTP/1.1\r\nHost: localhost\r\n\r\n"] {
+        sprag_clock::simulate(1, async {
+            let broker = SimulatedBroker::start(Vec::new()).await;
+            let (mut client, stream) = duplex(64);
+            client.write_all(sent.as_bytes()).await.unwrap();
+            let began = Instant::now();
+            timeout(10 * PATIENCE, broker.server.clone().serve(stream)).await.expect("the connection ends");
+            assert_eq!(began.elapsed().as_secs(), 30, "{sent:?}");
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_authorised_connection_stays_open_until_it_is_idle() {
+    let _clock = ManualClock::start();
+    let broker = Broker::with(vec![EntitySpec::queue("q")], config(LOOPBACK, Some(LOOPBACK))).await;
+    let mut stream = TcpStream::connect(broker.handle.address().unwrap()).await.unwrap();
+    for idle in [70, 70, 80] {
+        assert_eq!(status_on(&mut stream, "localhost", &authorization("root", "secret")).await, 200);
+        advance(Duration::from_secs(idle)).await;
+    }
+    assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
 }

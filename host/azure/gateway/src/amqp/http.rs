@@ -6,7 +6,7 @@ use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
 use axum::{
     Router,
-    http::{Request, StatusCode, header},
+    http::{HeaderValue, Request, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
 use hyper::{
@@ -15,15 +15,12 @@ use hyper::{
     service::{Service as _, service_fn},
     upgrade::OnUpgrade,
 };
-use hyper_util::{
-    rt::{TokioIo, TokioTimer},
-    service::TowerToHyperService,
-};
+use hyper_util::{rt::TokioIo, service::TowerToHyperService};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader},
     sync::watch,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep_until, timeout, timeout_at},
 };
 
 use super::{context::Context, peer::Peer, socket, websocket};
@@ -32,11 +29,41 @@ use crate::{
     listening::TLS_HANDSHAKE,
 };
 
-/// How long a client may take to send a request's headers. This also closes idle connections, so it exceeds the 60 s
-/// for which .NET reuses them.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
+/// How long an authorised client may take to finish a request, or to read a response and begin the next request. It
+/// exceeds the 60 s for which .NET reuses an idle connection.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// Bounds the headers that an unauthenticated client can make the broker buffer.
 const MAX_BUFFER: usize = 64 << 10;
+
+/// When an HTTP connection is closed, whether it is reading or writing.
+struct Deadline {
+    /// Applies until a request has been authorised, so that a client without a key cannot hold a connection slot.
+    handshake: Instant,
+    /// `None` until a request has been authorised.
+    last_activity: Mutex<Option<Instant>>,
+}
+
+impl Deadline {
+    fn at(&self) -> Instant {
+        self.last_activity.lock().map_or(self.handshake, |at| at + IDLE_TIMEOUT)
+    }
+
+    fn record_request(&self) {
+        if let Some(at) = &mut *self.last_activity.lock() {
+            *at = Instant::now();
+        }
+    }
+
+    fn record_authorised_response(&self) {
+        *self.last_activity.lock() = Some(Instant::now());
+    }
+
+    async fn wait(&self) {
+        while Instant::now() < self.at() {
+            sleep_until(self.at()).await;
+        }
+    }
+}
 
 /// An accepted connection.
 pub(super) struct Client {
@@ -65,7 +92,7 @@ impl Client {
             return Box::pin(socket::run(stream, peer, self.stop)).await;
         }
         drop(peer);
-        match Box::pin(self.serve_http(stream)).await {
+        match Box::pin(self.serve_http(stream, deadline)).await {
             Ok(Some(upgraded)) => {
                 let stream = websocket::open(TokioIo::new(upgraded)).await;
                 Box::pin(socket::run(stream, self.peer(), self.stop)).await;
@@ -83,17 +110,24 @@ impl Client {
     async fn serve_http(
         &self,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        handshake_deadline: Instant,
     ) -> hyper::Result<Option<hyper::upgrade::Upgraded>> {
         let router = shared_port::router_for(self.context.administration.as_ref(), self.channel);
         let upgrade = Mutex::new(None);
-        let service =
-            service_fn(|request| async { Ok::<_, Infallible>(self.answer(request, &router, &upgrade).await) });
+        let deadline = Deadline { handshake: handshake_deadline, last_activity: Mutex::new(None) };
+        let service = service_fn(|request| async {
+            Ok::<_, Infallible>(self.answer(request, &router, &upgrade, &deadline).await)
+        });
         let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_BUFFER);
+        builder.header_read_timeout(None).max_buf_size(MAX_BUFFER);
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
         let mut stop = self.stop.clone();
         tokio::select! {
             ended = &mut connection => ended?,
+            () = deadline.wait() => {
+                tracing::debug!("an HTTP connection to an AMQP port timed out");
+                return Ok(None);
+            }
             _ = stop.changed() => {
                 connection.as_mut().graceful_shutdown();
                 // Like an AMQP connection, a request is cut off when the grace period ends.
@@ -112,7 +146,9 @@ impl Client {
         mut request: Request<Incoming>,
         router: &Router,
         upgrade: &Mutex<Option<OnUpgrade>>,
+        deadline: &Deadline,
     ) -> Response {
+        deadline.record_request();
         if websocket::is_requested(&request) {
             let response = websocket::handshake(&request, self.channel.is_some_and(|channel| channel.is_tls));
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -124,7 +160,13 @@ impl Client {
             let text = "the broker has reached its connection limit: close some";
             return (StatusCode::SERVICE_UNAVAILABLE, [(header::CONNECTION, "close")], text).into_response();
         }
-        let Ok(response) = TowerToHyperService::new(router.clone()).call(request).await;
+        let Ok(mut response) = TowerToHyperService::new(router.clone()).call(request).await;
+        // The API checks the port, the host name and the key before anything else.
+        if let StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::MISDIRECTED_REQUEST = response.status() {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        } else {
+            deadline.record_authorised_response();
+        }
         response
     }
 }
