@@ -8,6 +8,7 @@ mod cases;
 mod clients;
 mod crowd;
 mod idle;
+mod lifetimes;
 mod links;
 mod logins;
 mod rule_values;

@@ -67,9 +67,12 @@ pub(crate) fn come_due(tx: &mut Tx<'_>, entity: EntityIndex, seq: i64) -> Result
         return Ok(());
     }
     let new = tx.local.next_sequence();
+    // Its lifetime starts now, as on a topic. The cap prevents an overflow, which SQLite would store as a float.
     let moved = tx.first(
-        "UPDATE message SET seq = ?2, enqueue_seq = coalesce(enqueue_seq, seq), state = 0, due = NULL, enqueued_at = ?3 WHERE seq = ?1 AND state = 1 RETURNING expires_at, size",
-        (seq, new, tx.now.0),
+        "UPDATE message SET seq = ?2, enqueue_seq = coalesce(enqueue_seq, seq), state = 0, due = NULL, \
+         enqueued_at = ?3, expires_at = ?3 + min(expires_at - due, ?4 - ?3) WHERE seq = ?1 AND state = 1 \
+         RETURNING expires_at, size",
+        (seq, new, tx.now.0, NEVER - 1),
         |row| Ok((row.get::<_, Option<i64>>(0)?, row.get(1)?)),
     )?;
     // Otherwise it was taken back in the meantime.

@@ -103,11 +103,10 @@ impl Collector<'_> {
         NewRow { lane, part: part::ACTIVE, message: message.clone(), due: None, ttl: None, rejection: None }
     }
 
-    /// The active successor of a scheduled message. It keeps the expiry, and can still be found by id.
+    /// The active successor of a scheduled message. Its lifetime starts now, and it can still be found by id.
     pub(super) fn activate(&mut self, entity: EntityIndex, message: &Prepared, expires_at: Option<Timestamp>) {
-        let due = message.message.scheduled_for;
-        let row =
-            NewRow { due, ttl: expires_at.zip(due).map(|(end, due)| end.since(due)), ..self.row(entity, message) };
+        let ttl = expires_at.zip(message.message.scheduled_for).map(|(end, due)| end.since(due));
+        let row = NewRow { ttl, ..self.row(entity, message) };
         let id_hash = Some(id_hash(row.lane.entity(), message.id()));
         self.entries.push(Entry { row: Some(row), id_hash, ..Entry::default() });
     }

@@ -258,7 +258,7 @@ fn creation_and_expiry_times_state_the_effective_lifetime() {
     for (ttl, due, enqueued, expires, expected) in [
         (None, None, SENT + 5, SENT + 5 + 100 * DAY, (SENT + 5, SENT + 5 + 100 * DAY)),
         (Some(10 * DAY), None, SENT + 5, SENT + 5 + HOUR, (SENT + 5, SENT + 5 + HOUR)),
-        (Some(6_000), Some(SENT + 8_000), SENT + 8_003, SENT + 14_000, (SENT + 8_000, SENT + 14_000)),
+        (Some(6_000), Some(SENT + 8_000), SENT + 8_003, SENT + 14_003, (SENT + 8_003, SENT + 14_003)),
         (Some(6_000), Some(SENT - HOUR), SENT + 5, SENT + 6_005, (SENT + 5, SENT + 6_005)),
         (None, None, SENT, i64::MAX - 1, (SENT, 253_402_300_799_999)),
     ] {

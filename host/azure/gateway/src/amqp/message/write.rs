@@ -29,14 +29,12 @@ pub(crate) fn write(out: &mut Vec<u8>, delivery: &ClientMessage, handed: Handed,
     let message = &*delivery.message;
     let none = Rare::default();
     let rare = message.rare.as_deref().unwrap_or(&none);
+    let lifetime = lifetime(delivery);
+    let ttl = lifetime.as_ref().map(|lifetime| lifetime.end.since(lifetime.start)).or(message.time_to_live);
     let header = Header {
         durable: rare.durable.unwrap_or_default(),
         priority: rare.priority.unwrap_or(Header::default().priority),
-        // What the entity makes of it counts, and is what the clients show.
-        ttl: match delivery.expires_at {
-            Some(at) => Some(u32::try_from(at.since(available_from(delivery)).as_millis()).unwrap_or(u32::MAX)),
-            None => message.time_to_live.map(|ttl| u32::try_from(ttl.as_millis()).unwrap_or(u32::MAX)),
-        },
+        ttl: ttl.map(|ttl| u32::try_from(ttl.as_millis()).unwrap_or(u32::MAX)),
         first_acquirer: false,
         // Earlier deliveries that have failed, without this one.
         delivery_count: match handed {
@@ -62,24 +60,15 @@ pub(crate) fn write(out: &mut Vec<u8>, delivery: &ClientMessage, handed: Handed,
     } else {
         wire::write(out, Some(&header), &delivery_annotations, &annotations, &[]);
     }
-    sprag_messages::write_bare_with_lifetime(out, message, lifetime(delivery));
+    sprag_messages::write_bare_with_lifetime(out, message, lifetime);
 }
 
-fn available_from(delivery: &ClientMessage) -> Timestamp {
-    let due = delivery.message.scheduled_for.filter(|_| delivery.state == MessageState::Scheduled);
-    due.unwrap_or(delivery.enqueued_at).max(delivery.enqueued_at)
-}
-
-/// Like Azure, the broker sets the creation and expiry times. .NET prefers their difference to the header's `ttl`.
+/// From when the message was or will be enqueued until it expires. Like Azure, the broker sends these as the creation
+/// and expiry times, whose difference .NET prefers to the header's `ttl`.
 fn lifetime(delivery: &ClientMessage) -> Option<Range<Timestamp>> {
-    let message = &delivery.message;
-    let end = delivery.expires_at?;
-    let start = match message.scheduled_for.zip(message.time_to_live) {
-        // Its life began when it was due, slightly before it was enqueued.
-        Some((due, ttl)) if due.after(ttl) == end => due,
-        _ => available_from(delivery),
-    };
-    Some(start..end.min(MAX_EXPIRY))
+    let due = delivery.message.scheduled_for.filter(|_| delivery.state == MessageState::Scheduled);
+    let start = due.unwrap_or(delivery.enqueued_at).max(delivery.enqueued_at);
+    Some(start..delivery.expires_at?.min(MAX_EXPIRY))
 }
 
 fn message_annotations(delivery: &ClientMessage, rare: &Rare, handed: Handed) -> Map {
