@@ -13,7 +13,7 @@ use std::{error::Error, io::Read as _, net::SocketAddr, time::Duration};
 use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options};
 use sprag_gateway::{
     access::{Access, Key, Right, Rights},
-    administration::{Server, ServerConfig},
+    administration::{Server, ServerConfig, remove_idle},
     amqp::{Config, Gateway, Tls},
 };
 
@@ -51,7 +51,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     let engine = Engine::open(options)?;
     engine.declare(specs).await?;
-    let mut serving = None;
+    let mut tasks = Vec::new();
     if let Some(listen) = administration {
         let tls = config.tls.as_ref().map(|tls| (tls.certificate.clone(), tls.key.clone()));
         let port = ServerConfig { tls, ..listen.into() };
@@ -59,7 +59,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let server = Server::bind(port).await?;
         println!("administration {}", server.address().port());
         let access = config.access.clone();
-        serving = Some(tokio::spawn(server.run(engine.clone(), access, std::future::pending())));
+        tasks.push(tokio::spawn(server.run(engine.clone(), access, std::future::pending())).abort_handle());
+        tasks.push(tokio::spawn(remove_idle(engine.clone())).abort_handle());
     }
     let gateway = Gateway::build(config, engine.clone()).await?;
     let handle = gateway.handle();
@@ -81,8 +82,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
             }
         })
         .await;
-    if let Some(serving) = serving {
-        serving.abort();
+    for task in tasks {
+        task.abort();
     }
     engine.close().await;
     Ok(())
