@@ -8,16 +8,16 @@ use std::{collections::BTreeMap, time::Duration};
 use jiff::{civil::date, fmt::temporal::Pieces};
 use sprag_amqp::value::{Described, Symbol, Value};
 use sprag_core::{decimal, message::uuid_text, time::Timestamp};
-use sprag_embedded::{FilterValue, Literal};
+use sprag_embedded::{FilterValue, Literal, ticks};
 use sprag_messages::duration;
 
 const TIME_SPAN: Symbol = Symbol::from_static("com.microsoft:timespan");
 const URI: Symbol = Symbol::from_static("com.microsoft:uri");
 const DATE_TIME_OFFSET: Symbol = Symbol::from_static("com.microsoft:datetime-offset");
-/// .NET counts time in ticks of 100 ns, and dates from the year 1.
-const TICKS_PER_SECOND: u64 = 10_000_000;
-const TICKS_PER_MILLISECOND: i64 = 10_000;
-const MILLISECONDS_TO_1970: i64 = 62_135_596_800_000;
+/// The type of a literal that holds a `DateTimeOffset`'s ticks. The administration API has no such type.
+const DATE_TICKS: &str = "dateTimeOffsetTicks";
+/// The ticks of `DateTimeOffset.MaxValue`.
+const MAX_DATE_TICKS: i64 = 3_155_378_975_999_999_999;
 
 /// The parameters of an expression, or the properties of a correlation filter.
 #[derive(Default)]
@@ -58,7 +58,11 @@ fn parse(key: &str, literal: &Literal) -> Result<FilterValue, String> {
         "decimal" => text.parse().ok().map(FilterValue::Int).or_else(|| text.parse().ok().and_then(finite)),
         "boolean" => text.to_ascii_lowercase().parse().ok().map(FilterValue::Bool),
         "dateTime" => parse_time(text).map(|(time, naive)| FilterValue::Time { time, naive }),
-        "duration" => parse_ticks(text).map(|ticks| FilterValue::Span { millis: ticks / TICKS_PER_MILLISECOND }),
+        "duration" => parse_ticks(text).map(|ticks| FilterValue::Span { millis: ticks::to_millis(ticks) }),
+        DATE_TICKS if literal.from_amqp => {
+            let ticks = text.parse().ok().filter(|ticks| (0..=MAX_DATE_TICKS).contains(ticks));
+            ticks.map(|ticks| FilterValue::Time { time: ticks::to_timestamp(ticks), naive: false })
+        }
         other => return Err(format!("the value of {key:?} has the type {other:?}, which is not supported")),
     };
     value.ok_or_else(|| format!("the value of {key:?} is {text:?}, which is not a valid {kind}"))
@@ -76,13 +80,11 @@ fn parse_time(text: &str) -> Option<(Timestamp, bool)> {
 
 fn parse_ticks(text: &str) -> Option<i64> {
     let (sign, length) = text.strip_prefix('-').map_or((1, text), |length| (-1, length));
-    Some(sign * i64::try_from(duration::read(length).ok()??.as_nanos() / 100).ok()?)
+    (sign * i128::try_from(duration::parse(length)?.as_nanos() / 100).ok()?).try_into().ok()
 }
 
 fn format_ticks(ticks: i64) -> String {
-    let length = ticks.unsigned_abs();
-    let fraction = Duration::from_nanos(length % TICKS_PER_SECOND * 100);
-    let text = duration::write(Some(Duration::from_secs(length / TICKS_PER_SECOND) + fraction));
+    let text = duration::write(Some(Duration::from_nanos(ticks.unsigned_abs()) * 100));
     if ticks < 0 { format!("-{text}") } else { text }
 }
 
@@ -101,7 +103,7 @@ pub(crate) fn to_literal(value: &FilterValue, given: Option<&Literal>) -> Option
         FilterValue::Double(n) => ("double", n.to_string()),
         FilterValue::Time { time, naive: true } => ("dateTime", time.to_string().trim_end_matches('Z').to_owned()),
         FilterValue::Time { time, naive: false } => ("dateTime", time.to_string()),
-        FilterValue::Span { millis } => ("duration", format_ticks(millis.saturating_mul(TICKS_PER_MILLISECOND))),
+        FilterValue::Span { millis } => ("duration", format_ticks(millis.saturating_mul(ticks::PER_MILLISECOND))),
         FilterValue::Text(text) => ("string", text.clone()),
     };
     Some(Literal::new(kind, text))
@@ -130,10 +132,7 @@ pub(crate) fn from_amqp(value: &Value) -> Option<Literal> {
         Value::Described(described) => match &described.by {
             Value::Symbol(name) if *name == TIME_SPAN => ("duration", format_ticks(described.value.as_i64()?)),
             Value::Symbol(name) if *name == URI => ("anyURI", described.value.as_str()?.to_owned()),
-            Value::Symbol(name) if *name == DATE_TIME_OFFSET => {
-                let millis = described.value.as_i64()? / TICKS_PER_MILLISECOND - MILLISECONDS_TO_1970;
-                ("dateTime", Timestamp(millis).to_string())
-            }
+            Value::Symbol(name) if *name == DATE_TIME_OFFSET => (DATE_TICKS, described.value.as_i64()?.to_string()),
             _ => return None,
         },
         other => ("string", other.as_str()?.to_owned()),
@@ -148,7 +147,9 @@ pub(crate) fn to_amqp(value: &FilterValue, given: Option<&Literal>) -> Value {
         FilterValue::Int(number) => Value::Long(*number),
         FilterValue::Double(number) => Value::Double(number.to_bits()),
         FilterValue::Time { time, .. } => Value::Timestamp(time.0),
-        FilterValue::Span { millis } => described(TIME_SPAN, Value::Long(millis.saturating_mul(TICKS_PER_MILLISECOND))),
+        FilterValue::Span { millis } => {
+            described(TIME_SPAN, Value::Long(millis.saturating_mul(ticks::PER_MILLISECOND)))
+        }
         FilterValue::Text(text) => Value::from(text.as_str()),
     })
 }
@@ -172,6 +173,7 @@ fn literal_to_amqp(literal: &Literal) -> Option<Value> {
         "anyURI" => described(URI, Value::from(literal.text.as_str())),
         "dateTime" => Value::Timestamp(parse_time(text)?.0.0),
         "duration" => described(TIME_SPAN, Value::Long(parse_ticks(text)?)),
+        DATE_TICKS => described(DATE_TIME_OFFSET, Value::Long(text.parse().ok()?)),
         _ => return None,
     })
 }

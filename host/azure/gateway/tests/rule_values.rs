@@ -42,6 +42,7 @@ async fn values_keep_their_type_and_match_only_themselves() {
     let dotnet = decimal(0x0c3c_0000_0000_0000_0000_0000_0000_61f3);
     let ieee = decimal(0x303c_0000_0000_0000_0000_0000_0000_61f3);
     let span = |ticks| described("com.microsoft:timespan", Value::Long(ticks));
+    let date = |ticks| described("com.microsoft:datetime-offset", Value::Long(ticks));
     let uri = |text| described("com.microsoft:uri", Value::from(text));
     let cases = [
         (dotnet.clone(), decimal(0x0c40_0000_0000_0000_0000_0000_0000_0005)),
@@ -57,6 +58,12 @@ async fn values_keep_their_type_and_match_only_themselves() {
         (Value::Timestamp(-62_135_596_800_000), Value::Timestamp(0)),
         (Value::Timestamp(253_402_300_799_999), Value::Timestamp(0)),
         (span(-900_000_000), span(900_000_000)),
+        (span(15_000), span(25_000)),
+        (span(-15_000), span(-25_000)),
+        (span(i64::MAX), span(0)),
+        (span(i64::MIN), span(0)),
+        (date(639_315_968_001_234_567), date(639_315_968_001_244_567)),
+        (date(15_000), date(25_000)),
         (uri("urn:a"), uri("urn:b")),
         (Value::from(" text "), Value::from("text")),
         (Value::Bool(true), Value::Bool(false)),

@@ -15,7 +15,8 @@ pub fn read(text: &str) -> Result<Option<Duration>, String> {
     Ok((duration.as_secs() / DAY < FOREVER_DAYS).then_some(duration))
 }
 
-fn parse(text: &str) -> Option<Duration> {
+/// Like [`read`], but no duration counts as unlimited, and `None` means invalid text.
+pub fn parse(text: &str) -> Option<Duration> {
     let mut rest = text.strip_prefix('P').filter(|rest| !rest.is_empty() && !rest.contains('+'))?;
     let mut total = Duration::ZERO;
     // A jiff span holds fewer days than a .NET TimeSpan, so jiff parses only the time part.

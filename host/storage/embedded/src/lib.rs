@@ -68,11 +68,11 @@ pub use memory::capacity::{Capacity, FULL_ADVICE, Usage};
 pub use meter::{Meter, Operation, OperationCount, Throttled};
 pub use options::{OpenError, Options};
 pub use schema::VERSION as SCHEMA_VERSION;
-pub use sprag_entities::transfer;
 pub use sprag_entities::{
     Correlation, DEAD_LETTER_SUFFIX, DEFAULT_RULE, DUPLICATE_WINDOWS, DeclareError, EntityKind, EntitySpec,
     EntityStatus, FilterError, FilterSpec, FilterValue, Literal, MAX_HOPS, MAX_MESSAGE_ID, MAX_MESSAGE_SIZE,
     MAX_SESSION_ID, RuleSpec, SqlText, StoredEntity, TRANSFER_DEAD_LETTER_SUFFIX,
 };
+pub use sprag_entities::{ticks, transfer};
 pub use stats::Stats;
 pub use tier::Tier;

@@ -10,6 +10,7 @@ mod filter;
 mod prepared;
 mod route;
 mod stored;
+pub mod ticks;
 mod topology;
 pub mod transfer;
 mod unmatched;

@@ -13,6 +13,9 @@ use super::{
     value::Operand,
 };
 
+/// Up to 2^53, a double holds every whole number.
+const MAX_EXACT_DOUBLE: f64 = 9_007_199_254_740_992.0;
+
 pub(super) fn is_true(expression: &Expression, message: &Message) -> bool {
     eval(expression, message) == Operand::Bool(true)
 }
@@ -51,10 +54,19 @@ pub(super) fn carry_out(statements: &[Statement], message: &mut Message) {
     }
 }
 
+/// Compares letter by letter without case, in any script: `é` equals `É`, but `ß` does not equal `SS`.
+pub(super) fn is_same_name(a: &str, b: &str) -> bool {
+    let fold = |letter: char| {
+        let mut upper = letter.to_uppercase();
+        upper.next().filter(|_| upper.next().is_none()).unwrap_or(letter)
+    };
+    a.chars().map(fold).eq(b.chars().map(fold))
+}
+
 /// The property's name as the message has it, for names compare without case.
 fn stored_name(message: &Message, name: &str) -> Arc<str> {
     let stored = message.properties.get_key_value(name).map(|(key, _)| key);
-    let stored = stored.or_else(|| message.properties.keys().find(|key| key.eq_ignore_ascii_case(name)));
+    let stored = stored.or_else(|| message.properties.keys().find(|key| is_same_name(key, name)));
     stored.cloned().unwrap_or_else(|| name.into())
 }
 
@@ -62,7 +74,7 @@ fn stored_name(message: &Message, name: &str) -> Arc<str> {
 pub(super) fn application<'a>(message: &'a Message, name: &str) -> Option<&'a Value> {
     message
         .property(name)
-        .or_else(|| message.properties.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value))
+        .or_else(|| message.properties.iter().find(|(key, _)| is_same_name(key, name)).map(|(_, value)| value))
 }
 
 /// The value of an assignment; of the type that the property had, where the value fits it.
@@ -70,31 +82,17 @@ fn into_value(operand: Operand<'_>, old: Option<&Value>) -> Value {
     match operand {
         Operand::Unknown => Value::Null,
         Operand::Bool(value) => Value::Bool(value),
-        Operand::Int(n) => {
-            let same = match old {
-                Some(Value::Byte(_)) => n.try_into().ok().map(Value::Byte),
-                Some(Value::Ubyte(_)) => n.try_into().ok().map(Value::Ubyte),
-                Some(Value::Short(_)) => n.try_into().ok().map(Value::Short),
-                Some(Value::Ushort(_)) => n.try_into().ok().map(Value::Ushort),
-                Some(Value::Int(_)) => n.try_into().ok().map(Value::Int),
-                Some(Value::Uint(_)) => n.try_into().ok().map(Value::Uint),
-                Some(Value::Ulong(_)) => n.try_into().ok().map(Value::Ulong),
-                Some(Value::Float(_)) => Some(Value::Float(n as f32)),
-                Some(Value::Double(_)) => Some(Value::Double(n as f64)),
-                Some(Value::Decimal(_)) => special::to_decimal(n),
-                Some(Value::Timestamp(_)) => Some(Value::Timestamp(Timestamp(n))),
-                Some(Value::String(_)) => Some(Value::string(n.to_string())),
-                Some(Value::Described(old)) => special::set_millis(old, n),
-                _ => None,
-            };
-            same.unwrap_or(Value::Long(n))
+        Operand::Int(n) => convert_whole(n, old).unwrap_or(Value::Long(n)),
+        Operand::Double(n) => {
+            // A decimal is evaluated as a double, even if it is whole.
+            let is_whole = n.fract() == 0.0 && n.abs() <= MAX_EXACT_DOUBLE;
+            is_whole.then(|| convert_whole(n as i64, old)).flatten().unwrap_or_else(|| match old {
+                Some(Value::Float(_)) => Value::Float(n as f32),
+                Some(Value::Decimal(_)) => special::round_to_decimal(n).unwrap_or(Value::Double(n)),
+                Some(Value::String(_)) => Value::string(n.to_string()),
+                _ => Value::Double(n),
+            })
         }
-        Operand::Double(n) => match old {
-            Some(Value::Float(_)) => Value::Float(n as f32),
-            Some(Value::Decimal(_)) => special::round_to_decimal(n).unwrap_or(Value::Double(n)),
-            Some(Value::String(_)) => Value::string(n.to_string()),
-            _ => Value::Double(n),
-        },
         Operand::Text(text) => match old {
             Some(Value::Symbol(_)) => Value::Symbol(text.into()),
             _ => Value::string(text),
@@ -103,6 +101,27 @@ fn into_value(operand: Operand<'_>, old: Option<&Value>) -> Value {
             Some(Value::String(_)) => Value::string(uuid_text(&bytes)),
             _ => Value::Uuid(bytes),
         },
+    }
+}
+
+/// A whole number in the type of `old`, if it fits.
+fn convert_whole(n: i64, old: Option<&Value>) -> Option<Value> {
+    match old {
+        Some(Value::Byte(_)) => n.try_into().ok().map(Value::Byte),
+        Some(Value::Ubyte(_)) => n.try_into().ok().map(Value::Ubyte),
+        Some(Value::Short(_)) => n.try_into().ok().map(Value::Short),
+        Some(Value::Ushort(_)) => n.try_into().ok().map(Value::Ushort),
+        Some(Value::Int(_)) => n.try_into().ok().map(Value::Int),
+        Some(Value::Uint(_)) => n.try_into().ok().map(Value::Uint),
+        Some(Value::Long(_)) => Some(Value::Long(n)),
+        Some(Value::Ulong(_)) => n.try_into().ok().map(Value::Ulong),
+        Some(Value::Float(_)) => Some(Value::Float(n as f32)),
+        Some(Value::Double(_)) => Some(Value::Double(n as f64)),
+        Some(Value::Decimal(_)) => special::to_decimal(n),
+        Some(Value::Timestamp(_)) => Some(Value::Timestamp(Timestamp(n))),
+        Some(Value::String(_)) => Some(Value::string(n.to_string())),
+        Some(Value::Described(old)) => special::set_millis(old, n),
+        _ => None,
     }
 }
 

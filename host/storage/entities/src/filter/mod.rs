@@ -197,6 +197,7 @@ mod tests {
         message.set_property("amount", Value::Int(7));
         message.set_property("price", Value::Double(2.5));
         message.set_property("gold", Value::Bool(true));
+        message.set_property("größe", Value::string("L"));
         message.set_property("odd name", Value::string("x"));
         message.set_property("subject", Value::string("x"));
         message.set_property("id", Value::Uuid(std::array::from_fn(|n| n as u8)));
@@ -311,6 +312,7 @@ mod tests {
         };
         assert!(matches("eventtypeid", "OrderPlaced"));
         assert!(matches("AMOUNT", "7"));
+        assert!(matches("GRÖßE", "L") && !matches("GRÖSSE", "L"));
         assert!(!matches("eventtypeid", "orderplaced"));
     }
 

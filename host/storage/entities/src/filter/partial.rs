@@ -2,6 +2,7 @@
 
 use super::{
     FilterValue,
+    eval::is_same_name,
     sql::{Compare, Expression, Name},
 };
 
@@ -52,5 +53,5 @@ fn text<'a>(expression: &'a Expression, known: &KnownProperties<'a>) -> Option<&
 
 fn find<'a>(name: &Name, known: &KnownProperties<'a>) -> Option<(&'a str, Option<&'a str>)> {
     let Name::Application(name) = name else { return None };
-    known.iter().copied().find(|(known, _)| known.eq_ignore_ascii_case(name))
+    known.iter().copied().find(|(known, _)| is_same_name(known, name))
 }

@@ -184,6 +184,21 @@ mod tests {
     }
 
     #[test]
+    fn an_integer_keeps_its_type_if_the_result_is_whole() {
+        let mut message = message();
+        // 5 in IEEE 754.
+        message.set_property("count", Value::Decimal((6_176_u128 << 113 | 5).to_be_bytes().to_vec().into()));
+        for (action, expected) in [
+            ("SET Quantity = count", Value::Int(5)),
+            ("SET Quantity = count / 2", Value::Double(2.5)),
+            ("SET Quantity = count * 1e9", Value::Double(5e9)),
+        ] {
+            let copy = copies(&[rule("r", "1=1", Some(action))], &message).changed.remove(0);
+            assert_eq!(copy.property("Quantity"), Some(&expected), "{action}");
+        }
+    }
+
+    #[test]
     fn mistakes_in_actions_are_named_with_their_place() {
         for (action, position, part) in [
             ("quantity = 1", 1, "SET or REMOVE"),

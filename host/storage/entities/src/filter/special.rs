@@ -3,11 +3,7 @@
 use sprag_core::{decimal, message::Value};
 
 use super::value::Operand;
-
-/// .NET's unit of time: tenths of a microsecond.
-const TICKS: i64 = 10_000;
-/// From the year 1, where .NET begins, to 1970.
-const TICKS_TO_1970: i64 = 621_355_968_000_000_000;
+use crate::ticks;
 
 const DATE: &str = "com.microsoft:datetime-offset";
 const SPAN: &str = "com.microsoft:timespan";
@@ -17,27 +13,18 @@ const URI: &str = "com.microsoft:uri";
 pub(super) fn described(described: &(Value, Value)) -> Operand<'_> {
     let (name, value) = described;
     match (name.as_str(), value) {
-        (Some(DATE), value) => {
-            value.as_i64().map_or(Operand::Unknown, |ticks| millis(ticks.saturating_sub(TICKS_TO_1970)))
-        }
-        (Some(SPAN), value) => value.as_i64().map_or(Operand::Unknown, millis),
+        (Some(DATE), value) => value.as_i64().map_or(Operand::Unknown, |n| Operand::Int(ticks::to_timestamp(n).0)),
+        (Some(SPAN), value) => value.as_i64().map_or(Operand::Unknown, |n| Operand::Int(ticks::to_millis(n))),
         (Some(URI), Value::String(text)) => Operand::Text((&**text).into()),
         _ => Operand::Unknown,
     }
 }
 
-fn millis(ticks: i64) -> Operand<'static> {
-    match ticks % TICKS {
-        0 => Operand::Int(ticks / TICKS),
-        _ => Operand::Double(ticks as f64 / TICKS as f64),
-    }
-}
-
 /// The value that a described one becomes when an action sets it to so many milliseconds. None: it was no time.
 pub(super) fn set_millis(old: &(Value, Value), millis: i64) -> Option<Value> {
-    let ticks = millis.checked_mul(TICKS)?;
+    let ticks = millis.checked_mul(ticks::PER_MILLISECOND)?;
     let ticks = match old.0.as_str()? {
-        DATE => ticks.checked_add(TICKS_TO_1970)?,
+        DATE => ticks.checked_add(ticks::AT_1970)?,
         SPAN => ticks,
         _ => return None,
     };
@@ -104,10 +91,10 @@ mod tests {
     #[test]
     fn times_of_dotnet_are_in_milliseconds() {
         let named = |name: &str, value: i64| (Value::Symbol(Arc::from(name)), Value::Long(value));
-        assert_eq!(described(&named(DATE, TICKS_TO_1970 + 25 * TICKS)), Operand::Int(25));
-        assert_eq!(described(&named(SPAN, 15_000)), Operand::Double(1.5));
+        assert_eq!(described(&named(DATE, ticks::AT_1970 + 259_999)), Operand::Int(25));
+        assert_eq!(described(&named(SPAN, 15_000)), Operand::Int(1));
         assert_eq!(described(&named("other", 1)), Operand::Unknown);
-        let due = named(DATE, TICKS_TO_1970);
+        let due = named(DATE, ticks::AT_1970);
         let set = set_millis(&due, 7).expect("a time");
         let Value::Described(set) = set else { panic!("{set:?}") };
         assert_eq!(described(&set), Operand::Int(7));
