@@ -774,6 +774,13 @@ pub struct HealthCheck {
 mod tests {
     use super::*;
 
+    /// The bytes are those that Azure.Messaging.ServiceBus 7.21.0 sent for `250.75m`.
+    #[test]
+    fn a_decimal_is_shown_as_text() {
+        let bytes = 0x0c3c_0000_0000_0000_0000_0000_0000_61f3_u128.to_be_bytes();
+        assert_eq!(value_json(&Value::Decimal(bytes.to_vec().into())), "250.75");
+    }
+
     /// The vectors of RFC 4648, section 10.
     #[test]
     fn base64_vectors() {

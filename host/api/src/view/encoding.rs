@@ -4,7 +4,10 @@ use base64::{
     Engine as _, alphabet,
     engine::general_purpose::{GeneralPurpose, NO_PAD, STANDARD},
 };
-use sprag_core::message::{Value, uuid_text};
+use sprag_core::{
+    decimal,
+    message::{Value, uuid_text},
+};
 
 /// A property's value in JSON. Bytes are base64; what JSON has no type for is its text.
 pub fn value_json(value: &Value) -> serde_json::Value {
@@ -25,7 +28,8 @@ pub fn value_json(value: &Value) -> serde_json::Value {
         Value::Char(c) => c.to_string().into(),
         Value::Timestamp(at) => at.to_string().into(),
         Value::Uuid(bytes) => uuid_text(bytes).into(),
-        Value::Binary(bytes) | Value::Decimal(bytes) => base64(bytes).into(),
+        Value::Binary(bytes) => base64(bytes).into(),
+        Value::Decimal(bytes) => decimal::to_text(bytes).unwrap_or_else(|| base64(bytes)).into(),
         Value::Described(described) => value_json(&described.1),
         Value::String(text) | Value::Symbol(text) => text.as_ref().into(),
         Value::List(items) | Value::Array(items) => Json::Array(items.iter().map(value_json).collect()),
