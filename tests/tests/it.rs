@@ -1,5 +1,6 @@
 //! One binary for all of them: each would be linked, and much of it compiled, once more. `tests/tests/tidy.rs` checks that every file is here.
 
+mod amqp_administration;
 mod applications;
 mod backup;
 mod bad_input;
