@@ -64,8 +64,6 @@ pub mod property {
     /// The concrete type, then its base types and interfaces, separated by semicolons.
     pub const NSERVICEBUS_TYPES: &str = "NServiceBus.EnclosedMessageTypes";
     pub const REBUS_TYPE: &str = "rbs2-msg-type";
-    /// The type headers of the frameworks that may leave the subject empty.
-    pub const FRAMEWORK_TYPES: [&str; 4] = [BAREWIRE_TYPE, MASSTRANSIT_TYPES, NSERVICEBUS_TYPES, REBUS_TYPE];
 
     /// Refused from guests and from `send`: only the host may write them (P31).
     pub const RESERVED: [&str; 16] = [
@@ -389,19 +387,20 @@ impl Message {
         }
     }
 
-    /// Whether another application has copied `EventTypeId` and the host's other properties from a message of Sprag.
-    ///
-    /// Consumers pass properties on, but not the subject. A handler's message has its type in both, so a copy has
-    /// another subject or none. Schedules and webhooks set no subject, so there a framework's type header shows a copy.
-    pub fn has_copied_type(&self) -> bool {
-        let Some(name) = self.text_property(property::EVENT_TYPE_ID) else { return false };
-        let has = |property| self.property(property).is_some();
-        let is_from_host = || has(property::SCHEDULE) || has(property::INGRESS);
-        match self.subject.as_deref().filter(|subject| !subject.is_empty()) {
-            Some(subject) if subject == name || self.barewire_class(name) == Some(subject) => false,
-            Some(_) => has(property::HOP_COUNT) || is_from_host(),
-            None => has(property::HOP_COUNT) || (is_from_host() && property::FRAMEWORK_TYPES.into_iter().any(has)),
+    /// Sets `EventTypeId`. Call it last: it fills an empty subject if the type would otherwise count as
+    /// [a copy](Self::has_copied_type) beside the message's envelope or headers.
+    pub fn set_event_type(&mut self, name: &str) {
+        self.set_property(property::EVENT_TYPE_ID, Value::string(name));
+        if self.subject.as_deref().is_none_or(str::is_empty) && self.has_copied_type() {
+            self.subject = Some(name.into());
         }
+    }
+
+    /// The message id that a requester sent, if this retry or resubmission of its request has another one.
+    /// `is_source` confirms the `InboxMessageId`, for a caller that knows the event's source id.
+    pub fn original_request_id(&self, is_source: impl Fn(&str) -> bool) -> Option<&str> {
+        let source = || self.text_property(property::INBOX_MESSAGE_ID).filter(|id| is_source(id));
+        self.text_property(property::REQUEST_ID).or_else(source)
     }
 
     /// BareWire's type header, if it is the class name of `event_type`. On RabbitMQ, it takes the subject's place.
@@ -423,7 +422,9 @@ impl Message {
             .or_else(|| {
                 ["cloudEvents:type", "cloudEvents_type", "ce-type"]
                     .into_iter()
-                    .find_map(|name| self.text_property(name))
+                    .filter_map(|name| self.text_property(name))
+                    // It was copied together with `EventTypeId`.
+                    .find(|name| Some(*name) != self.text_property(property::EVENT_TYPE_ID))
             })
             .unwrap_or_default();
         EventType::from(text)

@@ -84,9 +84,8 @@ pub(crate) fn correlation(input: &RunInput) -> Option<(&str, IdKind)> {
 /// The message id that the requester sent. A retry or resubmission has its own, and carries the original in a property.
 fn request_id(input: &RunInput) -> Option<(&str, IdKind)> {
     let request = &input.message;
-    let id = (request.text_property(property::REQUEST_ID))
-        .or(request.text_property(property::INBOX_MESSAGE_ID).filter(|id| *id == input.source))
-        .or(input.message_id.as_ref().map(|id| id.as_str()))?;
+    let id =
+        request.original_request_id(|id| id == input.source).or(input.message_id.as_ref().map(|id| id.as_str()))?;
     Some((id, request.rare.as_ref().map(|rare| rare.message_id_kind).unwrap_or_default()))
 }
 

@@ -282,7 +282,7 @@ impl Input {
             ..Message::default()
         };
         if let Some(event_type) = &self.event_type {
-            message.set_property(property::EVENT_TYPE_ID, message::Value::string(event_type.as_str()));
+            message.set_event_type(event_type.as_str());
         }
         if let Some(id) = message.message_id.clone().filter(|_| self.is_call) {
             Ticket::attach(&mut message, &id, &format!("step-{step}"));

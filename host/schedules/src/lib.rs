@@ -102,6 +102,7 @@ impl Schedule {
         let mut message = Message {
             session_id: Some(self.session.clone().unwrap_or_else(|| id.as_str().into())),
             message_id: Some(id.into()),
+            subject: Some(self.event_type.as_str().into()),
             content_type: self.content_type.map(Into::into),
             body: Body::Data(self.body.clone()),
             ..Message::default()

@@ -129,7 +129,7 @@ impl NewMessage {
             message.properties.insert(name.into(), value);
         }
         if let Some(event_type) = checked::<String>("type", self.event_type)? {
-            message.set_property(property::EVENT_TYPE_ID, Value::string(event_type));
+            message.set_event_type(&event_type);
         }
         Ok(message)
     }
@@ -254,6 +254,13 @@ mod tests {
         }
         assert_eq!(message(r#"{"ReplyToSessionId":"r"}"#).reply_to_session_id.as_deref(), Some("r"));
         assert_eq!(message("{}").body, Body::None);
+    }
+
+    #[test]
+    fn a_type_overrides_that_of_a_frameworks_header() {
+        let sent = message(r#"{"type":"Line","headers":{"BW-MessageType":"Order"}}"#);
+        assert_eq!((sent.event_type().as_str(), sent.subject.as_deref()), ("Line", Some("Line")));
+        assert_eq!(message(r#"{"type":"Line"}"#).subject, None);
     }
 
     #[test]

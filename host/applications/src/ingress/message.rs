@@ -92,6 +92,7 @@ impl Mapping {
         let mut message = Message {
             message_id: Some(id.into()),
             session_id: session.map(Into::into),
+            subject: Some(event_type.as_str().into()),
             correlation_id: correlation_id.map(Into::into),
             content_type: content_type.map(Into::into),
             body: Body::Data(body),

@@ -11,7 +11,7 @@ use crate::message::property::BAREWIRE_TYPE;
 
 /// The optional envelope. By default the body is the payload.
 pub(super) const CONTENT_TYPE: &str = "application/vnd.barewire+json";
-const MESSAGE_ID: &str = "message-id";
+pub(super) const MESSAGE_ID: &str = "message-id";
 const CORRELATION_ID: &str = "correlation-id";
 
 pub(super) fn read(input: &Input<'_>) -> Result<Decoded, String> {

@@ -42,7 +42,7 @@ fn has_known_version(envelope: &Object<'_>) -> bool {
     envelope.text("specversion").is_some_and(|version| version == "0.3" || version.starts_with("1.0"))
 }
 
-fn attribute_name(property: &str) -> Option<&str> {
+pub(super) fn attribute_name(property: &str) -> Option<&str> {
     PREFIXES.iter().find_map(|prefix| {
         let (head, name) = property.split_at_checked(prefix.len())?;
         head.eq_ignore_ascii_case(prefix).then_some(name)

@@ -35,9 +35,14 @@ impl<'a> Input<'a> {
             Some(content) => (Format::DataContract, true, content),
             None => (body_format, is_value, Ok(bytes)),
         };
-        let header = || message.text_property("content-type").or_else(|| message.text_property("Content-Type"));
-        let media_type = media_type(message.content_type.as_deref().or_else(header).unwrap_or_default());
-        Self { message, media_type, body_format, body, is_unwrapped, transcoded: OnceCell::new() }
+        Self {
+            message,
+            media_type: media_type_of(message),
+            body_format,
+            body,
+            is_unwrapped,
+            transcoded: OnceCell::new(),
+        }
     }
 
     pub(super) fn body(&self) -> Result<&Bytes, String> {
@@ -71,6 +76,11 @@ impl<'a> Input<'a> {
     pub(super) fn header(&self, name: &str) -> Option<String> {
         scalar_text(self.message.property(name)?)
     }
+}
+
+pub(super) fn media_type_of(message: &Message) -> String {
+    let header = || message.text_property("content-type").or_else(|| message.text_property("Content-Type"));
+    media_type(message.content_type.as_deref().or_else(header).unwrap_or_default())
 }
 
 pub(super) fn media_type(content_type: &str) -> String {

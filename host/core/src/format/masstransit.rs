@@ -20,6 +20,7 @@ use crate::{
 
 pub(super) const CONTENT_TYPE: &str = "application/vnd.masstransit+json";
 pub(super) const URN_PREFIX: &str = "urn:message:";
+pub(super) const MESSAGE_ID: &str = "MessageId";
 const REQUEST_ID: &str = "RequestId";
 const ACTIVITY_ID: &str = "MT-Activity-Id";
 
@@ -40,7 +41,7 @@ fn urns(envelope: &Object<'_>) -> Option<Vec<String>> {
     serde_json::from_str(envelope.raw("messageType")?).ok()
 }
 
-fn type_names<'a>(urns: impl IntoIterator<Item = &'a str>) -> Vec<EventType> {
+pub(super) fn type_names<'a>(urns: impl IntoIterator<Item = &'a str>) -> Vec<EventType> {
     dotnet::expand_names(urns, |urn| match urn.strip_prefix(URN_PREFIX) {
         Some(name) => vec![urn.into(), name.replace(':', "."), name.into()],
         None => vec![urn.into()],
@@ -58,7 +59,7 @@ pub(super) fn read(input: &Input<'_>) -> Result<Decoded, String> {
             reply_to: reply_to(input.header("MT-Response-Address"), input.header(REQUEST_ID)),
             ..Decoded::default()
         }
-        .with_id(input.header("MessageId")),
+        .with_id(input.header(MESSAGE_ID)),
         None => read_envelope(input, "message")?,
     };
     decoded.trace = decoded.trace.or_else(|| w3c_trace(input.header(ACTIVITY_ID), None));
@@ -100,7 +101,8 @@ pub(super) fn read_envelope(input: &Input<'_>, payload_member: &str) -> Result<D
 fn reply_to(address: Option<String>, request_id: Option<String>) -> Option<ReplyTo> {
     let address = address?;
     let path = entity_path(&address);
-    let queue = match address.split_once("://")?.0 {
+    let queue = match address.split_once(':')?.0 {
+        "queue" => path.strip_prefix("queue:").unwrap_or(path),
         "rabbitmq" | "rabbitmqs" | "amqp" | "amqps" => path.rsplit('/').next()?,
         "sb" => path,
         _ => return None,
@@ -145,7 +147,9 @@ struct Metadata {
 pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
     let request = output.context.decoded_cause;
     let reply_to = request.reply_to.as_ref();
-    let is_response = reply_to.is_some_and(|to| output.is_reply || *to.queue == *output.context.entity.as_str());
+    // Publishing to the queue on which a requester waits answers it too.
+    let is_awaited_at = |to: &ReplyTo| to.is_awaited && *to.queue == *output.context.entity.as_str();
+    let is_response = reply_to.is_some_and(|to| output.is_reply || is_awaited_at(to));
     let mut metadata = Metadata {
         message_id: guid(output.id.as_str()),
         request_id: None,
@@ -164,8 +168,10 @@ pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
     metadata.request_id = output.cause_value(&["requestId", REQUEST_ID]).as_deref().map(guid);
     let correlation_id = request.correlation_id.as_deref().or(output.context.cause.correlation_id.as_deref());
     metadata.initiator_id = correlation_id.map(guid).or_else(|| metadata.request_id.clone());
-    // The request's time to live is the requester's timeout.
-    output.message.time_to_live = output.context.cause.time_to_live;
+    if metadata.request_id.is_some() {
+        // A request's time to live is the requester's timeout.
+        output.message.time_to_live = output.context.cause.time_to_live;
+    }
     // A requester that writes raw JSON may have no deserializer for the envelope.
     let has_envelope = !request.attributes.is_empty();
     if has_envelope { write_envelope(output, metadata) } else { write_raw(output, metadata) }
@@ -203,7 +209,7 @@ fn write_raw(output: &mut Output<'_>, metadata: Metadata) -> Result<(), String> 
     output.message.body = Body::Data(json::to_bytes(output.json_payload()?));
     output.message.content_type = Some(json::CONTENT_TYPE.into());
     let headers = [
-        ("MessageId", Some(metadata.message_id)),
+        (MESSAGE_ID, Some(metadata.message_id)),
         (REQUEST_ID, metadata.request_id),
         ("CorrelationId", metadata.correlation_id),
         ("ConversationId", Some(metadata.conversation_id)),

@@ -9,6 +9,7 @@
 mod barewire;
 mod cloudevents;
 mod config;
+mod copied;
 mod datacontract;
 mod decoded;
 mod dotnet;
@@ -30,8 +31,11 @@ mod selector;
 mod tests;
 mod wolverine;
 
+use std::borrow::Cow;
+
 pub use self::{
     config::FormatConfig,
+    copied::{declared_types, remove_type_headers},
     decoded::Decoded,
     dotnet::dotnet_value,
     input::scalar_text,
@@ -69,7 +73,9 @@ pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
     if let Some(webhook) = ingress::read(message) {
         return webhook;
     }
-    let input = Input::new(message, config.format != Some(Format::Plain));
+    let reads_datacontract = config.format != Some(Format::Plain);
+    let own = copied::without_copied_headers(message);
+    let input = Input::new(&own, reads_datacontract);
     // A Kafka source has already decoded its own formats, but their payload can be in another envelope.
     let required = config.format.filter(|format| !format.needs_kafka());
     let format = required.unwrap_or_else(|| match (config.format, detect(&input)) {
@@ -95,6 +101,8 @@ pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
     merge_wire_types(&mut decoded, message);
     kafka::add_type_alias(&mut decoded, message);
     merge_wire_ids(&mut decoded, message);
+    // An endpoint may select a copied header on purpose.
+    let input = if matches!(own, Cow::Owned(_)) { Input::new(message, reads_datacontract) } else { input };
     if let Err(reason) = selector::apply(config.type_from.as_ref(), config.id_from.as_ref(), &input, &mut decoded) {
         decoded.malformed.get_or_insert(reason);
     }
@@ -118,11 +126,13 @@ pub fn encode(message: &mut Message, format: PublishFormat, context: &PublishCon
 /// Like [`encode`] for a reply. A framework that recognises replies by their headers gets its own format.
 pub fn encode_reply(message: &mut Message, format: PublishFormat, context: &PublishContext<'_>) -> Result<(), String> {
     let request = context.decoded_cause;
+    let has_type = !message.event_type().as_str().trim().is_empty();
     let format = match request.format {
         // `format = "barewire"` reads MassTransit's envelope too.
         Format::MassTransit | Format::BareWire if request.reply_to.is_some() => PublishFormat::MassTransit,
         Format::Wolverine if request.reply_to.is_some() => PublishFormat::Wolverine,
-        Format::NServiceBus if !is_from_handler(context.cause) => PublishFormat::NServiceBus,
+        // That format needs a type. The reply-to field also reaches a requester that reads raw messages.
+        Format::NServiceBus if has_type && !is_from_handler(context.cause) => PublishFormat::NServiceBus,
         _ => format,
     };
     write(message, format, context, true)
@@ -231,7 +241,7 @@ fn read(format: Format, input: &Input<'_>) -> Result<Decoded, String> {
     Ok(Decoded { format, ..decoded })
 }
 
-/// Adds the subject as an alias. An `EventTypeId` that the format does not explain was set on purpose and comes first.
+/// Adds the subject as an alias, and an `EventTypeId` that is not a copy.
 fn merge_wire_types(decoded: &mut Decoded, message: &Message) {
     let types = &mut decoded.event_types;
     let is_new = |types: &[EventType], name: &str| !name.is_empty() && types.iter().all(|known| known.as_str() != name);
@@ -240,7 +250,9 @@ fn merge_wire_types(decoded: &mut Decoded, message: &Message) {
         is_from_handler(message) && is_new(types, explicit) && dotnet::class_name(explicit) != Some(first.as_str())
     };
     if types.first().is_none_or(is_retyped) {
-        *types = dotnet::with_aliases(message.event_type());
+        // A producer's `EventTypeId` gives way only to a declaration that the endpoint's `format` reads.
+        let producers = message.text_property(property::EVENT_TYPE_ID).filter(|_| !copied::has_host_mark(message));
+        *types = dotnet::with_aliases(producers.map_or_else(|| message.event_type(), EventType::from));
         return;
     }
     let subject = message.subject.as_deref().unwrap_or_default();

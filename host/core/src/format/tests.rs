@@ -1,8 +1,10 @@
 //! Builders and assertions shared by the format tests.
 
+mod copies;
 mod detection;
 mod publishing;
 mod reading;
+mod replies;
 
 use bytes::Bytes;
 

@@ -6,11 +6,10 @@ use super::{
     input::{Input, w3c_trace},
     publish::{CONVERSATION_ID, Output},
 };
-use crate::message::property;
 
 pub(super) const PROTOCOL_VERSION: &str = "wolverine-protocol-version";
-const MESSAGE_TYPE: &str = "message-type";
-const MESSAGE_ID: &str = "id";
+pub(super) const MESSAGE_TYPE: &str = "message-type";
+pub(super) const MESSAGE_ID: &str = "id";
 
 /// On Service Bus and RabbitMQ, the type is the subject and the id is the message id. Elsewhere both are headers.
 pub(super) fn read(input: &Input<'_>) -> Result<Decoded, String> {
@@ -38,10 +37,16 @@ fn is_cloud_event(input: &Input<'_>, name: Option<&str>) -> bool {
         })
 }
 
+/// A URI's scheme is the transport's name, or the name that the application has given to a further broker.
 fn reply_to(input: &Input<'_>) -> Option<ReplyTo> {
-    let address = input.header("reply-uri")?;
-    let queue = ["rabbitmq://queue/", "asb://queue/"].into_iter().find_map(|prefix| address.strip_prefix(prefix))?;
-    ReplyTo::new(&address, queue, input.header("reply-requested").is_some())
+    let is_awaited = input.header("reply-requested").is_some();
+    if let Some(address) = input.header("reply-uri") {
+        let queue = address.split_once("://")?.1.strip_prefix("queue/")?;
+        return ReplyTo::new(&address, queue, is_awaited);
+    }
+    // `UseNServiceBusInterop` writes only the queue's name.
+    let queue = input.header("NServiceBus.ReplyToAddress")?;
+    Some(ReplyTo { address: format!("queue:{queue}").into(), queue: queue.into(), is_awaited })
 }
 
 /// A consumer replaces an id that is not a GUID at every delivery. A requester finds its reply by the conversation id.
@@ -53,8 +58,7 @@ pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
     output.set(MESSAGE_TYPE, output.event_type.clone());
     output.set(PROTOCOL_VERSION, "1.0");
     let cause = output.context.cause;
-    // A retry has another message id, and carries the original in a property.
-    let request_id = cause.text_property(property::INBOX_MESSAGE_ID).or(cause.message_id.as_ref().map(AsRef::as_ref));
+    let request_id = cause.original_request_id(|_| true).or(cause.message_id.as_ref().map(AsRef::as_ref));
     if let Some(request_id) = request_id.filter(|_| output.is_reply) {
         output.set(CONVERSATION_ID, guid(request_id));
         output.set("is-response", "true");

@@ -320,7 +320,7 @@ pub(super) fn plain(arrival: &Arrival) -> Message {
     let mut message = Message { message_id, ..without_delivery_fields((*arrival.message).clone()) };
     // A reply from a retry has to name the request by the id that its sender knows.
     if arrival.kind == MessageType::Event
-        && message.reply_to.is_some()
+        && (message.reply_to.is_some() || arrival.decoded.reply_to.is_some())
         && let Some(id) = arrival.wire_id.as_ref().filter(|id| Some(*id) != arrival.source_id())
     {
         message.set_property(property::REQUEST_ID, Value::string(id.as_str()));

@@ -56,6 +56,18 @@ fn arrival(origin: Origin, change: impl FnOnce(&mut Message)) -> Arrival {
     Arrival::read(&EntityName::from("q"), &delivery(origin, change), &Seal::new(b"k"), &Default::default())
 }
 
+#[test]
+fn a_copy_of_a_request_keeps_its_id_if_the_reply_address_is_in_a_header() {
+    let request = delivery(Origin::Main, |message| {
+        for (name, text) in [("wolverine-protocol-version", "1.0"), ("reply-uri", "asb://queue/r"), ("key", "k1")] {
+            message.set_property(name, Value::string(text));
+        }
+    });
+    let formats = crate::format::FormatConfig { id_from: "key".parse().ok(), ..Default::default() };
+    let arrival = Arrival::read(&EntityName::from("q"), &request, &Seal::new(b"k"), &formats);
+    assert_eq!(build::plain(&arrival).text_property(property::REQUEST_ID), Some("m1"));
+}
+
 /// One word per effect, with what matters of it.
 fn words(commit: &Commit) -> Vec<String> {
     let word = |effect: &Effect| match effect {

@@ -114,7 +114,7 @@ impl Exchange for ExchangeService {
         let decoded = format::decode(&message, &endpoint.formats);
         if decoded.event_types.is_empty() && !file.event.event_type.as_str().is_empty() {
             check_event_text("event_type", file.event.event_type.as_str())?;
-            message.set_property(property::EVENT_TYPE_ID, Value::string(file.event.event_type.as_str()));
+            message.set_event_type(file.event.event_type.as_str());
         }
         // A signed message is identified by its new message id. The id in its envelope would make it a duplicate.
         if !keep_id && (decoded.deduplication_id.is_some() || decoded.event_id.is_some()) {

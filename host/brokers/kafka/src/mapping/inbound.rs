@@ -113,7 +113,7 @@ impl<'a> Decoder<'a> {
         message.set_property("kafka.offset", Value::Long(offset));
         message.properties.extend(timestamp.map(|at| ("kafka.timestamp".into(), Value::Long(at.0))));
         let value_fault = self.set_value(&mut message, record).err();
-        copied_type::remove_copied_subject(&mut message, record.value.as_deref().unwrap_or_default());
+        copied_type::remove_copies(&mut message, &record_id, &options.formats);
         mark_unverified(&mut message);
         let decoded_key = self.set_key(&mut message, record);
         let session = match &decoded_key {

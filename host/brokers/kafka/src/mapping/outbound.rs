@@ -52,7 +52,7 @@ pub(crate) fn outbound(message: &Message) -> Result<OutgoingRecord, MappingError
     }
     if !is_tombstone(message, &value) {
         if message.property(property::HOP_COUNT).is_some() {
-            let check = copied_type::header_value(message.event_type().as_str(), &value);
+            let check = copied_type::header_value(message);
             headers.push((copied_type::HEADER.to_owned(), Some(check.into())));
         }
         return Ok(OutgoingRecord { key, partition_key: None, value: Some(value), headers });

@@ -184,6 +184,65 @@ fn a_type_header_that_another_application_copied_gives_way_to_the_records_own_ty
     assert_eq!(copy(&[]).1.event_types, ["InvoiceRequested".into()]);
 }
 
+const ISSUED: (&str, &str) = ("MT-MessageType", "urn:message:Shop:InvoiceIssued");
+
+/// A handler's `Shop.ReceiptSent`, with the `forwarded_headers` of its cause.
+fn receipt(publish_format: PublishFormat, forwarded_headers: &[(&str, &str)]) -> Message {
+    let mut message = forwarded(record(b"{}", forwarded_headers), "Shop.ReceiptSent");
+    message.body = Body::Data(r#"{"total":1}"#.into());
+    let context = PublishContext {
+        endpoint: &"billing".into(),
+        entity: &"receipts".into(),
+        now: Timestamp(0),
+        cause: &Message::default(),
+        decoded_cause: &Decoded::default(),
+    };
+    format::encode(&mut message, publish_format, &context).unwrap();
+    message
+}
+
+/// A record with another value, the headers of `published`, and then `own_headers`.
+fn derived(published: &Message, own_headers: &[(&str, &str)], options: &SourceOptions) -> (Message, Decoded) {
+    let mut derived = record(br#"{"n":0}"#, own_headers);
+    derived.headers.get_or_insert_default().splice(..0, outbound(published).unwrap().headers);
+    let message = accepted(derived, options);
+    let decoded = format::decode(&message, &options.formats);
+    (message, decoded)
+}
+
+#[test]
+fn a_stream_processor_that_changes_the_value_keeps_the_type_and_id() {
+    let cause = [("MT-MessageType", "urn:message:Shop:OrderPlaced"), ("MessageId", "cause")];
+    for published in [receipt(PublishFormat::Plain, &cause), receipt(PublishFormat::BareWire, &[])] {
+        let (message, decoded) = derived(&published, &[], &options(None));
+        assert_eq!(decoded.event_types, format::decode(&published, &options(None).formats).event_types);
+        assert!(decoded.event_types.contains(&"Shop.ReceiptSent".into()), "{decoded:?}");
+        assert_eq!((message.message_id, decoded.deduplication_id), (published.message_id, None));
+    }
+}
+
+#[test]
+fn a_declaration_that_the_endpoints_format_ignores_shows_no_copy() {
+    let mut options = options(None);
+    options.formats.format = Some(format::Format::Plain);
+    options.formats.default_type = Some("Other".into());
+    let (_, decoded) = derived(&receipt(PublishFormat::Plain, &[]), &[ISSUED], &options);
+    assert_eq!(decoded.event_types, ["Shop.ReceiptSent".into()]);
+}
+
+#[test]
+fn a_copy_has_its_own_type_and_id() {
+    use PublishFormat::{BareWire, CloudEventsBinary, NServiceBus, Plain, Wolverine};
+    let cause = [("BW-MessageType", "OrderPlaced"), ("message-id", "cause")];
+    let published = [Plain, BareWire, CloudEventsBinary, NServiceBus, Wolverine].map(|format| receipt(format, &[]));
+    for published in published.iter().chain([&receipt(Plain, &cause)]) {
+        let (message, decoded) = derived(published, &[ISSUED], &options(None));
+        assert_eq!(decoded.event_types.last(), Some(&"InvoiceIssued".into()), "{published:?}");
+        assert_eq!((message.message_id, decoded.deduplication_id), (Some("orders-2@7".into()), None));
+        assert_eq!(derived(published, &[ISSUED, ("id", "own")], &options(None)).0.message_id, Some("own".into()));
+    }
+}
+
 #[test]
 fn a_tombstone_has_no_value_in_any_publish_format() {
     use PublishFormat::{BareWire, CloudEvents, CloudEventsBinary, MassTransit, NServiceBus, NimBus, Plain};

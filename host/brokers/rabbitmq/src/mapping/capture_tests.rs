@@ -124,7 +124,8 @@ impl Received {
     }
 
     fn context(&self, use_context: impl FnOnce(&PublishContext<'_>) -> Result<(), String>) {
-        let (cause, decoded_cause) = (&*self.message, &self.decoded);
+        let cause = &*self.message;
+        let decoded_cause = &self.decoded;
         use_context(&PublishContext { endpoint: &"e".into(), entity: &"out".into(), now: NOW, cause, decoded_cause })
             .unwrap();
     }
@@ -399,4 +400,17 @@ fn a_reply_to_nservicebus_has_that_intent_and_finds_its_saga() {
     assert_eq!(written.routing_key.as_str(), "billing");
     let correlation = ("NServiceBus.CorrelationId", "3840be66-54ca-44aa-b54e-b53400996922");
     assert_headers(&written, &[("NServiceBus.MessageIntent", "Reply"), ("NServiceBus.SagaId", GUID), correlation]);
+}
+
+#[test]
+fn wolverine_gets_a_reply_in_its_nservicebus_mode_and_on_a_named_broker() {
+    let request = with_headers("wolverine/nservicebus-interop-publish", &[("reply-requested", "Shop.Status")]);
+    assert!(request.decoded.reply_to.as_ref().unwrap().is_awaited);
+    let written = request.reply(from_handler("Shop.Status", "{}"));
+    assert_eq!(written.routing_key.as_str(), "wolverine.response.16b54ab8-8806-437b-a54e-e4c6c0aa1bb9");
+    assert_headers(&written, &[("is-response", "true"), ("conversation-id", "08df6979-d3eb-4c20-e268-b3a4e84a0000")]);
+
+    let reply_to = |uri| with_headers("wolverine/publish", &[("reply-uri", uri)]).decoded.reply_to;
+    assert_eq!(&*reply_to("europe://queue/replies").unwrap().queue, "replies");
+    assert_eq!(reply_to("europe://exchange/replies"), None);
 }

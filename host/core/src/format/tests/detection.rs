@@ -30,7 +30,6 @@ fn business_messages_that_resemble_envelopes_stay_plain() {
 #[test]
 fn headers_copied_by_a_handler_neither_route_nor_deduplicate() {
     let mut sent = message("", &[("BW-MessageType", "Order"), ("message-id", GUID), ("EventTypeId", "Line")], ORDER);
-    assert_eq!(types(&auto(&sent)), ["Line", "Order"]);
     sent.set_property(property::HOP_COUNT, Value::Long(1));
     let decoded = auto(&with_subject("Line", sent));
     assert_eq!((types(&decoded), ids(&decoded)), (vec!["Line"], [None, None]));

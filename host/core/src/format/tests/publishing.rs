@@ -6,7 +6,7 @@ use crate::time::Timestamp;
 /// SHA-256 of `abc`, the test vector of FIPS 180, with a UUID's version and variant bits.
 const DERIVED_GUID: &str = "ba7816bf-8f01-8fea-8141-40de5dae2223";
 
-fn publish(format: PublishFormat, body: &str) -> Result<Message, String> {
+pub(super) fn publish(format: PublishFormat, body: &str) -> Result<Message, String> {
     publish_with(format, "Shop.Paid", &[], body)
 }
 
