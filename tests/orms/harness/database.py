@@ -61,6 +61,12 @@ class Database:
             lines.append(line.rstrip("\n"))
         raise SystemExit(f"the query failed: {sql}")
 
+    def configure(self, settings: dict[str, str]) -> None:
+        """Replaces the database's default settings. Only new connections get them."""
+        self.query(f'ALTER DATABASE "{self.name}" RESET ALL')
+        for name, value in settings.items():
+            self.query(f'ALTER DATABASE "{self.name}" SET {name} = $${value}$$')
+
     def reset(self) -> None:
         deletions = "".join(f"DELETE FROM {table};" for table in self.tables)
         self.query(f"{DISCONNECT_WRITERS}; {deletions}\n{self.rows}")

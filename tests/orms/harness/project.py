@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -78,13 +79,15 @@ class SuiteHost:
 
 
 class Project:
-    def __init__(self, sprag: Path, suite: Path, parent: Path) -> None:
+    def __init__(self, sprag: Path, suite: Path, parent: Path, edition: int) -> None:
         self.sprag = sprag
+        self.edition = edition
         self.suite = suite
         self.name = suite.name
         self.directory = parent / "probe"
         self.reference = parent / "reference"
         self.settings = tomllib.loads((suite / "suite.toml").read_text())
+        self.settings |= self.settings.get(f"edition{edition}", {})
         self.is_python = self.settings["language"] == "python"
         inherited = {name: os.environ[name] for name in ("SPRAG_SEED", "SPRAG_SOAK") if name in os.environ}
         self.variables = self.settings.get("env", {}) | inherited
@@ -101,6 +104,8 @@ class Project:
         imports = "state,sql,config,http" if self.settings.get("http") else "sql,config"
         options = ["--lang", self.settings["language"], "--with", imports]
         self.run(self.sprag, "new", "probe", *options, directory=self.directory.parent)
+        manifest = self.directory / ("pyproject.toml" if self.is_python else "package.json")
+        manifest.write_text(re.sub(r'(edition"? ?[:=] ")\d+', rf"\g<1>{self.edition}", manifest.read_text()))
         shutil.copytree(self.suite, self.directory, dirs_exist_ok=True)
         packages = self.settings["packages"]
         if self.is_python:
@@ -143,15 +148,18 @@ class Project:
             finally:
                 process.kill()
 
-    @contextmanager
-    def build_and_serve(self, url: str) -> Iterator[SuiteHost]:
+    def build(self) -> None:
         grants = ["sql:main"]
         if self.settings.get("http"):
             grants += ["state", self.variables["SLOW_URL"].replace("//", "")]
         config = CONFIG.format_map({"isolation": "message", "memory": "64MiB", "grants": grants} | self.settings)
+        config += self.settings.get("handler", "")
         config += "".join(f"env.{name} = {json.dumps(value)}\n" for name, value in self.variables.items())
         (self.directory / "sprag.toml").write_text(config)
         self.run(self.sprag, "build")
+
+    @contextmanager
+    def serve(self, url: str) -> Iterator[SuiteHost]:
         host = SuiteHost(self.sprag, self.directory, url)
         with host.stack:
             host.start()
