@@ -33,9 +33,15 @@ use crate::{Error, Progress, Project, Report, Toolbox, embedded, sdk_use};
 
 /// Wall time. It only ends an endless loop: compiling a large application takes minutes on a busy machine.
 const IMPORT_TIME: Duration = Duration::from_secs(1800);
+/// The file overlay comes first, because some standard modules keep their own reference to `open`. Without a search
+/// path, `zoneinfo` would prefer a `tzdata` among the project's packages, which can be older than the host's database.
+const START: &str = r#"import _sprag_files
+import zoneinfo
+zoneinfo.reset_tzpath(["/3/tzdata/zoneinfo"])
+from _sprag_main import WitWorld
+"#;
 const BUNDLER: [embedded::File; 22] = [
-    // The file overlay comes first, because some standard modules keep their own reference to `open`.
-    ("_sprag_start.py", "import _sprag_files\nfrom _sprag_main import WitWorld\n"),
+    ("_sprag_start.py", START),
     ("_sprag_bundle.py", include_str!("../tools/python/_sprag_bundle.py")),
     ("_sprag_bytecode.py", include_str!("../tools/python/_sprag_bytecode.py")),
     ("_sprag_environment.py", include_str!("../tools/python/_sprag_environment.py")),
