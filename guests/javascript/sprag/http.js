@@ -13,12 +13,13 @@
 //
 // `fetch` also works in an `async` handler, and its uncaught errors have the same results.
 
-import { send, stageBody } from 'sprag:handler/http@0.1.5';
+import { send, stageBody } from 'sprag:handler/http@0.1.6';
 
 import * as check from './arguments.js';
-import { charsetOf, decodeText, decodeValue, encodeValue, findValues, parseLines, retryDelay } from './http-fields.js';
+import { charsetOf, decodeText, decodeValue, encodeValue, findValues, parseLines } from './http-fields.js';
 import { Failure, failed, transient } from './index.js';
 import { parseJson } from './json.js';
+import { classifyNetworkError, classifyResponse } from './library-errors.js';
 
 // A host call can pass only so much of a body.
 const PIECE = 1 << 20;
@@ -97,13 +98,14 @@ export class Answer {
     }
   }
 
-  // Returns the response if its status is 2xx. Statuses 408, 425, 429 and 5xx are transient failures, so the message is
-  // redelivered; others fail as `http-status`.
+  // Returns the response if its status is 2xx. The host decides whether another is transient, as 429 and 5xx are, so
+  // that the message is redelivered, or fails as `http-status`.
   success() {
     if (this.status >= 200 && this.status <= 299) return this;
     const text = `${this.host} answered ${this.status}`;
-    if (![408, 425, 429].includes(this.status) && this.status < 500) throw failed('http-status', text);
-    throw transient(text, { retryAfter: retryDelay(this.header('retry-after'), this.header('date')) });
+    const start = new TextDecoder().decode(this.body.subarray(0, 1024));
+    const { kind, retryAfter } = classifyResponse({ status: this.status, header: (name) => this.header(name), text: start });
+    throw kind ? failed(kind, text) : transient(text, { retryAfter });
   }
 }
 
@@ -165,19 +167,9 @@ function toMethod(host, method) {
   }
 }
 
-const KINDS = {
-  'HTTP-request-denied': 'denied',
-  'destination-IP-prohibited': 'denied',
-  'HTTP-request-URI-invalid': 'invalid',
-  'HTTP-request-method-invalid': 'invalid',
-  'HTTP-request-header-invalid': 'invalid',
-  'HTTP-request-body-size': 'invalid',
-  'connection-limit-reached': 'too-much',
-};
-
 function failure(host, { code, detail }) {
-  const kind = KINDS[code] ?? (detail?.includes('limits.http_bytes') ? 'too-much' : 'failed');
-  return new HttpFailed(kind, `${host}: ${detail ?? code}`);
+  const error = classifyNetworkError(code, detail).kind?.replace('http-', '') ?? 'failed';
+  return new HttpFailed(error, `${host}: ${detail ?? code}`);
 }
 
 // `sprag build` runs this against a fake host, whose responses are empty.

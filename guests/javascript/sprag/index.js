@@ -13,15 +13,15 @@
 // Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the record
 // that the message was processed. A failed run has nothing to undo, and the same message may be run again.
 
-import * as contextImport from 'sprag:handler/context@0.1.5';
-import * as envelope from 'sprag:handler/envelope@0.1.5';
-import { write } from 'sprag:handler/log@0.1.5';
-import * as outgoing from 'sprag:handler/outgoing@0.1.5';
+import * as contextImport from 'sprag:handler/context@0.1.6';
+import * as envelope from 'sprag:handler/envelope@0.1.6';
+import { write } from 'sprag:handler/log@0.1.6';
+import * as outgoing from 'sprag:handler/outgoing@0.1.6';
 
 import * as check from './arguments.js';
 import { JsonNumber } from './exact-json.js';
 import { forgetReadNumbers, parseJson } from './json.js';
-import { responseOf } from './library-errors.js';
+import { classifyNetworkError, describeError, findResponse, withCauses } from './library-errors.js';
 import { attributeError } from './message-errors.js';
 import { enterSession } from './session.js';
 import { beginSqlScope, endSqlScope } from './sql-scope.js';
@@ -67,9 +67,9 @@ export function handler(functions) {
         beginSqlScope();
         const value = runtime.run(() => run(message));
         // An `async` one ends when its promise does.
-        return typeof value?.then === 'function' ? value.then(succeed, fail) : successOf(value);
+        return typeof value?.then === 'function' ? value.then(succeed, failRun) : successOf(value);
       } catch (error) {
-        return fail(error);
+        return run instanceof WorkflowDefinition ? fail(error) : failRun(error);
       }
     },
   };
@@ -78,6 +78,13 @@ export function handler(functions) {
 /** @type {(error: unknown) => never} */
 function fail(error) {
   throw failureOf(endSqlScope() ?? error);
+}
+
+/** @type {(error: unknown) => never} */
+function failRun(error) {
+  const failure = findTransient(error);
+  if (failure && failure !== error) log.warn(error);
+  return fail(failure ?? error);
 }
 
 /** @param {unknown} value */
@@ -251,13 +258,20 @@ export function deadLetter(reason, text = reason) {
   return new Failure('dead-letter', { reason: check.toDisplay('reason', reason), text: check.toDisplay('text', text) }, text);
 }
 
-// Rethrows an HTTP library's error: as a transient failure if its status is 408, 425, 429 or 5xx, otherwise unchanged.
+// Rethrows an HTTP library's error: as a transient failure if the host classifies its response so, otherwise unchanged.
+// An uncaught error gets the same treatment.
 //
 //   await stripe.paymentIntents.create(payment).catch(rethrowHttpError);
 export function rethrowHttpError(error) {
-  const { status, text, retryAfter } = responseOf(error) ?? {};
-  if (![408, 425, 429].includes(status) && !(status >= 500 && status <= 599)) throw error;
-  throw transient(text, { retryAfter });
+  throw findTransient(error) ?? error;
+}
+
+// The transient failure that an error is, wraps or stands for.
+function findTransient(error) {
+  const failure = withCauses(error).find((link) => link instanceof Failure);
+  if (failure) return failure.failure.tag === 'transient' ? failure : undefined;
+  const response = findResponse(error);
+  return response?.isPermanent === false ? transient(response.text, { retryAfter: response.retryAfter }) : undefined;
 }
 
 const exception = (text) => ({ tag: 'failed', val: { kind: 'exception', text } });
@@ -266,10 +280,13 @@ const exception = (text) => ({ tag: 'failed', val: { kind: 'exception', text } }
 export function failureOf(error, unexpected = exception) {
   if (error instanceof Failure) return error.failure;
   const request = runtime.classifyHttpError?.(error);
-  if (request) return (request.kind ? failed(request.kind, request.text) : transient(request.text)).failure;
+  if (request) {
+    const { kind } = classifyNetworkError(request.code, request.detail);
+    return (kind ? failed(kind, request.text) : transient(request.text)).failure;
+  }
   if (!(error instanceof Error)) return unexpected(runtime.format(error));
   log.error(error);
-  return unexpected(`${error.name}: ${error.message}`);
+  return unexpected(describeError(error));
 }
 
 // Outgoing messages.

@@ -1,7 +1,7 @@
 // Workflows: functions that continue across waits, crashes and deployments. workflow.d.ts documents this module.
 
 // @ts-expect-error: the host provides this module.
-import * as host from "sprag:handler/workflow@0.1.5";
+import * as host from "sprag:handler/workflow@0.1.6";
 
 import * as check from "./arguments.js";
 import { Message, WorkflowDefinition, failed, handler } from "./index.js";

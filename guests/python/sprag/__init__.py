@@ -54,7 +54,7 @@ from ._json import JsonNumber as JsonNumber
 from ._net.traffic import Traffic as _Traffic
 
 #: The contract that this SDK needs. `sprag build` looks for it here.
-CONTRACT = "sprag:handler@0.1.5"
+CONTRACT = "sprag:handler@0.1.6"
 
 PropertyValue = types.PropertyValue
 Property = types.Property

@@ -31,7 +31,9 @@ use wasip2::http::types::{
 use wasip2::io::streams::StreamError;
 
 use crate::Failure;
+use crate::bindings::sprag::handler::context::{ErrorClass, ErrorResponse, RequestError};
 use crate::errors::ToFailure;
+use crate::imports::context::classify;
 
 /// Bytes asked for at a time.
 const PIECE: u64 = 64 << 10;
@@ -223,8 +225,7 @@ fn read(host: &str, answer: &IncomingResponse) -> Result<Answer, HttpError> {
             Err(StreamError::Closed) => break,
             Err(StreamError::LastOperationFailed(error)) => {
                 let why = error.to_debug_string();
-                let is_limit = why.contains("limits.http_bytes");
-                return Err(if is_limit { HttpError::TooMuch(format!("{host}: {why}")) } else { broken(why) });
+                return Err(HttpError::classified(format!("{host}: {why}"), "internal-error".to_owned(), Some(why)));
             }
         }
     }
@@ -277,22 +278,28 @@ impl Answer {
         Failure::failed("http-answer", format!("{}: {cause}", self.host))
     }
 
-    /// Returns the response if its status is 2xx. Statuses 408, 425, 429 and 5xx are transient failures, so the message
-    /// is redelivered; others fail as `http-status`.
+    /// Returns the response if its status is 2xx. The host decides whether another is transient, as 429 and 5xx are, so
+    /// that the message is redelivered, or fails as `http-status`.
     pub fn success(self) -> Result<Self, Failure> {
-        let text = format!("{} answered {}", self.host, self.status);
-        match self.status {
-            200..=299 => Ok(self),
-            408 | 425 | 429 | 500.. => {
-                let delay = self.header("retry-after").and_then(|it| fields::retry_delay(it, self.header("date")));
-                let failure = Failure::transient(text);
-                Err(match delay {
-                    Some(delay) => failure.retry_after(delay),
-                    None => failure,
-                })
-            }
-            _ => Err(Failure::failed("http-status", text)),
+        if (200..300).contains(&self.status) {
+            return Ok(self);
         }
+        let delay = self.header("retry-after").and_then(|it| fields::retry_delay(it, self.header("date")));
+        let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let response = ErrorResponse {
+            status: self.status,
+            retry_after: delay.map(crate::outcome::millis),
+            headers: self.headers.iter().map(|(name, value)| (name.clone(), to_text(value))).collect(),
+            codes: Vec::new(),
+            text: to_text(&self.body[..self.body.len().min(1024)]),
+            is_retryable: false,
+            is_from_library: false,
+        };
+        let text = format!("{} answered {}", self.host, self.status);
+        Err(match classify(&RequestError::Response(response)) {
+            ErrorClass::Transient(retry_after) => Failure::Transient(crate::Transient { text, retry_after }),
+            ErrorClass::Failed(kind) => Failure::failed(kind, text),
+        })
     }
 
     /// The body as JSON. Invalid JSON fails the run as `http-answer`.
@@ -319,15 +326,19 @@ pub enum HttpError {
 
 impl HttpError {
     fn of(host: &str, code: &ErrorCode) -> Self {
-        let text = format!("{host}: {code:?}");
-        match code {
-            ErrorCode::HttpRequestDenied | ErrorCode::DestinationIpProhibited => Self::Denied(text),
-            ErrorCode::HttpRequestUriInvalid
-            | ErrorCode::HttpRequestMethodInvalid
-            | ErrorCode::HttpRequestHeaderSize(_)
-            | ErrorCode::HttpRequestBodySize(_) => Self::Invalid(text),
-            ErrorCode::ConnectionLimitReached => Self::TooMuch(text),
-            _ => Self::Failed(text),
+        let described = format!("{code:?}");
+        // The host ignores the case and the hyphens of a code.
+        let name = described.trim_start_matches("ErrorCode::").split('(').next().unwrap_or_default();
+        let detail = if let ErrorCode::InternalError(detail) = code { detail.clone() } else { None };
+        Self::classified(format!("{host}: {described}"), name.to_owned(), detail)
+    }
+
+    fn classified(text: String, code: String, detail: Option<String>) -> Self {
+        match classify(&RequestError::NoResponse((code, detail))) {
+            ErrorClass::Transient(_) => Self::Failed(text),
+            ErrorClass::Failed(kind) if kind == "http-denied" => Self::Denied(text),
+            ErrorClass::Failed(kind) if kind == "http-too-much" => Self::TooMuch(text),
+            ErrorClass::Failed(_) => Self::Invalid(text),
         }
     }
 }

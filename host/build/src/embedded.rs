@@ -5,7 +5,7 @@ use crate::Language;
 /// `wit/handler.wit`.
 pub(crate) const CONTRACT: &str = include_str!("../../../wit/handler.wit");
 /// How [`CONTRACT`] and the SDKs that need it spell its version.
-pub(crate) const VERSION: &str = "@0.1.5";
+pub(crate) const VERSION: &str = "@0.1.6";
 
 pub(crate) const FIRST_VERSION: &str = "@0.1.0";
 
@@ -13,8 +13,9 @@ pub(crate) const FIRST_VERSION: &str = "@0.1.0";
 pub(crate) type Contract = (&'static str, &'static str);
 
 /// Every contract that a project's copy of an SDK may need, newest first.
-pub(crate) const CONTRACTS: [Contract; 6] = [
+pub(crate) const CONTRACTS: [Contract; 7] = [
     (VERSION, CONTRACT),
+    ("@0.1.5", include_str!("../../../wit/0.1.5/handler.wit")),
     ("@0.1.4", include_str!("../../../wit/0.1.4/handler.wit")),
     ("@0.1.3", include_str!("../../../wit/0.1.3/handler.wit")),
     ("@0.1.2", include_str!("../../../wit/0.1.2/handler.wit")),

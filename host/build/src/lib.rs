@@ -13,6 +13,7 @@ mod cargo;
 mod component;
 mod discover;
 mod edit;
+mod edition;
 mod embedded;
 mod error;
 mod files;
@@ -108,8 +109,9 @@ pub fn build_project(
         Compiler::JavaScript(_) => npm::prepare(project, toolbox, report)?,
         Compiler::Python(_) | Compiler::C(_) => {}
     }
+    let edition = project.edition()?;
     let sources = project.sources_digest()?;
-    let tools = [&compiler.version(), embedded::CONTRACT, embedded::WASI_HTTP].join("\0");
+    let tools = [&compiler.version(), &edition.to_string(), embedded::CONTRACT, embedded::WASI_HTTP].join("\0");
     let tools = project::digest(tools.as_bytes());
 
     if let Some(stamp) = Stamp::for_file(&file, toolbox)
@@ -131,10 +133,11 @@ pub fn build_project(
     }
 
     let compile_started = sprag_clock::real::system_time();
-    let Compiled { component, files_read } =
+    let Compiled { mut component, files_read } =
         compiler.compile(project, toolbox, report).map_err(|error| sdk_use::explain_missing_import(project, error))?;
     let external = ExternalInputs::record(files_read, project, toolbox, compile_started)?;
     let imports = component::check(&project.name, &component)?;
+    edition.write_into(&mut component);
     let out = file.parent().expect("the file was joined to a directory");
     fs::create_dir_all(out).doing(|| format!("creating {}", out.display()))?;
     replace(&file, &component)?;

@@ -57,6 +57,7 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
         Language::Python => {
             write("handler.py", &fill(include_str!("../templates/python/handler.py")))?;
             write("tests/test_handler.py", &fill(include_str!("../templates/python/test_handler.py")))?;
+            write("pyproject.toml", "[tool.sprag]\nedition = \"2027\"\n")?;
             write("pytest.ini", include_str!("../templates/python/pytest.ini"))?;
             add_conftest(&folder)?;
         }

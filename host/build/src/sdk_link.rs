@@ -108,7 +108,7 @@ fn link_javascript(handler: &Path, path: &str, workspace: Option<Kind>) -> Resul
 fn link_python(handler: &Path, path: &str, workspace: Option<Kind>) -> Result<(), Error> {
     let manifest = handler.join("pyproject.toml");
     let requirements = handler.join("requirements.txt");
-    if !manifest.is_file() {
+    if !manifest.is_file() || toml_file(&manifest)?.get("project").is_none() {
         let text = if requirements.is_file() { read(&requirements)? } else { String::new() };
         // pip refuses a directory in a file that has hashes. The build finds the SDK without the line.
         if !text.contains(path) && !text.contains("--hash") {

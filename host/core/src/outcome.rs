@@ -37,6 +37,13 @@ pub mod kind {
     pub const SQL_ABORTED: &str = "sql-aborted";
     pub const MEMORY_LIMIT: &str = "memory-limit";
     pub const OUTPUT_LIMIT: &str = "output-limit";
+    /// The handler has used an API or a package that the sandbox lacks.
+    pub const REFUSED: &str = "refused";
+    pub const HTTP_DENIED: &str = "http-denied";
+    pub const HTTP_TOO_MUCH: &str = "http-too-much";
+    pub const SQL_TOO_MUCH: &str = "sql-too-much";
+    /// The run has exceeded a count or a size. Another run would repeat its requests, and exceed the limit again.
+    pub const LIMITS: [&str; 3] = [OUTPUT_LIMIT, HTTP_TOO_MUCH, SQL_TOO_MUCH];
     pub const TRAP: &str = "trap";
     pub const STACK_OVERFLOW: &str = "stack-overflow";
     pub const BAD_RESULT: &str = "bad-result";

@@ -51,7 +51,7 @@ pub struct Rule {
 #[derive(Debug, Clone, PartialEq)]
 pub struct RetryPolicy {
     pub schedule: Schedule,
-    /// Kinds that are retried; empty means all but `handoff-expired` and `handoff-failed`, which must be named (P14).
+    /// Kinds that are retried; empty means all but a handoff's failures (P14) and exceeded limits, which must be named.
     pub on: Vec<String>,
     /// A rule on the text goes before one on the kind, that before one on the event type, and any rule before the schedule.
     pub rules: Vec<Rule>,
@@ -78,19 +78,20 @@ impl RetryPolicy {
     }
 
     fn schedule_for(&self, failed: Failed<'_>) -> Option<&Schedule> {
+        let kind = failed.failure.kind.as_str();
+        let named = self.on.iter().any(|on| on == kind);
+        let is_limit = kind::LIMITS.contains(&kind);
         let rule = self
             .rules
             .iter()
-            .filter(|rule| rule.matches(failed))
+            .filter(|rule| rule.matches(failed) && (!is_limit || named || rule.kind.is_some()))
             .reduce(|best, rule| if rule.rank() > best.rank() { rule } else { best });
         if let Some(rule) = rule {
             return rule.schedule.as_ref();
         }
-        let kind = failed.failure.kind.as_str();
-        let named = self.on.iter().any(|on| on == kind);
-        let wanted =
-            if self.on.is_empty() { kind != kind::HANDOFF_EXPIRED && kind != kind::HANDOFF_FAILED } else { named };
-        wanted.then_some(&self.schedule)
+        let needs_name =
+            !self.on.is_empty() || is_limit || [kind::HANDOFF_EXPIRED, kind::HANDOFF_FAILED].contains(&kind);
+        (named || !needs_name).then_some(&self.schedule)
     }
 }
 

@@ -9,10 +9,10 @@ use sprag_core::ids::HandlerName;
 use wasmparser::{ComponentTypeRef, Encoding, Parser, Payload};
 use wit_component::ComponentEncoder;
 
-use crate::config::HandlerConfig;
+use crate::{config::HandlerConfig, edition::UnknownEdition};
 
 /// The contract's versions that this host speaks.
-const CONTRACT: &str = "sprag:handler@0.1.0 to 0.1.5";
+const CONTRACT: &str = "sprag:handler@0.1.0 to 0.1.6";
 
 /// Why a file does not become a handler. Each is one line that names what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,6 +33,8 @@ pub enum LoadError {
     WrongWorld(String),
     #[error("this component was built for {found}; rebuild it against {CONTRACT}, which this host supports")]
     WrongVersion { found: String },
+    #[error("this component needs a newer host: {0}")]
+    Edition(#[source] UnknownEdition),
     #[error("it imports `{import}`, which is not granted; to grant it: {fix}")]
     NotGranted { import: String, fix: String },
     #[error("it imports `{import}`, which this host does not have{hint}")]
@@ -311,7 +313,7 @@ mod tests {
         let error = checked(&["sprag:handler/sql@0.1.0"], &config).unwrap_err().to_string();
         assert!(error.contains(r#"grant = ["state", "sql:NAME"]"#), "{error}");
 
-        for import in ["wasi:http/outgoing-handler@0.2.0", "sprag:handler/http@0.1.5"] {
+        for import in ["wasi:http/outgoing-handler@0.2.0", "sprag:handler/http@0.1.6"] {
             let error = checked(&[import], &config).unwrap_err().to_string();
             assert!(error.contains(r#"grant = ["state", "http:HOST"], where"#), "{error}");
             assert!(imports(&[import]).imports_http() && imports(&[import]).imports_wasi(), "{import}");

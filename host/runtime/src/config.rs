@@ -146,6 +146,10 @@ pub struct HandlerConfig {
     pub env: BTreeMap<String, String>,
     /// The names in `env` whose values came from `env:` or `file:`.
     pub secret_variables: BTreeSet<String>,
+    /// The names of the refusals that the handler may catch. A `*` at the end matches any rest.
+    pub ignore_refusals: Vec<String>,
+    /// A run may send a request with an unsafe method after a SQL write.
+    pub allow_requests_after_writes: bool,
     pub limits: Limits,
     pub isolation: Isolation,
     pub folders: Vec<Folder>,

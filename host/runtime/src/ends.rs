@@ -71,7 +71,7 @@ pub(crate) fn name(mut came: Came, state: &RunState) -> End {
         return End::failed(kind::OUTPUT_LIMIT, text.clone());
     }
     let denied = state.limiter.denied.as_deref();
-    match came {
+    let own = match came {
         Came::Answered(Ok(success)) => match &state.faults.refused {
             Some(text) => End::failed(kind::COMPONENT_ERROR, text.clone()),
             None => succeeded(success),
@@ -79,7 +79,8 @@ pub(crate) fn name(mut came: Came, state: &RunState) -> End {
         Came::Answered(Err(failure)) => failed(failure, denied),
         Came::TimedOut => timeout(denied, state),
         Came::Broke(error) => broke(&error, state, denied),
-    }
+    };
+    state.refusals.conclude(own)
 }
 
 fn explanations(answer: &mut Result<wit::Success, wit::Failure>) -> Vec<&mut String> {

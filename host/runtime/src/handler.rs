@@ -42,6 +42,7 @@ use crate::{
     component::{self, LoadError, Outside},
     config::{Folder, HandlerConfig, Isolation},
     convert::{Parts, properties, to_guest},
+    edition::Edition,
     ends::{self, Came, Stop},
     engine::Runtime,
     http::{Http, Outbound},
@@ -50,6 +51,7 @@ use crate::{
     log::{Pipe, Sink, Stdio},
     random::HashKeys,
     recording::{Redactor, SecretMask},
+    refusals::{Refusals, refuse_sockets},
     run_clock::RunClock,
     run_state::{MAX_HANDLES, MAX_SNAPSHOT, RunState, Wasi},
     shared::Shared,
@@ -171,6 +173,7 @@ impl Runtime {
         let mark = read_mark(&whole).map_err(|error| invalid(&error))?;
         let shared = Arc::new(Shared {
             name,
+            edition: Edition::of(&whole)?,
             imports_wasi: outside.imports_wasi(),
             inherits_correlation: outside.inherits_correlation(),
             mask: SecretMask::for_handler(&config),
@@ -273,6 +276,8 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
         if outside.imports_wasi() {
             wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
             file_access::refuse_special_files(&mut linker)?;
+            refuse_sockets(&mut linker)?;
+            linker.allow_shadowing(false);
             crate::suspension::add_to_linker(&mut linker)?;
             linker.allow_shadowing(true);
             cli::environment::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
@@ -318,6 +323,10 @@ impl Handler {
     /// For example, 4 if the component was built against contract 0.1.4.
     pub fn contract_patch(&self) -> u32 {
         self.contract_patch
+    }
+
+    pub fn edition(&self) -> Edition {
+        self.shared.edition
     }
 
     /// Whether the component was built against a version of the contract that separates payload and envelope.
@@ -495,9 +504,10 @@ impl Handler {
 
     fn store(&self, input: Arc<RunInput>, clock: Arc<RunClock>) -> Result<Store<RunState>, Stop> {
         let sink = Sink::new(self.name().clone(), self.shared.mask.clone(), input.clone(), self.config().limits.log);
-        let wasi = if self.shared.imports_wasi { Some(Box::new(self.wasi(&sink)?)) } else { None };
+        let refusals = Refusals::new(self.shared.clone(), sink.clone());
+        let wasi = if self.shared.imports_wasi { Some(Box::new(self.wasi(&sink, &refusals)?)) } else { None };
         let (engine, pool_slot) = self.allocate();
-        let mut store = Store::new(engine, RunState::new(self.shared.clone(), input, clock, wasi, sink));
+        let mut store = Store::new(engine, RunState::new(self.shared.clone(), input, clock, wasi, sink, refusals));
         store.data_mut().pool_slot = pool_slot;
         store.limiter(|state| &mut state.limiter);
         store.set_hostcall_fuel(self.shared.hostcall_bytes());
@@ -514,7 +524,7 @@ impl Handler {
         Ok(store)
     }
 
-    fn wasi(&self, sink: &Arc<Sink>) -> Result<Wasi, Stop> {
+    fn wasi(&self, sink: &Arc<Sink>, refusals: &Arc<Refusals>) -> Result<Wasi, Stop> {
         let mut builder = WasiCtx::builder();
         builder.stdout(Stdio { sink: sink.clone(), pipe: Pipe::Stdout });
         builder.stderr(Stdio { sink: sink.clone(), pipe: Pipe::Stderr });
@@ -529,7 +539,7 @@ impl Handler {
         }
         let mut table = ResourceTable::new();
         table.set_max_capacity(MAX_HANDLES);
-        let http = self.shared.http.is_some().then(|| Http::new(self.shared.clone(), sink.clone()));
+        let http = self.shared.http.is_some().then(|| Http::new(self.shared.clone(), sink.clone(), refusals.clone()));
         Ok(Wasi { ctx: builder.build(), table, http })
     }
 

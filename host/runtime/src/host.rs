@@ -27,6 +27,7 @@ use crate::{
     input::Trace,
     keyvalue::MAX_DURATION,
     log::Level,
+    marks::Change,
     reply,
     run_state::RunState,
 };
@@ -70,6 +71,18 @@ impl context::Host for RunState {
     fn trace(&mut self) -> wasmtime::Result<Option<context::TraceContext>> {
         let trace = self.trace_context();
         Ok(trace.map(|Trace { traceparent, tracestate }| context::TraceContext { traceparent, tracestate }))
+    }
+
+    fn edition(&mut self) -> wasmtime::Result<u32> {
+        Ok(self.shared.edition.year())
+    }
+
+    fn refuse(&mut self, name: String, text: String) -> wasmtime::Result<()> {
+        self.refuse_effect(&name, &text)
+    }
+
+    fn classify(&mut self, error: context::RequestError) -> wasmtime::Result<context::ErrorClass> {
+        Ok(self.classify_error(&error))
     }
 }
 
@@ -158,6 +171,20 @@ impl outgoing::Host for RunState {
         self.forbid_in_query("cancel a timer")?;
         Ok(check_text("a timer name", &name, MAX_SHORT).and_then(|()| self.replace_timer(&name, None)))
     }
+
+    fn mark(&mut self) -> wasmtime::Result<u32> {
+        self.add_mark()
+    }
+
+    fn roll_back(&mut self, mark: u32) -> wasmtime::Result<()> {
+        self.roll_back_to_mark(mark);
+        Ok(())
+    }
+
+    fn release(&mut self, mark: u32) -> wasmtime::Result<()> {
+        self.release_mark(mark);
+        Ok(())
+    }
 }
 
 /// How an outgoing message is addressed.
@@ -183,7 +210,13 @@ impl RunState {
     /// Points the timer's key at a message id, or deletes it. A message that this run set for it earlier is never sent.
     fn replace_timer(&mut self, name: &str, id: Option<Bytes>) -> Result<(), PublishError> {
         self.stage_write(timer::key(self.input.session.as_ref(), name), id, None).map_err(PublishError::TooMuch)?;
-        self.work.outgoing.retain(|earlier| Timer::of(&earlier.message).is_none_or(|timer| timer.name != name));
+        let is_replaced = |earlier: &Outgoing| Timer::of(&earlier.message).is_some_and(|timer| timer.name == name);
+        if let Some(index) = self.work.outgoing.iter().position(is_replaced) {
+            let replaced = self.work.outgoing.remove(index);
+            if !self.work.marks.is_empty() {
+                self.work.marks.record(Change::Replaced(index, Box::new(replaced)));
+            }
+        }
         Ok(())
     }
 
@@ -272,6 +305,9 @@ impl RunState {
         self.work.bytes += bytes;
         if let Route::Timer { name, .. } = route {
             self.replace_timer(name, Some(id.to_string().into()))?;
+        }
+        if !self.work.marks.is_empty() {
+            self.work.marks.record(Change::Published { event_type: message.event_type().to_string() });
         }
         self.work.outgoing.push(Outgoing { entity, message });
         Ok(id.to_string())

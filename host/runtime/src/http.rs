@@ -43,7 +43,7 @@ use hyper::{
     header::{HOST, HeaderName, HeaderValue, USER_AGENT},
     http::uri::Scheme,
 };
-use sprag_core::run::End;
+use sprag_core::{outcome::kind, run::End};
 use sprag_http::connect::{Fault, Place, Wire};
 use tokio::sync::watch;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpHooks};
@@ -69,6 +69,7 @@ use crate::{
     log::{Level, Sink},
     memo::Memo,
     recording::{HttpCall, recorder::Budget},
+    refusals::{self, Refusals},
     run_clock::RunClock,
     shared::Shared,
 };
@@ -88,6 +89,7 @@ pub(crate) struct Http {
 pub(crate) struct Calls {
     shared: Arc<Shared>,
     sink: Arc<Sink>,
+    refusals: Arc<Refusals>,
     /// None: there is no run (the handler is described), so nothing leaves.
     run: Option<Run>,
     /// `None` if recording is off.
@@ -111,10 +113,10 @@ struct Run {
 }
 
 impl Http {
-    pub(crate) fn new(shared: Arc<Shared>, sink: Arc<Sink>) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, sink: Arc<Sink>, refusals: Arc<Refusals>) -> Self {
         let mut ctx = WasiHttpCtx::new();
         ctx.set_field_size_limit(MAX_FIELDS);
-        Self { ctx, calls: Calls { shared, sink, run: None, traffic: None } }
+        Self { ctx, calls: Calls { shared, sink, refusals, run: None, traffic: None } }
     }
 
     pub(crate) fn begin(&mut self, input: &RunInput, clock: &Arc<RunClock>) {
@@ -190,7 +192,18 @@ impl Calls {
         let call = self.admit(&mut request)?;
         let memo = self.run.as_ref().and_then(|run| run.memo.clone());
         let clock = Arc::clone(&call.clock);
-        let send = move |request| call.carry_out(request, options);
+        let compared = memo.clone();
+        let send = move |request| {
+            if compared.is_some_and(|memo| memo.take_difference()) {
+                let text = format!(
+                    "the run is repeated after a conflict, and sends a request to {} that differs from its earlier \
+                     ones; derive idempotency keys from the message, and not from generated ids",
+                    Shown(&call.to)
+                );
+                call.sink.line(Level::Warn, &text);
+            }
+            call.carry_out(request, options)
+        };
         let Some(traffic) = &mut self.traffic else {
             return Ok(Box::new(repeat::send_once(memo, clock, request, send)));
         };
@@ -204,21 +217,23 @@ impl Calls {
 
     fn check_grants(&self, to: &Place) -> Result<Access, Error> {
         let Shared { name, config, http, .. } = &*self.shared;
-        let (reason, error) = match http.as_ref().map(|http| http.allowed.check(to)) {
+        let reason = match http.as_ref().map(|http| http.allowed.check(to)) {
             Some(Ok(access)) => return Ok(access),
             // A third party may have chosen the URL, so the log does not suggest a grant for it.
-            Some(Err(Refusal::NotPublic)) => ("its host is not public".to_owned(), Error::DestinationIpProhibited),
+            Some(Err(Refusal::NotPublic)) => "its host is not public".to_owned(),
             Some(Err(Refusal::PublicPort)) => {
-                let reason = format!("to allow this port on public hosts, grant \"http:*:{}\"", to.port);
-                (reason, Error::DestinationIpProhibited)
+                format!("to allow this port on public hosts, grant \"http:*:{}\"", to.port)
             }
             Some(Err(Refusal::NotGranted)) | None => {
-                let grant = config.grant_with(&Wanted(to).to_string());
-                (format!("to allow it: [handler.{name}] {grant}"), Error::HttpRequestDenied)
+                let wanted = Wanted(to).to_string();
+                let grant = config.grant_with(&wanted);
+                let text = format!("a request to {} was refused; to allow it: [handler.{name}] {grant}", Shown(to));
+                self.refusals.add(refusals::Refusal { kind: kind::HTTP_DENIED, name: wanted, text });
+                return Err(Error::HttpRequestDenied);
             }
         };
         self.sink.line(Level::Warn, &format!("a request to {} was refused; {reason}", Shown(to)));
-        Err(error)
+        Err(Error::DestinationIpProhibited)
     }
 
     fn admit(&mut self, request: &mut Request<WasiBody>) -> Result<Call, Error> {
@@ -234,14 +249,22 @@ impl Calls {
         };
         let Some(left) = run.left.checked_sub(1) else {
             let limit = self.shared.config.limits.http_requests;
-            let why = format!("a request was refused: the run has made {limit} of them (limits.http_requests)");
-            self.sink.line(Level::Warn, &why);
+            let text = format!(
+                "a request was refused: the run has made {limit} of them (limits.http_requests); publish a message for \
+                 each request, or raise the limit"
+            );
+            self.refusals.add(refusals::Refusal {
+                kind: kind::HTTP_TOO_MUCH,
+                name: "limits.http_requests".into(),
+                text,
+            });
             return Err(Error::ConnectionLimitReached);
         };
         run.left = left;
         Ok(Call {
             shared: self.shared.clone(),
             sink: self.sink.clone(),
+            refusals: self.refusals.clone(),
             to,
             access,
             client: Client::take_from(request),
@@ -289,6 +312,7 @@ impl fmt::Display for Shown<'_> {
 struct Call {
     shared: Arc<Shared>,
     sink: Arc<Sink>,
+    refusals: Arc<Refusals>,
     to: Place,
     access: Access,
     client: Client,
@@ -394,11 +418,15 @@ impl Call {
                 Fault::Certificate(_) | Fault::Trust(_) => Error::TlsCertificateError,
                 Fault::Tls(_) => Error::TlsProtocolError,
             };
+            if let Fault::Addresses(found) = &fault
+                && let Some(address) = found.first()
+            {
+                let name = Wanted(&Place { host: address.to_string(), ..self.to.clone() }).to_string();
+                let text = self.describe_failure(&format!("{fault}; this address also needs the grant {name:?}"));
+                self.refusals.add(refusals::Refusal { kind: kind::HTTP_DENIED, name, text });
+                return error;
+            }
             let advice = match &fault {
-                Fault::Addresses(found) => found.first().map_or_else(String::new, |address| {
-                    let address = Place { host: address.to_string(), ..self.to.clone() };
-                    format!("; this address also needs the grant \"{}\"", Wanted(&address))
-                }),
                 Fault::Certificate(_) => "; to trust another CA, add it to the handler's `ca_files`".to_owned(),
                 _ => String::new(),
             };
@@ -459,8 +487,19 @@ impl Call {
 
     /// Says it in the log, because the handler gets no more than a code.
     fn failed(&self, why: &str, error: Error) -> Error {
-        self.sink.line(Level::Warn, &format!("a request to {} failed: {why}", Shown(&self.to)));
+        self.sink.line(Level::Warn, &self.describe_failure(why));
         error
+    }
+
+    fn describe_failure(&self, why: &str) -> String {
+        format!("a request to {} failed: {why}", Shown(&self.to))
+    }
+
+    /// A stream's error reaches the handler as a text and nothing else.
+    fn response_too_large(&self, why: String) -> Error {
+        let text = self.describe_failure(&format!("{why}; request less data, or raise the limit"));
+        self.refusals.add(refusals::Refusal { kind: kind::HTTP_TOO_MUCH, name: "limits.http_bytes".into(), text });
+        Error::InternalError(Some(why))
     }
 }
 
@@ -498,8 +537,7 @@ impl Body for Answer {
         let Some(left) = self.left.checked_sub(frame.data_ref().map_or(0, Bytes::len)) else {
             let limit = self.call.shared.config.limits.http_bytes;
             let why = format!("its response has more than {} (limits.http_bytes)", size(limit));
-            // A stream's error reaches the handler as a text and nothing else.
-            return Poll::Ready(Some(Err(self.call.failed(&why, Error::InternalError(Some(why.clone()))))));
+            return Poll::Ready(Some(Err(self.call.response_too_large(why))));
         };
         self.left = left;
         // Readers may stop at the trailers or the declared length without polling for the end.

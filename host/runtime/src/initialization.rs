@@ -10,8 +10,9 @@
 
 use serde::{Deserialize, Serialize};
 use sprag_core::{ids::Digest, time::Timestamp};
-use wasm_encoder::{ComponentSection as _, ComponentSectionId, CustomSection};
-use wasmparser::{BinaryReader, CustomSectionReader};
+use wasm_encoder::{ComponentSection as _, CustomSection};
+
+use crate::snapshot::binary::custom_section;
 
 pub(crate) const EVENT_TYPE: &str = "$sprag/initialize";
 const SECTION: &str = "sprag:initialization";
@@ -34,9 +35,5 @@ pub fn mark_initialization(component: &mut Vec<u8>, has_deferred_code: bool) {
 
 /// The mark's JSON, if this section of a component holds it.
 pub(crate) fn mark_in(id: u8, section: &[u8]) -> Option<&[u8]> {
-    if id != ComponentSectionId::CoreCustom as u8 {
-        return None;
-    }
-    let custom = CustomSectionReader::new(BinaryReader::new(section, 0)).ok()?;
-    (custom.name() == SECTION).then(|| custom.data())
+    custom_section(SECTION, id, section)
 }

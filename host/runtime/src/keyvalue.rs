@@ -18,6 +18,7 @@ use crate::{
     config::size,
     ends::Stop,
     input::Unavailable,
+    marks::{Change, StagedWrite},
     run_state::RunState,
 };
 
@@ -229,11 +230,12 @@ impl RunState {
             return Err(text);
         }
         self.work.bytes = bytes;
-        match ttl {
-            Some(ttl) => self.work.ttls.insert(key.clone(), ttl),
-            None => self.work.ttls.remove(&key),
-        };
-        self.work.writes.insert(key, value);
+        if !self.work.marks.is_empty() {
+            let ttl = self.work.ttls.get(&key).copied();
+            let earlier = self.work.writes.get(&key).map(|value| StagedWrite { value: value.clone(), ttl });
+            self.work.marks.record(Change::Written { key: key.clone(), earlier });
+        }
+        self.work.set_write(key, Some(StagedWrite { value, ttl }));
         Ok(())
     }
 

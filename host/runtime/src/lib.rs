@@ -16,9 +16,11 @@ mod clock;
 mod component;
 mod config;
 mod convert;
+mod edition;
 mod ends;
 mod engine;
 mod environment;
+mod error_classes;
 pub mod execution_gate;
 mod handler;
 mod headroom;
@@ -29,9 +31,11 @@ mod input;
 mod instances;
 mod keyvalue;
 mod log;
+mod marks;
 mod memo;
 mod random;
 pub mod recording;
+mod refusals;
 pub mod registry;
 mod reply;
 mod run_clock;
@@ -49,6 +53,7 @@ pub use self::{
     component::LoadError,
     config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig},
     convert::body_bytes,
+    edition::{Edition, UnknownEdition},
     engine::{Error, Mode, Runtime},
     environment::Environment,
     handler::{Compile, Handler, Info, query},

@@ -88,6 +88,8 @@ struct Content {
     last_requests: usize,
     has_diverged: bool,
     needs_restart: bool,
+    /// The latest request is new, although an earlier run has sent others that this one has not repeated.
+    has_difference: bool,
     readings: Vec<Duration>,
     next_reading: usize,
     /// How many readings preceded the last request.
@@ -177,6 +179,11 @@ impl Memo {
         content.pending = content.pending.saturating_sub(1);
     }
 
+    /// Whether the request that was just looked up takes the place of a different one.
+    pub(crate) fn take_difference(&self) -> bool {
+        std::mem::take(&mut self.0.lock().has_difference)
+    }
+
     /// Each earlier response is used once, so a run that polls gets the responses in their order.
     pub(crate) async fn look_up(&self, request: Request<WasiBody>) -> Lookup {
         let (parts, mut body) = request.into_parts();
@@ -202,6 +209,7 @@ impl Memo {
             content.needs_restart = true;
             return Lookup::Diverged;
         }
+        content.has_difference = !content.earlier.is_empty();
         let exchange = Exchange::new(head, Arc::clone(&content.budget));
         content.current.push(Arc::clone(&exchange));
         Lookup::New(Box::new(Request::from_parts(parts, exchange.record_request(body))), exchange)

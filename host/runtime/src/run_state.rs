@@ -25,9 +25,11 @@ use crate::{
     http::Http,
     input::{ProgressReporter, RunInput},
     log::Sink,
+    marks::{Marks, StagedWrite},
     memo::Memo,
     random::Generator,
     recording::recorder::Recorder,
+    refusals::Refusals,
     run_clock::RunClock,
     shared::Shared,
     snapshot::{handles::HandleRange, memory::GuestMemory},
@@ -47,6 +49,7 @@ pub(crate) struct RunState {
     pub(crate) sink: Arc<Sink>,
     pub(crate) clock: Arc<RunClock>,
     pub(crate) faults: Faults,
+    pub(crate) refusals: Arc<Refusals>,
     pub(crate) work: Work,
     /// The run has attempted an HTTP request or an SQL statement.
     pub(crate) external: bool,
@@ -120,9 +123,22 @@ pub(crate) struct Work {
     pub(crate) seen: HashMap<String, (Option<Bytes>, Version)>,
     /// Bytes of state held for the run.
     pub(crate) held: usize,
+    pub(crate) marks: Marks,
 }
 
 impl Work {
+    /// `None` forgets the run's write of the key.
+    pub(crate) fn set_write(&mut self, key: String, write: Option<StagedWrite>) {
+        match write.as_ref().and_then(|write| write.ttl) {
+            Some(ttl) => self.ttls.insert(key.clone(), ttl),
+            None => self.ttls.remove(&key),
+        };
+        match write {
+            Some(write) => self.writes.insert(key, write.value),
+            None => self.writes.remove(&key),
+        };
+    }
+
     pub(crate) fn into_unit(self) -> UnitOfWork {
         UnitOfWork {
             outgoing: self.outgoing,
@@ -147,6 +163,7 @@ impl RunState {
         clock: Arc<RunClock>,
         wasi: Option<Box<Wasi>>,
         sink: Arc<Sink>,
+        refusals: Arc<Refusals>,
     ) -> Self {
         let limiter = Limiter::new(&shared.config.limits);
         Self {
@@ -160,6 +177,7 @@ impl RunState {
             sink,
             clock,
             faults: Faults::default(),
+            refusals,
             work: Work::default(),
             wasi,
             snapshot: None,
@@ -182,6 +200,7 @@ impl RunState {
         self.input = input;
         self.clock = clock;
         self.faults = Faults::default();
+        self.refusals.clear();
         self.work = Work::default();
         self.workflow = None;
         self.progress = None;

@@ -6,6 +6,7 @@ use sprag_core::ids::HandlerName;
 
 use crate::{
     config::HandlerConfig,
+    edition::Edition,
     http::Outbound,
     recording::{Redactor, SecretMask},
     workflow::variables::WorkflowVariables,
@@ -17,6 +18,7 @@ const CALL_EXTRA: usize = 2 << 20;
 pub(crate) struct Shared {
     pub(crate) name: HandlerName,
     pub(crate) config: HandlerConfig,
+    pub(crate) edition: Edition,
     pub(crate) imports_wasi: bool,
     pub(crate) inherits_correlation: bool,
     /// Set only if the component imports `http` or `wasi:http`.

@@ -23,10 +23,10 @@ use wasmtime::{Result, bail, ensure};
 
 pub(crate) use self::reset::{RESET, RESET_WASI, START};
 use self::{
-    binary::{WASM_PAGE, constant, memory_type, sections},
+    binary::{WASM_PAGE, constant, custom_section, memory_type, sections},
     reset::CoreModule,
 };
-use crate::initialization::mark_in;
+use crate::{edition, initialization::mark_in};
 
 /// Wasmtime's pool instantiates a component with less data faster than a snapshot engine does.
 pub(crate) const MIN_DATA: usize = 1 << 20;
@@ -212,11 +212,11 @@ fn inspect(component: &[u8]) -> Result<(wasmparser::types::Types, usize)> {
     bail!("the component is truncated")
 }
 
-/// Leaves out the initialisation mark, which differs between builds that share their code.
+/// Leaves out the initialisation mark and the edition, which differ between builds that share their code.
 pub(crate) fn map_modules(component: &[u8], map: impl Fn(&[u8]) -> Result<Cow<'_, [u8]>>) -> Result<Vec<u8>> {
     let mut output = wasm_encoder::Component::new();
     for (id, section) in sections(component)? {
-        if mark_in(id, section).is_some() {
+        if mark_in(id, section).is_some() || custom_section(edition::SECTION, id, section).is_some() {
             continue;
         }
         let data = if id == ComponentSectionId::CoreModule as u8 { map(section)? } else { section.into() };

@@ -21,6 +21,27 @@ pub const EMBEDDED: &str = "embedded";
 type Answer<T, E = SqlError> = wasmtime::Result<Result<T, E>>;
 
 impl Host for RunState {
+    async fn connect(&mut self, _: sql::Address, _: bool) -> Answer<Vec<(String, String)>> {
+        Ok(Ok(Vec::new()))
+    }
+
+    async fn query_driver(
+        &mut self,
+        statement: String,
+        parameters: Vec<sql::DriverParameter>,
+        _: bool,
+    ) -> Answer<sql::TextRows, sql::TextError> {
+        let mode = Mode::Text { parameter_types: parameters.iter().map(|parameter| parameter.type_oid).collect() };
+        let value = |parameter: sql::DriverParameter| match parameter.value {
+            sql::DriverValue::Null => Value::Null,
+            sql::DriverValue::Text(text) => Value::Text(text),
+            sql::DriverValue::Binary(bytes) => Value::Bytes(bytes.into()),
+        };
+        let values = parameters.into_iter().map(value).collect();
+        let result = self.carry_out(EMBEDDED.to_owned(), statement, values, mode).await?;
+        Ok(result.map(to_text_rows).map_err(to_text_error))
+    }
+
     async fn query(&mut self, database: String, statement: String, parameters: Vec<sql::Value>) -> Answer<sql::Rows> {
         let parameters = parameters.into_iter().map(from_guest).collect();
         let result = self.carry_out(database, statement, parameters, Mode::Untyped).await?;

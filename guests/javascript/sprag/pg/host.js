@@ -1,7 +1,7 @@
 // The driver's calls to the host, and their errors.
 
 // @ts-expect-error: the host provides this module.
-import * as sql from "sprag:handler/sql@0.1.5";
+import * as sql from "sprag:handler/sql@0.1.6";
 
 /**
  * @typedef {{ value: string | undefined, typeOid: number }} Parameter

@@ -21,7 +21,10 @@ export function callStub(head, content) {
   if (!TOKEN.test(head.method) || head.method === "CONNECT") throw hostError("HTTP-request-method-invalid");
   if (!/^https?:\/\/[^/@]+\//.test(head.url) || /[ \p{Cc}]/u.test(head.url))
     throw hostError("HTTP-request-URI-invalid");
-  if (run.requests.length >= run.limits.httpRequests) throw hostError("connection-limit-reached");
+  if (run.requests.length >= run.limits.httpRequests) {
+    run.refuse("http-too-much", "limits.http_requests", "the run exceeds limits.httpRequests");
+    throw hostError("connection-limit-reached");
+  }
   const request = Object.assign(new Content(content), head);
   run.requests.push(request);
   const response = run.callStub(() => {
@@ -34,10 +37,17 @@ export function callStub(head, content) {
     if (json !== undefined && !fields.has("content-type")) fields.set("content-type", "application/json");
     return { status, headers: fields, body: toBody(json, body, toInputJson) };
   });
-  if (response === undefined) throw hostError("HTTP-request-denied");
+  if (response === undefined) {
+    const host = head.url.split("/")[2];
+    run.refuse("http-denied", `http:${host}`, `${host}: the test's http stub returned no response`);
+    throw hostError("HTTP-request-denied");
+  }
   if (response instanceof Error) throw hostError("connection-terminated");
   // The SDK reports this code and an oversized response as the same failure.
-  if (response.body && response.body.length > run.limits.httpBytes) throw hostError("connection-limit-reached");
+  if (response.body && response.body.length > run.limits.httpBytes) {
+    run.refuse("http-too-much", "limits.http_bytes", "a response exceeds limits.httpBytes");
+    throw hostError("connection-limit-reached");
+  }
   return response;
 }
 

@@ -1,7 +1,9 @@
 // The host's interfaces, by the names under which the SDK imports them.
 
 import { toJson } from "../arguments.js";
+import { classify } from "./error-classes.js";
 import * as http from "./http.js";
+import * as marks from "./marks.js";
 import * as outgoing from "./outgoing.js";
 import { Run } from "./run.js";
 import * as sql from "./sql.js";
@@ -61,6 +63,10 @@ export const imports = {
     deliveryCount: () => Run.current().message.deliveryCount ?? 1,
     remaining: () => 5000n,
     trace,
+    edition: () => Run.current().edition,
+    /** @type {(name: string, text: string) => void} */
+    refuse: (name, text) => Run.active()?.refuse("refused", name, text),
+    classify,
   },
   "sprag:handler/envelope": { payload: () => undefined, getMetadata },
   "sprag:handler/http": onlyInSteps("send an HTTP request", { send: http.send, stageBody: http.stageBody }),
@@ -68,7 +74,7 @@ export const imports = {
     /** @type {(level: import("./index.js").LogLine["level"], text: string) => unknown} */
     write: (level, text) => Run.active()?.logs.push({ level, text }) ?? console[level](text),
   },
-  "sprag:handler/outgoing": onlyInSteps("publish a message or change a timer", outgoing),
+  "sprag:handler/outgoing": { ...onlyInSteps("publish a message or change a timer", outgoing), ...marks },
   "sprag:handler/sql": onlyInSteps("execute SQL", sql),
   "sprag:handler/state": onlyInSteps("use state", state),
   "sprag:handler/workflow": workflowImport,

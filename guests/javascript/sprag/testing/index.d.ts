@@ -58,6 +58,10 @@ export interface HostOptions {
   call?: (call: Call) => CallResponse | undefined;
   /** Crashes once in every step: drops the result and effects of its first try, replays, and runs it again. */
   crashSteps?: boolean;
+  /** Default: the edition in the package.json that is nearest to the test's file. */
+  edition?: 2026 | 2027;
+  /** As `ignore_refusals` in sprag.toml. */
+  ignoreRefusals?: string[];
 }
 
 /** A snapshot of a workflow. */

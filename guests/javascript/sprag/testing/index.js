@@ -20,6 +20,8 @@ const HOST_OPTIONS = [
   "endpoint",
   "call",
   "crashSteps",
+  "edition",
+  "ignoreRefusals",
 ];
 const MESSAGE_FIELDS = ["messageId", "eventId", "sessionId", "correlationId", "contentType", "subject", "replyTo"];
 const CONTEXT_FIELDS = ["attempt", "deliveryCount", "metadata", "replyToSessionId"];

@@ -2,8 +2,11 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
+import { findEdition } from "./edition.js";
+
 /** @import { Delivery, HostOptions, RunResult, Timer } from "./index.js" */
 /** @import { Turn } from "./workflow-turn.js" */
+/** @typedef {Pick<Run, "published" | "timers" | "writes" | "expiries" | "outputBytes">} Effects */
 
 export const DEFAULT_LIMITS = {
   body: 1 << 20,
@@ -44,6 +47,10 @@ export class Run {
   exceededLimit;
   /** @type {string | undefined} Fails a run that would have succeeded. */
   deniedDestination;
+  /** @type {{ kind: string, text: string } | undefined} The first exceeded limit, or else the first refusal. */
+  refusal;
+  /** @type {Map<number, Effects>} The effects at the start of each open transaction or savepoint. */
+  marks = new Map();
   /** @type {Turn | undefined} Set if this is the run of a workflow's function or of one of its steps. */
   turn;
   /** @type {(eventType: string) => object | undefined} Looks up a workflow in the run's session. */
@@ -59,6 +66,7 @@ export class Run {
   constructor(options, state, message) {
     this.options = options;
     this.limits = { ...DEFAULT_LIMITS, ...options.limits };
+    this.edition = options.edition ?? findEdition();
     this.state = state;
     this.message = message;
   }
@@ -96,6 +104,24 @@ export class Run {
     const text = `a workflow cannot ${action} outside a step; ${advice}`;
     this.turn.problem ??= { kind: "needs-step", text };
     throw new Error(text);
+  }
+
+  /** @type {(kind: string, name: string, text: string) => void} */
+  refuse(kind, name, text) {
+    /** @param {string} pattern */
+    const matches = (pattern) => (pattern.endsWith("*") ? name.startsWith(pattern.slice(0, -1)) : name === pattern);
+    if (this.options.ignoreRefusals?.some(matches)) return;
+    if (!this.refusal || (isLimit(kind) && !isLimit(this.refusal.kind))) this.refusal = { kind, text };
+  }
+
+  /**
+   * The failure that replaces a result with this tag because of a refusal.
+   * @type {(tag: string) => import("./values.js").Variant | undefined}
+   */
+  failureOfRefusal(tag) {
+    if (!this.refusal) return undefined;
+    const hidesLimit = isLimit(this.refusal.kind) && (tag === "failed" || tag === "transient");
+    return this.edition >= 2027 || hidesLimit ? { tag: "failed", val: { ...this.refusal } } : undefined;
   }
 
   /**
@@ -150,6 +176,8 @@ export class Run {
     await new Promise(nextTurn);
     if (this.testErrors.length > 0) throw this.testErrors[0];
     if (this.exceededLimit) return { tag: "failed", val: { kind: "output-limit", text: this.exceededLimit } };
+    const refused = this.failureOfRefusal(result.tag);
+    if (refused) return refused;
     if (this.deniedDestination && ["done", "discard", "handoff"].includes(result.tag)) {
       return { tag: "failed", val: { kind: "component-error", text: this.deniedDestination } };
     }
@@ -157,6 +185,9 @@ export class Run {
     return result;
   }
 }
+
+/** @param {string} kind */
+const isLimit = (kind) => kind.endsWith("-too-much");
 
 // Kept here because a test may mock the timers.
 const nextTurn = setImmediate;

@@ -281,6 +281,8 @@ export class Turn {
 function failureOfStep(run, { tag, val }) {
   const failed = (/** @type {string} */ kind, /** @type {string} */ text) => ({ tag: "failed", val: { kind, text } });
   if (run.exceededLimit) return failed("output-limit", run.exceededLimit);
+  const refused = run.failureOfRefusal(tag === "failed" ? val.tag : tag);
+  if (refused) return refused;
   if (tag === "failed") return val;
   if (run.deniedDestination) return failed("component-error", run.deniedDestination);
   if (val?.body.length > run.limits.body) {

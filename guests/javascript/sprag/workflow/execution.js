@@ -4,7 +4,7 @@
 // code runs during a step, and after `stop` it stays suspended.
 
 // @ts-expect-error: the host provides this module.
-import * as host from "sprag:handler/workflow@0.1.5";
+import * as host from "sprag:handler/workflow@0.1.6";
 
 import { Failure, explicitSuccess, failed, failureOf, log, transient } from "../index.js";
 import { forgetStepNumbers, toJson, toStateJson, trackStepNumbers } from "../json.js";

@@ -103,6 +103,10 @@ class TestHost:
     """The queues and topics that the handler may publish to or call. Default: any."""
     limits: Limits = field(default_factory=Limits)
     endpoint: str = "test"
+    edition: int | None = None
+    """Default: the edition in the pyproject.toml that is nearest to the handler."""
+    ignore_refusals: list[str] = field(default_factory=list)
+    """As in sprag.toml."""
     state: State = field(default_factory=State, init=False)
     """Committed state."""
     timers: list[Timer] = field(default_factory=list, init=False)

@@ -1,12 +1,14 @@
 """The fake of the `outgoing` interface."""
 
 import re
+from copy import copy
+from itertools import count
 
 from componentize_py_types import Err
 from wit_world.imports import outgoing, types
 
 from .. import _plain_value, _time
-from ._run import MAX_MILLIS, Run, current_for
+from ._run import MAX_MILLIS, Run, current, current_for
 from ._values import Published, Timer
 
 # Producers also use these reserved names. The host drops them from a forwarded message instead of rejecting it.
@@ -22,6 +24,8 @@ _CONTROL_TYPE = (
 _CALLER = "$caller"
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _UUID = "(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+_EFFECTS = ("published", "timers", "writes", "expiries", "output_bytes")
+_mark_ids = count(1)
 _MAX_LENGTHS = {"message_id": 512, "session_id": 128, "correlation_id": 128, "content_type": 128}
 
 
@@ -65,6 +69,26 @@ def reply(content: outgoing.Content) -> str:
     published.correlation_id = published.correlation_id or run.message.correlation_id or run.message.message_id
     run.published.append(published)
     return published.message_id
+
+
+def mark() -> int:
+    run = current()
+    id = next(_mark_ids)
+    run.marks[id] = {name: copy(getattr(run, name)) for name in _EFFECTS}
+    return id
+
+
+def roll_back(id: int) -> None:
+    run = current()
+    saved = run.marks.get(id)
+    if saved is None or run.edition < 2027:
+        return
+    vars(run).update({name: copy(value) for name, value in saved.items()})
+    run.marks.update({later: saved for later in run.marks if later > id})
+
+
+def release(id: int) -> None:
+    current().marks.pop(id, None)
 
 
 def set_timer(name: str, delay: int, content: outgoing.Content) -> None:

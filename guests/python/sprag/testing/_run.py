@@ -1,11 +1,14 @@
 """One run of a handler: its input and its uncommitted effects."""
 
 import os
+import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import cache
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from componentize_py_types import Err
@@ -42,6 +45,16 @@ def current_for(action: str) -> "Run":
         run.refusal = run.refusal or text
         raise NeedsStep(text)
     return run
+
+
+@cache
+def find_edition(file: str) -> int:
+    """The edition in the pyproject.toml that is nearest to a handler's file."""
+    for directory in Path(file).resolve().parents:
+        if (manifest := directory / "pyproject.toml").is_file():
+            settings = tomllib.loads(manifest.read_text(encoding="utf-8-sig")).get("tool", {}).get("sprag", {})
+            return int(settings.get("edition", 2026))
+    return 2026
 
 
 @contextmanager
@@ -87,9 +100,24 @@ class Run:
     exceeded_limit: str | None = None
     #: Fails a run that would have succeeded.
     denied_destination: str | None = None
+    #: The kind and text of the first exceeded limit, or else of the first refused effect.
+    refused_effect: tuple[str, str] | None = None
+    #: The effects at the start of each open transaction or savepoint.
+    marks: dict[int, dict[str, Any]] = field(default_factory=dict)
     stub_error: BaseException | None = None
     #: The test's environment variables, which the handler does not see.
     variables: dict[Any, Any] = field(default_factory=dict)
+
+    @property
+    def edition(self) -> int:
+        return self.host.edition or find_edition(getattr(self.host.handler, "__file__", None) or "handler.py")
+
+    def refuse(self, kind: str, name: str, text: str) -> None:
+        for pattern in self.host.ignore_refusals:
+            if name == pattern or (pattern.endswith("*") and name.startswith(pattern[:-1])):
+                return
+        if not self.refused_effect or (_is_limit(kind) and not _is_limit(self.refused_effect[0])):
+            self.refused_effect = (kind, text)
 
     def end_transaction(self, *, commit: bool) -> None:
         if database := self.database:
@@ -131,9 +159,18 @@ class Run:
             return RunResult("failed", kind="needs-step", text=self.refusal)
         if self.exceeded_limit:
             return RunResult("failed", kind="output-limit", text=self.exceeded_limit)
+        if self.refused_effect:
+            kind, text = self.refused_effect
+            hides_limit = _is_limit(kind) and isinstance(returned, types.Failure_Failed | types.Failure_Transient)
+            if self.edition >= 2027 or hides_limit:
+                return RunResult("failed", kind=kind, text=text)
         if self.denied_destination and isinstance(returned, types.Success):
             return RunResult("failed", kind="component-error", text=self.denied_destination)
         return _to_result(returned)
+
+
+def _is_limit(kind: str) -> bool:
+    return kind.endswith("-too-much")
 
 
 def _to_result(returned: Any) -> RunResult:

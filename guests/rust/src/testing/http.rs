@@ -3,6 +3,7 @@
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use super::{TestHost, run::Run};
+use crate::bindings::sprag::handler::context::{ErrorClass, RequestError};
 use crate::http::{Answer, HttpError};
 
 const FORBIDDEN_HEADERS: &[&str] = &[
@@ -82,6 +83,41 @@ impl TestHost {
     }
 }
 
+/// The part of the host's table that applies to a stub's response. The conformance tests compare the two.
+pub fn classify(error: &RequestError) -> ErrorClass {
+    const RETRY_HEADERS: [(&str, &str); 3] =
+        [("x-should-retry", "true"), ("stripe-should-retry", "true"), ("x-ratelimit-remaining", "0")];
+    const THROTTLING: [&str; 5] =
+        ["throttl", "ratelimit", "toomanyrequests", "throughputexceeded", "requestlimitexceeded"];
+    let RequestError::Response(response) = error else { return ErrorClass::Transient(None) };
+    let is_throttling = |code: &str| {
+        let code: String = code.to_ascii_lowercase().chars().filter(char::is_ascii_alphanumeric).collect();
+        THROTTLING.iter().any(|part| code.contains(part))
+    };
+    let asks_for_retry = |(name, value): &(String, String)| {
+        RETRY_HEADERS.contains(&(name, value)) || name == "x-amzn-errortype" && is_throttling(value)
+    };
+    let is_transient = match response.status {
+        ..400 => false,
+        408 | 425 | 429 | 500.. => true,
+        401 | 409 if Run::try_with(|run| run.host.edition).is_some_and(|edition| edition >= 2027) => true,
+        403 if is_throttling(&response.text) => true,
+        _ => response.retry_after.is_some() || response.headers.iter().any(asks_for_retry),
+    };
+    if is_transient { ErrorClass::Transient(response.retry_after) } else { ErrorClass::Failed("http-status".into()) }
+}
+
+/// Records a refusal, which decides the run's result as on the host.
+fn refuse(run: &mut Run, name: &str, error: HttpError) -> HttpError {
+    let matches = |pattern: &String| pattern.strip_suffix('*').map_or(pattern == name, |it| name.starts_with(it));
+    let has_limit = matches!(run.refusal, Some(HttpError::TooMuch(_)));
+    let is_decisive = run.refusal.is_none() || matches!(error, HttpError::TooMuch(_)) && !has_limit;
+    if is_decisive && !run.host.ignore_refusals.iter().any(matches) {
+        run.refusal = Some(error.clone());
+    }
+    error
+}
+
 pub fn send(
     method: String,
     host: &str,
@@ -100,12 +136,16 @@ pub fn send(
     let (stub, max_bytes) = Run::with(|run| {
         run.require_step("HTTP").map_err(HttpError::Denied)?;
         if run.output.requests.len() >= run.host.limits.http_requests {
-            return Err(HttpError::TooMuch(format!("{host}: the run exceeds limits.http_requests")));
+            let error = HttpError::TooMuch(format!("{host}: the run exceeds limits.http_requests"));
+            return Err(refuse(run, "limits.http_requests", error));
         }
         run.output.requests.push(request.clone());
         Ok((run.host.http.clone(), run.host.limits.http_bytes))
     })?;
-    let stub = stub.ok_or_else(|| HttpError::Denied(format!("{host}: the test host has no http stub")))?;
+    let Some(stub) = stub else {
+        let error = HttpError::Denied(format!("{host}: the test host has no http stub"));
+        return Err(Run::with(|run| refuse(run, &format!("http:{host}"), error)));
+    };
     let response = Run::call_stub(|| {
         stub.borrow_mut()(&request).inspect(|response| {
             let is_coding = |(name, value): &(String, Vec<u8>)| name == "content-encoding" && value != b"identity";
@@ -116,7 +156,8 @@ pub fn send(
         })
     })?;
     if response.body.len() > max_bytes {
-        return Err(HttpError::TooMuch(format!("{host}: the response exceeds limits.http_bytes")));
+        let error = HttpError::TooMuch(format!("{host}: the response exceeds limits.http_bytes"));
+        return Err(Run::with(|run| refuse(run, "limits.http_bytes", error)));
     }
     Ok(Answer::new(host, response.status, response.headers, response.body))
 }

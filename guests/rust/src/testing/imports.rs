@@ -24,6 +24,8 @@ pub(crate) mod config {
 pub(crate) mod context {
     use super::Run;
     use crate::context::TraceContext;
+    #[cfg(feature = "http")]
+    pub use crate::testing::http::classify;
 
     pub fn endpoint() -> String {
         Run::with(|run| run.host.endpoint.clone())

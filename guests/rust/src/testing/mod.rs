@@ -103,6 +103,16 @@ use crate::{Failure, Handler, Message, Metadata, Property, Success};
 /// The longest time to live or timer delay.
 const MAX_MILLIS: u64 = 3650 * 86_400_000;
 
+/// Reads the lines that `sprag new` writes, because a TOML parser would be a dependency of every handler.
+fn declared_edition() -> Option<u32> {
+    let directory = std::path::PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?);
+    let manifest = std::fs::read_to_string(directory.join("Cargo.toml")).ok()?;
+    let (_, rest) = manifest.split_once("[package.metadata.sprag]")?;
+    let mut table = rest.lines().map(str::trim).take_while(|line| !line.starts_with('['));
+    let (_, value) = table.find_map(|line| line.strip_prefix("edition")?.split_once('='))?;
+    value.split('#').next()?.trim().trim_matches(['"', '\'']).parse().ok()
+}
+
 /// Runs a handler on the test's thread. A test can change the fields between deliveries.
 #[derive(Clone)]
 pub struct TestHost {
@@ -117,6 +127,10 @@ pub struct TestHost {
     pub destinations: Option<Vec<String>>,
     pub limits: Limits,
     pub endpoint: String,
+    /// Default: the edition in the `Cargo.toml` of the package under test.
+    pub edition: u32,
+    /// As in `sprag.toml`.
+    pub ignore_refusals: Vec<String>,
     pub attempt: u32,
     /// The value of [`context::delivery_count`](crate::context::delivery_count) in plain handlers.
     pub delivery_count: u32,
@@ -166,6 +180,8 @@ impl TestHost {
                 http_bytes: 4 << 20,
             },
             endpoint: "test".to_owned(),
+            edition: declared_edition().unwrap_or(2026),
+            ignore_refusals: Vec::new(),
             attempt: 1,
             delivery_count: 1,
             crash_in_steps: false,

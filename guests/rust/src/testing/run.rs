@@ -26,6 +26,11 @@ pub(super) struct Run {
     pub exceeded_limit: Option<String>,
     /// Fails a run that would have succeeded.
     pub denied_destination: Option<String>,
+    /// The first exceeded limit, or else the first refusal.
+    #[cfg(feature = "http")]
+    pub refusal: Option<crate::http::HttpError>,
+    /// A limit or a refusal has replaced the handler's result.
+    pub is_refused: bool,
     /// Set if a workflow's function runs.
     pub replay: Option<Replay>,
     in_stub: bool,
@@ -44,6 +49,9 @@ impl Run {
             write_sizes: Default::default(),
             exceeded_limit: None,
             denied_destination: None,
+            #[cfg(feature = "http")]
+            refusal: None,
+            is_refused: false,
             replay,
             in_stub: false,
         }));
@@ -67,6 +75,15 @@ impl Run {
                 Err(Failure::failed("trap", text.unwrap_or("the handler panicked")))
             }
         };
+        run.is_refused = run.exceeded_limit.is_some();
+        #[cfg(feature = "http")]
+        if let Some(refusal) = run.refusal.as_ref().filter(|_| !run.is_refused) {
+            let has_failed = matches!(run.output.result, Err(Failure::Failed(_) | Failure::Transient(_)));
+            if run.host.edition >= 2027 || has_failed && matches!(refusal, crate::http::HttpError::TooMuch(_)) {
+                run.output.result = Err(crate::errors::ToFailure::to_failure(refusal));
+                run.is_refused = true;
+            }
+        }
         if let Some(replay) = &run.replay {
             run.output.result = replay.conclude(run.output.result.clone());
         }

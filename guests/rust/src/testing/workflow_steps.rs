@@ -99,7 +99,7 @@ impl TestHost {
         let (run, replay) = self.run_function(index, directive, number, output);
         let result = match (run.output.result.clone(), replay.step_result) {
             (Err(failure), _) if !replay.is_in_step => return Err(failure),
-            (Err(failure), _) if run.exceeded_limit.is_some() => Err(failure),
+            (Err(failure), _) if run.is_refused => Err(failure),
             // A panic.
             (Err(failure), _) => Err(Failure::transient(Error::Failure(failure).to_string())),
             (Ok(_), Some(StepResult::Failed(failure))) => Err(failure),

@@ -38,6 +38,13 @@ pub(crate) struct HandlerSection {
     /// PEM files with additional CA certificates for the handler's HTTPS requests.
     #[schemars(example = ["ca.pem"])]
     ca_files: Vec<PathBuf>,
+    /// Refusals that the handler may catch without failing its run, by the name in their error. A `*` at the end
+    /// matches any rest (docs/handlers/editions.md).
+    #[schemars(example = ["socket:statsd:8125"])]
+    ignore_refusals: Vec<String>,
+    /// Allow a POST, PUT, PATCH or DELETE after a SQL write. A repeated run can then send other generated ids.
+    #[schemars(extend("default" = false))]
+    allow_requests_after_writes: bool,
     /// Resource limits per run.
     #[serde(with = "LimitKeys")]
     #[schemars(example = json!({ "time": "5s", "memory": "64MiB" }))]
@@ -112,7 +119,7 @@ struct FolderSection {
 
 impl HandlerSection {
     pub(crate) fn resolve(self, node: &Node<'_>, name: &str, config: &Config) -> HandlerConfig {
-        let Self { mut grant, limits, .. } = self;
+        let Self { mut grant, limits, ignore_refusals, allow_requests_after_writes, .. } = self;
         for (item, grant) in node.get("grant").items().iter().zip(&grant) {
             check_grant(item, grant, name, config);
         }
@@ -142,6 +149,8 @@ impl HandlerSection {
             secret_keys,
             env,
             secret_variables,
+            ignore_refusals,
+            allow_requests_after_writes,
             limits,
             isolation,
             folders,

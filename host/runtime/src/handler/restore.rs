@@ -16,6 +16,7 @@ use crate::{
     input::{RunInput, nothing},
     instances::Live,
     log::Sink,
+    refusals::Refusals,
     run_clock::RunClock,
     run_state::{RunState, SnapshotInstance},
     snapshot::{Data, RESET, RESET_WASI, START, faults::PageFaults, handles::HandleRange, memory::GuestMemory},
@@ -79,7 +80,8 @@ impl Handler {
             // Dropping the old context closes the run's streams and aborts its tasks. A task that is still being
             // polled on another thread keeps the old sink, so it cannot write to the next message's log.
             state.sink = Sink::new(self.name().clone(), self.shared.mask.clone(), NO_INPUT.clone(), 0);
-            state.wasi = Some(Box::new(self.wasi(&state.sink)?));
+            state.refusals = Refusals::new(self.shared.clone(), state.sink.clone());
+            state.wasi = Some(Box::new(self.wasi(&state.sink, &state.refusals)?));
             // Each handle refers to a resource of its own, and both tables reuse free slots before they grow.
             handles = HandleRange(resources + 1);
         }

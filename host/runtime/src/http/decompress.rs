@@ -44,6 +44,9 @@ impl Call {
             let decode = move || coding::decode(&codings?, encoded, limit);
             let cause = match tokio::task::spawn_blocking(decode).await {
                 Ok(Ok(data)) => return Ok(((!data.is_empty()).then(|| Frame::data(data.into())), trailers)),
+                Ok(Err(error @ coding::CodingError::TooLarge(_))) => {
+                    return Err(self.response_too_large(error.to_string()));
+                }
                 Ok(Err(error)) => error.to_string(),
                 Err(error) => format!("its response could not be decompressed: {error}"),
             };

@@ -40,6 +40,7 @@ impl RunState {
         if !only_reads {
             self.forbid_in_query("send an HTTP request other than GET or HEAD")?;
         }
+        self.require_no_refusal()?;
         self.require_current_reads()?;
         self.warn_if_store_is_held();
         self.suspend_sql();

@@ -28,7 +28,7 @@ impl Call {
         let HttpResponse { status, headers, body } = environment.http(&HttpRequest { body: sent, ..head })?;
         if body.0.len() > limits.http_bytes {
             let why = format!("the response has more than {} (limits.http_bytes)", size(limits.http_bytes));
-            return Err(self.failed(&why, Error::InternalError(Some(why.clone()))));
+            return Err(self.response_too_large(why));
         }
         let mut response = Response::builder().status(status);
         for (name, value) in headers {

@@ -1,6 +1,7 @@
 //! Parts of WebAssembly's binary format.
 
-use wasmparser::{BinaryReader, Operator};
+use wasm_encoder::ComponentSectionId;
+use wasmparser::{BinaryReader, CustomSectionReader, Operator};
 use wasmtime::{Result, ensure};
 
 pub(super) const WASM_PAGE: usize = 64 << 10;
@@ -22,6 +23,15 @@ pub(crate) fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>> {
         sections.push((id, reader.read_bytes(size as usize)?));
     }
     Ok(sections)
+}
+
+/// The contents of a component's section, if it is a custom one of this name.
+pub(crate) fn custom_section<'a>(name: &str, id: u8, section: &'a [u8]) -> Option<&'a [u8]> {
+    if id != ComponentSectionId::CoreCustom as u8 {
+        return None;
+    }
+    let custom = CustomSectionReader::new(BinaryReader::new(section, 0)).ok()?;
+    (custom.name() == name).then(|| custom.data())
 }
 
 /// The only operator of a constant expression.

@@ -32,7 +32,8 @@ impl RunState {
         if matches!(came, Came::TimedOut) {
             self.note_timeout();
         }
-        let is_deliberate = matches!(came, Came::Answered(_)) && self.faults.transaction.is_none();
+        let is_decided = matches!(came, Came::Answered(_)) || self.refusals.fails_run();
+        let is_deliberate = is_decided && self.faults.transaction.is_none();
         let mut end = ends::name(came, self);
         if let Some(failure) = http_failure {
             failure.explain(&mut end);
@@ -58,7 +59,7 @@ impl RunState {
             }
             End::Transient { text, retry_after } => StepResult::Error { text, retry_after },
             // Another try would repeat the step's requests, and exceed the limit again.
-            End::Failed { failure, .. } if is_deliberate || failure.kind == kind::OUTPUT_LIMIT => {
+            End::Failed { failure, .. } if is_deliberate || kind::LIMITS.contains(&&*failure.kind) => {
                 StepResult::Failed(Problem { data, ..failure.into() })
             }
             End::Failed { failure, retry_after } => {

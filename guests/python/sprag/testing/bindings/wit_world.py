@@ -53,12 +53,16 @@ _add_variant(_types, "Success", "Discard Handoff", empty="Done")
 _add_variant(_types, "Failure", "Transient Failed DeadLetter")
 
 _add_interface("config", "_context", "get all")
-_add_interface(
+_context = _add_interface(
     "context",
     "_context",
-    "endpoint handler attempt delivery_count remaining trace",
+    "endpoint handler attempt delivery_count remaining trace edition refuse",
     TraceContext="traceparent tracestate",
+    ErrorResponse="status retry_after headers codes text is_retryable is_from_library",
 )
+_context.classify = partial(_call, "_error_classes", "classify")
+_add_variant(_context, "RequestError", "NoResponse Response")
+_add_variant(_context, "ErrorClass", "Transient Failed")
 Level = Enum("Level", "DEBUG INFO WARN ERROR", start=0)
 _add_interface("log", "_context", "write").Level = Level
 _add_interface(
@@ -71,7 +75,7 @@ _add_interface(
 _outgoing = _add_interface(
     "outgoing",
     "_outgoing",
-    "publish schedule publish_request reply set_timer cancel_timer",
+    "publish schedule publish_request reply set_timer cancel_timer mark roll_back release",
     ReplyAddress="entity session_id",
     Content="event_type correlation_id content_type properties body",
     OutgoingMessage="entity event_type message_id session_id correlation_id content_type properties body",
@@ -114,7 +118,9 @@ _add_variant(_state, "StateError", "Invalid", empty="Unavailable")
 _sql = _add_interface(
     "sql",
     "_sql",
-    "query execute query_typed query_text",
+    "query execute query_typed query_text connect query_driver",
+    Address="host port database",
+    DriverParameter="value type_oid",
     TextParameter="value type_oid",
     Column="name type_oid type_modifier",
     TextRows="columns rows affected",
@@ -124,6 +130,7 @@ _sql = _add_interface(
     Failure="code constraint text",
 )
 _add_variant(_sql, "Scalar", "Boolean Integer Float Text Bytes Decimal Timestamp Uuid Json Date", empty="Null")
+_add_variant(_sql, "DriverValue", "Text Binary", empty="Null")
 _add_variant(_sql, "TypedValue", "Scalar Array")
 _add_variant(_sql, "Value", "Boolean Integer Float Text Bytes Decimal Timestamp Uuid Json", empty="Null")
 _add_variant(_sql, "SqlError", "Refused Failed TooMuch Over")

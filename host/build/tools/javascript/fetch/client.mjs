@@ -14,7 +14,8 @@
  *   Undefined at its end.
  * @property {() => void} close
  *
- * @typedef {{ kind?: string, text: string }} HttpFailure Transient if it has no kind.
+ * @typedef {{ code: string, detail?: string, kind?: string, text: string }} HttpFailure The host classifies its
+ *   wasi:http code. SDKs up to 0.5.0 read `kind`, which a transient one lacks.
  */
 
 const MAX_REDIRECTS = 20;
@@ -76,7 +77,7 @@ export const reasonPhrase = (status) => REASON_PHRASES[status] ?? "";
 
 /**
  * The result that `sprag.http` gives for the same error. Texts are stored, so they name the host but not the path.
- * @type {(url: URL, code: string, detail?: string) => HttpFailure}
+ * @type {(url: URL, code: string, detail?: string) => { kind?: string, text: string }}
  */
 function describeFailure(url, code, detail) {
   const text = `${url.host}: ${detail ?? code}`;
@@ -462,7 +463,7 @@ export class FetchClient {
    * @param {string} message
    */
   #networkError(url, { payload: { tag }, detail }, message) {
-    const failure = describeFailure(url, tag, detail);
+    const failure = { code: tag, detail, ...describeFailure(url, tag, detail) };
     const cause = Object.assign(new Error(failure.text), { code: NODE_CODES[tag] ?? tag });
     const error = new TypeError(message, { cause });
     this.#failures ??= new Map();
@@ -481,7 +482,9 @@ export class FetchClient {
     if (thrown) return failures.get(thrown);
     // Libraries with a timeout abort or abandon the request, and throw an error of their own.
     const waiting = this.#unanswered.at(-1);
-    if (waiting && errors.some(isTimeout)) return { text: `${waiting.host}: the request timed out` };
+    if (waiting && errors.some(isTimeout)) {
+      return { code: "connection-read-timeout", text: `${waiting.host}: the request timed out` };
+    }
     // Others keep only the message, or replace the error with one that is named after the problem.
     const mentionsFailure = errors.some((inner) =>
       /fetch failed|network ?error|connection ?error/i.test(`${inner?.constructor?.name} ${inner?.message}`),

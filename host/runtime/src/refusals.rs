@@ -1,0 +1,155 @@
+//! The effects that a run has asked for and was refused, for want of an API, a grant or room under a limit.
+//!
+//! Jobs often catch their providers' errors, and would catch a refusal too. It therefore decides the run's result.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use sprag_core::{
+    outcome::{clip, kind},
+    run::End,
+};
+use wasmtime::component::{Linker, Resource};
+use wasmtime_wasi::p2::bindings::sockets::{
+    ip_name_lookup::ResolveAddressStream,
+    network::{ErrorCode, IpAddressFamily, Network},
+    tcp::TcpSocket,
+    udp::UdpSocket,
+};
+
+use crate::{
+    edition::Edition,
+    log::{Level, Sink},
+    run_state::RunState,
+    shared::Shared,
+};
+
+pub(crate) struct Refusal {
+    /// The kind of the run's failure.
+    pub(crate) kind: &'static str,
+    /// What `ignore_refusals` calls it.
+    pub(crate) name: String,
+    /// Includes the remedy.
+    pub(crate) text: String,
+}
+
+impl Refusal {
+    fn is_limit(&self) -> bool {
+        kind::LIMITS.contains(&self.kind)
+    }
+}
+
+/// Shared by an instance and its requests in flight.
+pub(crate) struct Refusals {
+    shared: Arc<Shared>,
+    sink: Arc<Sink>,
+    /// The first limit, or else the first refusal.
+    decisive: Mutex<Option<Refusal>>,
+}
+
+impl Refusals {
+    pub(crate) fn new(shared: Arc<Shared>, sink: Arc<Sink>) -> Arc<Self> {
+        Arc::new(Self { shared, sink, decisive: Mutex::default() })
+    }
+
+    pub(crate) fn clear(&self) {
+        self.decisive.lock().take();
+    }
+
+    pub(crate) fn add(&self, refusal: Refusal) {
+        if self.shared.config.ignore_refusals.iter().any(|pattern| matches(pattern, &refusal.name)) {
+            self.sink.line(Level::Debug, &refusal.text);
+            return;
+        }
+        let warning = match self.shared.edition {
+            Edition::E2026 => format!("{}. In edition 2027, the run fails even if it catches this error", refusal.text),
+            Edition::E2027 => refusal.text.clone(),
+        };
+        self.sink.line(Level::Warn, &warning);
+        let mut decisive = self.decisive.lock();
+        if decisive.as_ref().is_none_or(|earlier| refusal.is_limit() && !earlier.is_limit()) {
+            *decisive = Some(refusal);
+        }
+    }
+
+    /// Whether the run is going to fail, whatever it returns.
+    pub(crate) fn fails_run(&self) -> bool {
+        self.shared.edition >= Edition::E2027 && self.decisive.lock().is_some()
+    }
+
+    /// The result of a run that would otherwise end as `own`.
+    pub(crate) fn conclude(&self, own: End) -> End {
+        let Some(refusal) = self.decisive.lock().take() else { return own };
+        let reported = match &own {
+            End::Failed { failure, .. } => Some(failure.text.as_str()),
+            End::Transient { text, .. } => Some(text.as_str()),
+            End::Done | End::Discard { .. } | End::Handoff { .. } | End::DeadLetter { .. } => None,
+        };
+        let Refusal { kind, name, text } = &refusal;
+        let mut text = text.clone();
+        if self.shared.edition >= Edition::E2027 {
+            let handler = &self.shared.name;
+            text =
+                format!("{text}. If the handler can do without it: [handler.{handler}] ignore_refusals = [{name:?}]");
+        } else if !refusal.is_limit() || reported.is_none() {
+            // An error that wraps a limit must not hide it, or the run would be repeated.
+            return own;
+        }
+        if let Some(reported) = reported.filter(|reported| !reported.contains(&refusal.text)) {
+            text = format!("{text}; the handler reported: {reported}");
+        }
+        let text = self.shared.mask.as_ref().map_or_else(|| text.clone(), |mask| mask.apply(&text));
+        End::failed(kind, clip(&text))
+    }
+}
+
+/// A pattern is a name, or the start of names followed by `*`.
+fn matches(pattern: &str, name: &str) -> bool {
+    pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start))
+}
+
+impl RunState {
+    /// Records an effect that the component or WASI cannot perform.
+    pub(crate) fn refuse_effect(&self, name: &str, text: &str) -> wasmtime::Result<()> {
+        // Top-level code probes for features, and has no run to fail.
+        if self.input.attempt > 0 || self.workflow.is_some() {
+            self.refusals.add(Refusal {
+                kind: kind::REFUSED,
+                name: clip(name),
+                text: clip(text.trim_end_matches('.')),
+            });
+        }
+        // A workflow's function has no result that the refusal could replace.
+        if self.function().is_some() { self.require_no_refusal() } else { Ok(()) }
+    }
+
+    /// Stops a run that is going to fail, so that it has no further effects.
+    pub(crate) fn require_no_refusal(&self) -> wasmtime::Result<()> {
+        wasmtime::ensure!(!self.refusals.fails_run(), "the run was stopped after the refusal");
+        Ok(())
+    }
+}
+
+/// Some toolchains import sockets whether or not they use them, so they are linked, and each use is refused.
+pub(crate) fn refuse_sockets(linker: &mut Linker<RunState>) -> wasmtime::Result<()> {
+    type Refused<T> = wasmtime::Result<(Result<Resource<T>, ErrorCode>,)>;
+    fn refuse<T>(state: &RunState) -> Refused<T> {
+        let text = "a handler has no sockets; use the SDK's HTTP client, SQL, state or published messages";
+        state.refuse_effect("socket", text)?;
+        Ok((Err(ErrorCode::AccessDenied),))
+    }
+    // The versions must be those that `wasmtime-wasi` links.
+    linker.allow_shadowing(true);
+    linker
+        .instance("wasi:sockets/tcp-create-socket@0.2.12")?
+        .func_wrap("create-tcp-socket", |store, _: (IpAddressFamily,)| refuse::<TcpSocket>(store.data()))?;
+    linker
+        .instance("wasi:sockets/udp-create-socket@0.2.12")?
+        .func_wrap("create-udp-socket", |store, _: (IpAddressFamily,)| refuse::<UdpSocket>(store.data()))?;
+    linker
+        .instance("wasi:sockets/ip-name-lookup@0.2.12")?
+        .func_wrap("resolve-addresses", |store, _: (Resource<Network>, String)| {
+            refuse::<ResolveAddressStream>(store.data())
+        })?;
+    Ok(())
+}
