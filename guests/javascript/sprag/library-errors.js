@@ -66,7 +66,7 @@ const withoutUrls = (text) => text.replace(/\b[a-z][\w+.-]*:\/\/(?:[^\s/]*@)?([^
 export function describeError(error) {
   const text = `${error.name}: ${error.message}`;
   const root = withCauses(error).findLast((link) => link instanceof Error);
-  return text.includes(root.message) ? text : `${text}; caused by ${root.name}: ${withoutUrls(root.message)}`;
+  return text.includes(root.message) ? text : `${text}\ncaused by: ${withoutUrls(root.message)}`;
 }
 
 /** @type {(error: any) => ErrorResponse | undefined} */
