@@ -6,13 +6,19 @@ import { readFileSync } from "node:fs";
 import * as handler from "../conformance/javascript/handler.js";
 import { TestHost } from "../javascript/sprag/testing/index.js";
 
+function respond(request) {
+  const [route, code, header, body] = request.url.split("/").slice(3);
+  if (route === "status") return { status: Number(code), headers: [header.split(":")], body };
+  return route.startsWith("length") ? { json: request.body.length } : new Error("closed");
+}
+
 const recorded = JSON.parse(readFileSync(process.env.CASES, "utf8"));
 for (const [body, expected] of recorded.cases) {
   const host = new TestHost(handler, {
     config: { currency: "EUR", limits: { max: 3 } },
     destinations: ["out", "reports"],
     limits: { outgoingBytes: recorded.outgoing_bytes },
-    http: (request) => (request.url.includes("/length") ? { json: request.body.length } : new Error("closed")),
+    http: respond,
   });
   host.state.set("seed/a", "1").set("seed/b", "2");
   const run = await host.deliver("Conformance", {

@@ -7,6 +7,14 @@ from pathlib import Path
 import handler
 from sprag.testing import Limits, Response, TestHost
 
+
+def respond(request):
+    match request.url.split("/")[3:]:
+        case ["status", code, header, body]:
+            return Response(status=int(code), headers=dict([header.split(":")]), body=body)
+    return Response(json=len(request.body)) if "/length" in request.url else ConnectionError()
+
+
 recorded = json.loads(Path(os.environ["CASES"]).read_bytes())
 for body, expected in recorded["cases"]:
     host = TestHost(
@@ -14,7 +22,7 @@ for body, expected in recorded["cases"]:
         config={"currency": "EUR", "limits": {"max": 3}},
         destinations=["out", "reports"],
         limits=Limits(outgoing_bytes=recorded["outgoing_bytes"]),
-        http=lambda request: Response(json=len(request.body)) if "/length" in request.url else ConnectionError(),
+        http=respond,
     )
     host.state.update({"seed/a": b"1", "seed/b": b"2"})
     run = host.deliver(

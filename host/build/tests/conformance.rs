@@ -496,6 +496,10 @@ fn answer_to(request: &str) -> Option<String> {
         "/json" => ("200 OK", r#"{"a": [1, null]}"#.to_owned()),
         "/busy" => ("503 Busy\r\nRetry-After: 7", String::new()),
         "/gone" => ("410 Gone", String::new()),
+        other if other.starts_with("/status/") => {
+            let [_, _, code, header, body] = other.split('/').collect::<Vec<_>>()[..] else { return None };
+            return Some(format!("HTTP/1.1 {code} Status\r\nConnection: close\r\n{header}\r\n\r\n{body}"));
+        }
         _ => return None,
     };
     Some(format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{text}", text.len()))

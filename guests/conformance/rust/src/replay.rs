@@ -14,9 +14,13 @@ fn recorded_runs_have_the_same_effects() {
         host.config = [("currency".into(), "EUR".into()), ("limits".into(), r#"{"max":3}"#.into())].into();
         host.destinations = Some(vec!["out".into(), "reports".into()]);
         host.limits.outgoing_bytes = recorded["outgoing_bytes"].as_u64().unwrap() as usize;
-        host.http(|request| match request.url.contains("/length") {
-            true => Ok(Response::new(200).json(&request.body.len())),
-            false => Err(HttpError::Failed("closed".into())),
+        host.http(|request| match Vec::from_iter(request.url.split('/').skip(3))[..] {
+            ["status", code, header, body] => {
+                let (name, value) = header.split_once(':').unwrap();
+                Ok(Response::new(code.parse().unwrap()).header(name, value).body(body))
+            }
+            [path] if path.starts_with("length") => Ok(Response::new(200).json(&request.body.len())),
+            _ => Err(HttpError::Failed("closed".into())),
         });
         host.state.set_json("seed/a", &1);
         host.state.set_json("seed/b", &2);

@@ -1,6 +1,8 @@
 //! A handler that makes requests over HTTP: through the SDK, and past it where a well-behaved handler would not go. The first word of the body says what
 //! to do, the rest of it with what.
 
+mod script;
+
 use std::mem::forget;
 use std::time::Duration;
 
@@ -49,6 +51,7 @@ impl Guest for Http {
                 let answer = http::get(rest).send()?;
                 say(format!("{} {}", answer.status, String::from_utf8_lossy(&answer.body)))
             }
+            "script" => script::run(rest),
             "success" => say(http::get(rest).send()?.success()?.json::<String>()?),
             // Shows the values of the named headers, and the body.
             "text" | "head" | "encoded" => {

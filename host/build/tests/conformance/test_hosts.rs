@@ -130,6 +130,23 @@ fn http_steps(server: SocketAddr) -> Vec<Vec<Json>> {
     ]
 }
 
+/// The server and the stubs answer `/status/CODE/HEADER/BODY` as it says.
+fn status_steps(server: SocketAddr) -> Vec<Vec<Json>> {
+    let plain = [302, 400, 401, 403, 404, 408, 409, 425, 429, 500, 503].map(|status| format!("{status}/x:y/"));
+    let marked = [
+        "403/retry-after:7/",
+        "403/x-ratelimit-remaining:0/",
+        "403/x-ratelimit-remaining:1/",
+        "400/x-should-retry:true/",
+        "400/stripe-should-retry:true/",
+        "400/x-amzn-errortype:ThrottlingException/",
+        "403/x:y/rateLimitExceeded",
+        "400/x:y/rateLimitExceeded",
+    ];
+    let step = |path| vec![json!({ "op": "http-json", "url": format!("http://{server}/status/{path}") })];
+    plain.into_iter().chain(marked.map(str::to_owned)).map(step).collect()
+}
+
 fn result_commands() -> Vec<Json> {
     let mut commands = vec![json!({ "end": { "as": "failed", "kind": " ", "text": "t" } })];
     for result in ["done", "discard", "handoff", "transient", "failed", "dead-letter"] {
@@ -156,7 +173,8 @@ mod builds {
         let limits = Limits { outgoing_bytes: OUTGOING_BYTES, ..Limits::default() };
         let guest =
             crate::conformance::load("rust", Some(server), HandlerConfig { limits, ..HandlerConfig::default() });
-        let steps = [state_steps(), publish_steps(), messaging_steps(), http_steps(server)].into_iter().flatten();
+        let steps = [state_steps(), publish_steps(), messaging_steps(), http_steps(server), status_steps(server)];
+        let steps = steps.into_iter().flatten();
         let commands = steps.map(|steps| json!({ "steps": steps, "report": "reports" })).chain(result_commands());
         let cases = commands.map(|command| {
             let mut input = guest.input(command.clone());

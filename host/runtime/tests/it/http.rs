@@ -118,6 +118,8 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, got: &Mutex<Vec<
         "gone" => "HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n".to_owned(),
         "to" => format!("HTTP/1.1 307 Elsewhere\r\nLocation: http://{rest}/text\r\nContent-Length: 5\r\n\r\nthere"),
         "bytes" => format!("HTTP/1.1 200 OK\r\n\r\n{}", "x".repeat(rest.parse().ok()?)),
+        // CODE/HEADER/BODY
+        "status" => format!("HTTP/1.1 {}", rest.replacen('/', " Status\r\n", 1).replacen('/', "\r\n\r\n", 1)),
         "half" => "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhalf".to_owned(),
         "nonsense" => "what?\r\n\r\n".to_owned(),
         "never" => String::new(),

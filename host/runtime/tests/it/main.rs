@@ -4,6 +4,7 @@
 
 mod cache;
 mod capabilities;
+mod editions;
 mod ends;
 mod fake_network;
 mod http;

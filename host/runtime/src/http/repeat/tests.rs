@@ -66,6 +66,7 @@ async fn a_changed_request_is_sent_only_after_a_restart_with_a_new_seed() {
         fixture.post(&run, &format!("{time:?}")).await.unwrap();
         assert_eq!(fixture.post(&run, text).await.is_err(), diverges);
         assert_eq!(fixture.memos.take_divergence(), diverges);
+        assert_eq!(run.take_difference(), number == 3, "only this run sends a changed request");
     }
     assert_eq!(fixture.sent.get(), 3, "the request with the time is sent once");
 }

@@ -31,6 +31,20 @@ pub(super) const RUNS: Group = Group {
             advice: "Send less, or raise the limit that the error names, such as `limits.outgoing` or `limits.body`.",
         },
         Kind {
+            name: "refused",
+            meaning: "The handler tried to do I/O through an API that the sandbox lacks, such as a socket, or called \
+                      into an unavailable package. In edition 2027, catching that error does not save the run.",
+            advice: "Use the alternative that the error names. If the handler can do without the effect, list its \
+                     name in `ignore_refusals`.",
+        },
+        Kind {
+            name: "request-after-write",
+            meaning: "The handler tried to send a request with an unsafe method after a SQL write. The request was \
+                      not sent, because a repeated run could send it with other generated values.",
+            advice: "Send the request first, use two steps of a workflow, or publish a message whose handler sends \
+                     it. `allow_requests_after_writes` accepts the risk.",
+        },
+        Kind {
             name: "trap",
             meaning: "The component crashed. Causes include a Rust panic, an invalid memory access and an exit of the \
                       program.",

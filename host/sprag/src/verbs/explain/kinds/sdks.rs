@@ -93,7 +93,8 @@ pub(super) const SQL: Group = Group {
         },
         Kind {
             name: "sql-too-much",
-            meaning: "A statement returned more than `limits.sql_rows` or `limits.sql_bytes` allow.",
+            meaning: "A statement returned more than `limits.sql_rows` or `limits.sql_bytes` allow. The run is not \
+                      retried automatically.",
             advice: "Select fewer rows or columns, or raise the limit.",
         },
         Kind {
@@ -123,8 +124,8 @@ pub(super) const HTTP: Group = Group {
     kinds: &[
         Kind {
             name: "http-status",
-            meaning: "A response has a status that a retry is unlikely to change. The statuses 408, 425, 429 and 5xx \
-                      are transient instead.",
+            meaning: "A response has a status that a retry is unlikely to change. Statuses such as 429 and 5xx are \
+                      transient instead.",
             advice: "Correct the request or its credentials, or handle the status in the handler.",
         },
         Kind {
@@ -144,7 +145,7 @@ pub(super) const HTTP: Group = Group {
         },
         Kind {
             name: "http-too-much",
-            meaning: "A run exceeded `limits.http_requests` or `limits.http_bytes`.",
+            meaning: "A run exceeded `limits.http_requests` or `limits.http_bytes`. It is not retried automatically.",
             advice: "Make fewer or smaller requests, or raise the limit.",
         },
         Kind {
