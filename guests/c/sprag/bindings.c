@@ -6,131 +6,155 @@
 // The memory of a run is freed all at once: `sprag.c`.
 #define free(memory) (void)(memory)
 
-// Imported Functions from `sprag:handler/state@0.1.5`
+// Imported Functions from `sprag:handler/state@0.1.6`
 
-__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("get")))
+__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("get")))
 extern void __wasm_import_sprag_handler_state_get(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("set")))
+__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("set")))
 extern void __wasm_import_sprag_handler_state_set(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("set-with-ttl")))
+__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("set-with-ttl")))
 extern void __wasm_import_sprag_handler_state_set_with_ttl(uint8_t *, size_t, uint8_t *, size_t, int64_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("delete")))
+__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("delete")))
 extern void __wasm_import_sprag_handler_state_delete(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("compare-and-set")))
+__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("compare-and-set")))
 extern void __wasm_import_sprag_handler_state_compare_and_set(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.5"), __import_name__("scan")))
+__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("scan")))
 extern void __wasm_import_sprag_handler_state_scan(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *);
 
-// Imported Functions from `sprag:handler/sql@0.1.5`
+// Imported Functions from `sprag:handler/sql@0.1.6`
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.5"), __import_name__("query")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("query")))
 extern void __wasm_import_sprag_handler_sql_query(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.5"), __import_name__("execute")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("execute")))
 extern void __wasm_import_sprag_handler_sql_execute(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.5"), __import_name__("query-typed")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("query-typed")))
 extern void __wasm_import_sprag_handler_sql_query_typed(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.5"), __import_name__("query-text")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("query-text")))
 extern void __wasm_import_sprag_handler_sql_query_text(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `sprag:handler/config@0.1.5`
+__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("connect")))
+extern void __wasm_import_sprag_handler_sql_connect(int32_t, uint8_t *, size_t, int32_t, int32_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/config@0.1.5"), __import_name__("get")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("query-driver")))
+extern void __wasm_import_sprag_handler_sql_query_driver(uint8_t *, size_t, uint8_t *, size_t, int32_t, uint8_t *);
+
+// Imported Functions from `sprag:handler/config@0.1.6`
+
+__attribute__((__import_module__("sprag:handler/config@0.1.6"), __import_name__("get")))
 extern void __wasm_import_sprag_handler_config_get(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/config@0.1.5"), __import_name__("all")))
+__attribute__((__import_module__("sprag:handler/config@0.1.6"), __import_name__("all")))
 extern void __wasm_import_sprag_handler_config_all(uint8_t *);
 
-// Imported Functions from `sprag:handler/context@0.1.5`
+// Imported Functions from `sprag:handler/context@0.1.6`
 
-__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("endpoint")))
+__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("endpoint")))
 extern void __wasm_import_sprag_handler_context_endpoint(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("handler")))
+__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("handler")))
 extern void __wasm_import_sprag_handler_context_handler(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("attempt")))
+__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("attempt")))
 extern int32_t __wasm_import_sprag_handler_context_attempt(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("delivery-count")))
+__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("delivery-count")))
 extern int32_t __wasm_import_sprag_handler_context_delivery_count(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("remaining")))
+__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("remaining")))
 extern int64_t __wasm_import_sprag_handler_context_remaining(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.5"), __import_name__("trace")))
+__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("trace")))
 extern void __wasm_import_sprag_handler_context_trace(uint8_t *);
 
-// Imported Functions from `sprag:handler/envelope@0.1.5`
+__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("edition")))
+extern int32_t __wasm_import_sprag_handler_context_edition(void);
 
-__attribute__((__import_module__("sprag:handler/envelope@0.1.5"), __import_name__("payload")))
+__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("refuse")))
+extern void __wasm_import_sprag_handler_context_refuse(uint8_t *, size_t, uint8_t *, size_t);
+
+__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("classify")))
+extern void __wasm_import_sprag_handler_context_classify(int32_t, uint8_t *, size_t, int64_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, int32_t, int32_t, uint8_t *);
+
+// Imported Functions from `sprag:handler/envelope@0.1.6`
+
+__attribute__((__import_module__("sprag:handler/envelope@0.1.6"), __import_name__("payload")))
 extern void __wasm_import_sprag_handler_envelope_payload(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/envelope@0.1.5"), __import_name__("get-metadata")))
+__attribute__((__import_module__("sprag:handler/envelope@0.1.6"), __import_name__("get-metadata")))
 extern void __wasm_import_sprag_handler_envelope_get_metadata(uint8_t *);
 
-// Imported Functions from `sprag:handler/log@0.1.5`
+// Imported Functions from `sprag:handler/log@0.1.6`
 
-__attribute__((__import_module__("sprag:handler/log@0.1.5"), __import_name__("write")))
+__attribute__((__import_module__("sprag:handler/log@0.1.6"), __import_name__("write")))
 extern void __wasm_import_sprag_handler_log_write(int32_t, uint8_t *, size_t);
 
-// Imported Functions from `sprag:handler/outgoing@0.1.5`
+// Imported Functions from `sprag:handler/outgoing@0.1.6`
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("publish")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("publish")))
 extern void __wasm_import_sprag_handler_outgoing_publish(uint8_t *, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("schedule")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("schedule")))
 extern void __wasm_import_sprag_handler_outgoing_schedule(uint8_t *, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("publish-request")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("publish-request")))
 extern void __wasm_import_sprag_handler_outgoing_publish_request(uint8_t *, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("reply")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("reply")))
 extern void __wasm_import_sprag_handler_outgoing_reply(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("set-timer")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("set-timer")))
 extern void __wasm_import_sprag_handler_outgoing_set_timer(uint8_t *, size_t, int64_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.5"), __import_name__("cancel-timer")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("cancel-timer")))
 extern void __wasm_import_sprag_handler_outgoing_cancel_timer(uint8_t *, size_t, uint8_t *);
 
-// Imported Functions from `sprag:handler/workflow@0.1.5`
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("mark")))
+extern int32_t __wasm_import_sprag_handler_outgoing_mark(void);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("declare")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("roll-back")))
+extern void __wasm_import_sprag_handler_outgoing_roll_back(int32_t);
+
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("release")))
+extern void __wasm_import_sprag_handler_outgoing_release(int32_t);
+
+// Imported Functions from `sprag:handler/workflow@0.1.6`
+
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("declare")))
 extern void __wasm_import_sprag_handler_workflow_declare(uint8_t *, size_t, uint8_t *, size_t);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("next")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("next")))
 extern void __wasm_import_sprag_handler_workflow_next(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("report")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("report")))
 extern void __wasm_import_sprag_handler_workflow_report(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("describe-error")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("describe-error")))
 extern void __wasm_import_sprag_handler_workflow_describe_error(int32_t, uint8_t *, size_t, int32_t, int32_t);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("error-data")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("error-data")))
 extern void __wasm_import_sprag_handler_workflow_error_data(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("get-preview")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("get-preview")))
 extern void __wasm_import_sprag_handler_workflow_get_preview(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("end-step")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("end-step")))
 extern void __wasm_import_sprag_handler_workflow_end_step(int32_t, int32_t, uint8_t *, uint8_t *, uint8_t *, int64_t, size_t, int64_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("get-progress")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("get-progress")))
 extern void __wasm_import_sprag_handler_workflow_get_progress(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("report-progress")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("report-progress")))
 extern void __wasm_import_sprag_handler_workflow_report_progress(int32_t, uint8_t *, size_t, uint8_t *, size_t);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.5"), __import_name__("get-step-progress")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("get-step-progress")))
 extern void __wasm_import_sprag_handler_workflow_get_step_progress(uint8_t *, size_t, uint8_t *);
 
 // Exported Functions from `bindings`
@@ -795,6 +819,177 @@ bool sprag_handler_sql_query_text(bindings_string_t *database, bindings_string_t
   }
 }
 
+bool sprag_handler_sql_connect(sprag_handler_sql_address_t *address, bool is_only, bindings_list_tuple2_string_string_t *ret, sprag_handler_sql_sql_error_t *err) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(9*sizeof(void*))];
+  int32_t option;
+  uint8_t * option1;
+  size_t option2;
+  if (((*address).host).is_some) {
+    const bindings_string_t *payload0 = &((*address).host).val;
+    option = 1;
+    option1 = (uint8_t *) (*payload0).ptr;
+    option2 = (*payload0).len;
+  } else {
+    option = 0;
+    option1 = 0;
+    option2 = 0;
+  }
+  int32_t option5;
+  int32_t option6;
+  if (((*address).port).is_some) {
+    const uint16_t *payload4 = &((*address).port).val;
+    option5 = 1;
+    option6 = (int32_t) (*payload4);
+  } else {
+    option5 = 0;
+    option6 = 0;
+  }
+  int32_t option9;
+  uint8_t * option10;
+  size_t option11;
+  if (((*address).database).is_some) {
+    const bindings_string_t *payload8 = &((*address).database).val;
+    option9 = 1;
+    option10 = (uint8_t *) (*payload8).ptr;
+    option11 = (*payload8).len;
+  } else {
+    option9 = 0;
+    option10 = 0;
+    option11 = 0;
+  }
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_sprag_handler_sql_connect(option, option1, option2, option5, option6, option9, option10, option11, is_only, ptr);
+  sprag_handler_sql_result_list_tuple2_string_string_sql_error_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      result.val.ok = (bindings_list_tuple2_string_string_t) { (bindings_tuple2_string_string_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) };
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      sprag_handler_sql_sql_error_t variant;
+      variant.tag = (int32_t) *((uint8_t*) (ptr + sizeof(void*)));
+      switch ((int32_t) variant.tag) {
+        case 0: {
+          variant.val.refused = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+        case 1: {
+          bindings_option_string_t option12;
+          switch ((int32_t) *((uint8_t*) (ptr + (4*sizeof(void*))))) {
+            case 0: {
+              option12.is_some = false;
+              break;
+            }
+            case 1: {
+              option12.is_some = true;
+              option12.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (5*sizeof(void*))))), (*((size_t*) (ptr + (6*sizeof(void*))))) };
+              break;
+            }
+          }
+          variant.val.failed = (sprag_handler_sql_failure_t) {
+            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) },
+            (bindings_option_string_t) option12,
+            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (7*sizeof(void*))))), (*((size_t*) (ptr + (8*sizeof(void*))))) },
+          };
+          break;
+        }
+        case 2: {
+          variant.val.too_much = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+        case 3: {
+          variant.val.over = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (2*sizeof(void*))))), (*((size_t*) (ptr + (3*sizeof(void*))))) };
+          break;
+        }
+      }
+
+      result.val.err = variant;
+      break;
+    }
+  }
+  if (!result.is_err) {
+    *ret = result.val.ok;
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
+bool sprag_handler_sql_query_driver(bindings_string_t *statement, sprag_handler_sql_list_driver_parameter_t *parameters, bool in_transaction, sprag_handler_sql_text_rows_t *ret, sprag_handler_sql_text_error_t *err) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[(8+10*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_sprag_handler_sql_query_driver((uint8_t *) (*statement).ptr, (*statement).len, (uint8_t *) (*parameters).ptr, (*parameters).len, in_transaction, ptr);
+  sprag_handler_sql_result_text_rows_text_error_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      result.val.ok = (sprag_handler_sql_text_rows_t) {
+        (sprag_handler_sql_list_column_t) (sprag_handler_sql_list_column_t) { (sprag_handler_sql_column_t*)(*((uint8_t **) (ptr + 8))), (*((size_t*) (ptr + (8+1*sizeof(void*))))) },
+        (bindings_list_list_option_string_t) (bindings_list_list_option_string_t) { (bindings_list_option_string_t*)(*((uint8_t **) (ptr + (8+2*sizeof(void*))))), (*((size_t*) (ptr + (8+3*sizeof(void*))))) },
+        (uint64_t) (uint64_t) (*((int64_t*) (ptr + (8+4*sizeof(void*))))),
+      };
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      sprag_handler_sql_sql_error_t variant;
+      variant.tag = (int32_t) *((uint8_t*) (ptr + 8));
+      switch ((int32_t) variant.tag) {
+        case 0: {
+          variant.val.refused = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (8+1*sizeof(void*))))), (*((size_t*) (ptr + (8+2*sizeof(void*))))) };
+          break;
+        }
+        case 1: {
+          bindings_option_string_t option2;
+          switch ((int32_t) *((uint8_t*) (ptr + (8+3*sizeof(void*))))) {
+            case 0: {
+              option2.is_some = false;
+              break;
+            }
+            case 1: {
+              option2.is_some = true;
+              option2.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (8+4*sizeof(void*))))), (*((size_t*) (ptr + (8+5*sizeof(void*))))) };
+              break;
+            }
+          }
+          variant.val.failed = (sprag_handler_sql_failure_t) {
+            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (8+1*sizeof(void*))))), (*((size_t*) (ptr + (8+2*sizeof(void*))))) },
+            (bindings_option_string_t) option2,
+            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (8+6*sizeof(void*))))), (*((size_t*) (ptr + (8+7*sizeof(void*))))) },
+          };
+          break;
+        }
+        case 2: {
+          variant.val.too_much = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (8+1*sizeof(void*))))), (*((size_t*) (ptr + (8+2*sizeof(void*))))) };
+          break;
+        }
+        case 3: {
+          variant.val.over = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (8+1*sizeof(void*))))), (*((size_t*) (ptr + (8+2*sizeof(void*))))) };
+          break;
+        }
+      }
+
+      result.val.err = (sprag_handler_sql_text_error_t) {
+        (sprag_handler_sql_sql_error_t) variant,
+        (bindings_list_tuple2_string_string_t) (bindings_list_tuple2_string_string_t) { (bindings_tuple2_string_string_t*)(*((uint8_t **) (ptr + (8+8*sizeof(void*))))), (*((size_t*) (ptr + (8+9*sizeof(void*))))) },
+      };
+      break;
+    }
+  }
+  if (!result.is_err) {
+    *ret = result.val.ok;
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
 bool sprag_handler_config_get(bindings_string_t *key, bindings_string_t *ret) {
   __attribute__((__aligned__(sizeof(void*))))
   uint8_t ret_area[(3*sizeof(void*))];
@@ -890,6 +1085,116 @@ bool sprag_handler_context_trace(sprag_handler_context_trace_context_t *ret) {
   }
   *ret = option0.val;
   return option0.is_some;
+}
+
+uint32_t sprag_handler_context_edition(void) {
+  int32_t ret = __wasm_import_sprag_handler_context_edition();
+  return (uint32_t) (ret);
+}
+
+void sprag_handler_context_refuse(bindings_string_t *name, bindings_string_t *text) {
+  __wasm_import_sprag_handler_context_refuse((uint8_t *) (*name).ptr, (*name).len, (uint8_t *) (*text).ptr, (*text).len);
+}
+
+void sprag_handler_context_classify(sprag_handler_context_request_error_t *error, sprag_handler_context_error_class_t *ret) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[24];
+  int32_t variant;
+  uint8_t * variant9;
+  size_t variant10;
+  int64_t variant11;
+  uint8_t * variant12;
+  size_t variant13;
+  uint8_t * variant14;
+  size_t variant15;
+  uint8_t * variant16;
+  size_t variant17;
+  int32_t variant18;
+  int32_t variant19;
+  switch ((int32_t) (*error).tag) {
+    case 0: {
+      const bindings_tuple2_string_option_string_t *payload = &(*error).val.no_response;
+      int32_t option;
+      uint8_t * option2;
+      size_t option3;
+      if (((*payload).f1).is_some) {
+        const bindings_string_t *payload1 = &((*payload).f1).val;
+        option = 1;
+        option2 = (uint8_t *) (*payload1).ptr;
+        option3 = (*payload1).len;
+      } else {
+        option = 0;
+        option2 = 0;
+        option3 = 0;
+      }
+      variant = 0;
+      variant9 = (uint8_t *) ((*payload).f0).ptr;
+      variant10 = ((*payload).f0).len;
+      variant11 = (int64_t) option;
+      variant12 = option2;
+      variant13 = option3;
+      variant14 = 0;
+      variant15 = 0;
+      variant16 = 0;
+      variant17 = 0;
+      variant18 = 0;
+      variant19 = 0;
+      break;
+    }
+    case 1: {
+      const sprag_handler_context_error_response_t *payload4 = &(*error).val.response;
+      int32_t option7;
+      int64_t option8;
+      if (((*payload4).retry_after).is_some) {
+        const uint64_t *payload6 = &((*payload4).retry_after).val;
+        option7 = 1;
+        option8 = (int64_t) (*payload6);
+      } else {
+        option7 = 0;
+        option8 = 0;
+      }
+      variant = 1;
+      variant9 = (uint8_t *) (int32_t) ((*payload4).status);
+      variant10 = option7;
+      variant11 = option8;
+      variant12 = (uint8_t *) ((*payload4).headers).ptr;
+      variant13 = ((*payload4).headers).len;
+      variant14 = (uint8_t *) ((*payload4).codes).ptr;
+      variant15 = ((*payload4).codes).len;
+      variant16 = (uint8_t *) ((*payload4).text).ptr;
+      variant17 = ((*payload4).text).len;
+      variant18 = (*payload4).is_retryable;
+      variant19 = (*payload4).is_from_library;
+      break;
+    }
+  }
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_sprag_handler_context_classify(variant, variant9, variant10, variant11, variant12, variant13, variant14, variant15, variant16, variant17, variant18, variant19, ptr);
+  sprag_handler_context_error_class_t variant21;
+  variant21.tag = (int32_t) *((uint8_t*) (ptr + 0));
+  switch ((int32_t) variant21.tag) {
+    case 0: {
+      bindings_option_u64_t option20;
+      switch ((int32_t) *((uint8_t*) (ptr + 8))) {
+        case 0: {
+          option20.is_some = false;
+          break;
+        }
+        case 1: {
+          option20.is_some = true;
+          option20.val = (uint64_t) (*((int64_t*) (ptr + 16)));
+          break;
+        }
+      }
+      variant21.val.transient = option20;
+      break;
+    }
+    case 1: {
+      variant21.val.failed = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 8))), (*((size_t*) (ptr + (8+1*sizeof(void*))))) };
+      break;
+    }
+  }
+  *ret = variant21;
 }
 
 bool sprag_handler_envelope_payload(bindings_list_u8_t *ret) {
@@ -1413,6 +1718,19 @@ bool sprag_handler_outgoing_cancel_timer(bindings_string_t *name, sprag_handler_
     *err = result.val.err;
     return 0;
   }
+}
+
+uint32_t sprag_handler_outgoing_mark(void) {
+  int32_t ret = __wasm_import_sprag_handler_outgoing_mark();
+  return (uint32_t) (ret);
+}
+
+void sprag_handler_outgoing_roll_back(uint32_t mark) {
+  __wasm_import_sprag_handler_outgoing_roll_back((int32_t) (mark));
+}
+
+void sprag_handler_outgoing_release(uint32_t mark) {
+  __wasm_import_sprag_handler_outgoing_release((int32_t) (mark));
 }
 
 void sprag_handler_workflow_declare(bindings_string_t *event_type, bindings_list_string_t *receives) {
@@ -2562,14 +2880,14 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 7e7dd425995b2bfa2bae08a562f01bafb5087261e9b92f375a195b2fcc12a0d8
+// The component's type, of the contract with the SHA-256 20431280829e153adaa387ffda441ed2c26ca4209eb3c588dc917540b8e1d330
 
 void __component_type_object_force_link_bindings(void) {}
 
 __asm__(
   ".section \".custom_section.component-type:bindings\",\"\",@\n"
   ".byte 0,97,115,109,13,0,1,0,0,25,22,119,105,116,45,99,111,109,112,111,110,101,110,116,45,101,110,99,111,100,105,110\n"
-  ".byte 103,4,0,7,171,37,1,65,2,1,65,32,1,66,24,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
+  ".byte 103,4,0,7,217,41,1,65,2,1,65,32,1,66,24,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
   ".byte 0,4,0,5,101,110,116,114,121,3,0,1,1,113,2,7,105,110,118,97,108,105,100,1,115,0,11,117,110,97,118,97\n"
   ".byte 105,108,97,98,108,101,0,0,4,0,11,115,116,97,116,101,45,101,114,114,111,114,3,0,3,1,107,0,1,106,1,5\n"
   ".byte 1,4,1,64,1,3,107,101,121,115,0,6,4,0,3,103,101,116,1,7,1,106,0,1,4,1,64,2,3,107,101,121\n"
@@ -2579,7 +2897,7 @@ __asm__(
   ".byte 101,99,116,101,100,5,5,118,97,108,117,101,5,0,12,4,0,15,99,111,109,112,97,114,101,45,97,110,100,45,115,101\n"
   ".byte 116,1,13,1,107,115,1,112,2,1,106,1,15,1,4,1,64,3,6,112,114,101,102,105,120,115,5,97,102,116,101,114\n"
   ".byte 14,5,108,105,109,105,116,121,0,16,4,0,4,115,99,97,110,1,17,3,0,25,115,112,114,97,103,58,104,97,110,100\n"
-  ".byte 108,101,114,47,115,116,97,116,101,64,48,46,49,46,53,5,0,1,66,48,1,112,125,1,113,10,4,110,117,108,108,0\n"
+  ".byte 108,101,114,47,115,116,97,116,101,64,48,46,49,46,54,5,0,1,66,61,1,112,125,1,113,10,4,110,117,108,108,0\n"
   ".byte 0,7,98,111,111,108,101,97,110,1,127,0,7,105,110,116,101,103,101,114,1,120,0,5,102,108,111,97,116,1,117,0\n"
   ".byte 4,116,101,120,116,1,115,0,5,98,121,116,101,115,1,0,0,7,100,101,99,105,109,97,108,1,115,0,9,116,105,109\n"
   ".byte 101,115,116,97,109,112,1,120,0,4,117,117,105,100,1,115,0,4,106,115,111,110,1,115,0,4,0,5,118,97,108,117\n"
@@ -2599,126 +2917,143 @@ __asm__(
   ".byte 101,45,109,111,100,105,102,105,101,114,122,4,0,6,99,111,108,117,109,110,3,0,24,1,112,25,1,112,8,1,112,27\n"
   ".byte 1,114,3,7,99,111,108,117,109,110,115,26,4,114,111,119,115,28,8,97,102,102,101,99,116,101,100,119,4,0,9,116\n"
   ".byte 101,120,116,45,114,111,119,115,3,0,29,1,111,2,115,115,1,112,31,1,114,2,5,101,114,114,111,114,12,6,102,105\n"
-  ".byte 101,108,100,115,32,4,0,10,116,101,120,116,45,101,114,114,111,114,3,0,33,1,106,1,7,1,12,1,64,3,8,100\n"
-  ".byte 97,116,97,98,97,115,101,115,9,115,116,97,116,101,109,101,110,116,115,10,112,97,114,97,109,101,116,101,114,115,4,0\n"
-  ".byte 35,4,0,5,113,117,101,114,121,1,36,1,106,1,119,1,12,1,64,3,8,100,97,116,97,98,97,115,101,115,9,115\n"
-  ".byte 116,97,116,101,109,101,110,116,115,10,112,97,114,97,109,101,116,101,114,115,4,0,37,4,0,7,101,120,101,99,117,116\n"
-  ".byte 101,1,38,1,106,1,21,1,12,1,64,3,8,100,97,116,97,98,97,115,101,115,9,115,116,97,116,101,109,101,110,116\n"
-  ".byte 115,10,112,97,114,97,109,101,116,101,114,115,18,0,39,4,0,11,113,117,101,114,121,45,116,121,112,101,100,1,40,1\n"
-  ".byte 112,23,1,106,1,30,1,34,1,64,3,8,100,97,116,97,98,97,115,101,115,9,115,116,97,116,101,109,101,110,116,115\n"
-  ".byte 10,112,97,114,97,109,101,116,101,114,115,41,0,42,4,0,10,113,117,101,114,121,45,116,101,120,116,1,43,3,0,23\n"
-  ".byte 115,112,114,97,103,58,104,97,110,100,108,101,114,47,115,113,108,64,48,46,49,46,53,5,1,1,66,7,1,107,115,1\n"
-  ".byte 64,1,3,107,101,121,115,0,0,4,0,3,103,101,116,1,1,1,111,2,115,115,1,112,2,1,64,0,0,3,4,0\n"
-  ".byte 3,97,108,108,1,4,3,0,26,115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,102,105,103,64,48,46\n"
-  ".byte 49,46,53,5,2,1,66,14,1,107,115,1,114,2,11,116,114,97,99,101,112,97,114,101,110,116,115,10,116,114,97,99\n"
-  ".byte 101,115,116,97,116,101,0,4,0,13,116,114,97,99,101,45,99,111,110,116,101,120,116,3,0,1,1,64,0,0,115,4\n"
-  ".byte 0,8,101,110,100,112,111,105,110,116,1,3,4,0,7,104,97,110,100,108,101,114,1,3,1,64,0,0,121,4,0,7\n"
-  ".byte 97,116,116,101,109,112,116,1,4,4,0,14,100,101,108,105,118,101,114,121,45,99,111,117,110,116,1,4,1,64,0,0\n"
-  ".byte 119,4,0,9,114,101,109,97,105,110,105,110,103,1,5,1,107,2,1,64,0,0,6,4,0,5,116,114,97,99,101,1\n"
-  ".byte 7,3,0,27,115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,116,101,120,116,64,48,46,49,46,53,5\n"
-  ".byte 3,1,66,28,1,112,125,1,113,9,4,110,117,108,108,0,0,7,98,111,111,108,101,97,110,1,127,0,7,105,110,116\n"
-  ".byte 101,103,101,114,1,120,0,8,117,110,115,105,103,110,101,100,1,119,0,5,102,108,111,97,116,1,117,0,4,116,101,120\n"
-  ".byte 116,1,115,0,5,98,121,116,101,115,1,0,0,9,116,105,109,101,115,116,97,109,112,1,120,0,4,117,117,105,100,1\n"
-  ".byte 115,0,4,0,14,112,114,111,112,101,114,116,121,45,118,97,108,117,101,3,0,1,1,114,2,4,110,97,109,101,115,5\n"
-  ".byte 118,97,108,117,101,2,4,0,8,112,114,111,112,101,114,116,121,3,0,3,1,112,119,1,113,4,4,110,111,110,101,0\n"
-  ".byte 0,4,100,97,116,97,0,0,8,115,101,99,116,105,111,110,115,1,5,0,5,118,97,108,117,101,0,0,4,0,9,98\n"
-  ".byte 111,100,121,45,107,105,110,100,3,0,6,1,107,115,1,112,4,1,114,12,10,109,101,115,115,97,103,101,45,105,100,8\n"
-  ".byte 8,101,118,101,110,116,45,105,100,115,10,101,118,101,110,116,45,116,121,112,101,115,10,115,101,115,115,105,111,110,45,105\n"
-  ".byte 100,8,14,99,111,114,114,101,108,97,116,105,111,110,45,105,100,8,12,99,111,110,116,101,110,116,45,116,121,112,101,8\n"
-  ".byte 7,115,117,98,106,101,99,116,8,8,114,101,112,108,121,45,116,111,8,11,101,110,113,117,101,117,101,100,45,97,116,119\n"
-  ".byte 10,112,114,111,112,101,114,116,105,101,115,9,4,98,111,100,121,0,9,98,111,100,121,45,107,105,110,100,7,4,0,7\n"
-  ".byte 109,101,115,115,97,103,101,3,0,10,1,112,115,1,114,1,11,101,118,101,110,116,45,116,121,112,101,115,12,4,0,12\n"
-  ".byte 104,97,110,100,108,101,114,45,105,110,102,111,3,0,13,1,107,119,1,114,3,6,114,101,97,115,111,110,115,11,101,120\n"
-  ".byte 116,101,114,110,97,108,45,105,100,8,11,101,120,112,101,99,116,101,100,45,98,121,15,4,0,7,104,97,110,100,111,102\n"
-  ".byte 102,3,0,16,1,113,3,4,100,111,110,101,0,0,7,100,105,115,99,97,114,100,1,115,0,7,104,97,110,100,111,102\n"
-  ".byte 102,1,17,0,4,0,7,115,117,99,99,101,115,115,3,0,18,1,114,2,4,116,101,120,116,115,11,114,101,116,114,121\n"
-  ".byte 45,97,102,116,101,114,15,4,0,9,116,114,97,110,115,105,101,110,116,3,0,20,1,114,3,4,107,105,110,100,115,4\n"
-  ".byte 116,101,120,116,115,11,114,101,116,114,121,45,97,102,116,101,114,15,4,0,6,102,97,105,108,101,100,3,0,22,1,114\n"
-  ".byte 2,6,114,101,97,115,111,110,115,4,116,101,120,116,115,4,0,11,100,101,97,100,45,108,101,116,116,101,114,3,0,24\n"
-  ".byte 1,113,3,9,116,114,97,110,115,105,101,110,116,1,21,0,6,102,97,105,108,101,100,1,23,0,11,100,101,97,100,45\n"
-  ".byte 108,101,116,116,101,114,1,25,0,4,0,7,102,97,105,108,117,114,101,3,0,26,3,0,25,115,112,114,97,103,58,104\n"
-  ".byte 97,110,100,108,101,114,47,116,121,112,101,115,64,48,46,49,46,53,5,4,2,3,0,4,8,112,114,111,112,101,114,116\n"
-  ".byte 121,1,66,13,2,3,2,1,5,4,0,8,112,114,111,112,101,114,116,121,3,0,0,1,112,115,1,107,115,1,112,1\n"
-  ".byte 1,114,8,6,102,111,114,109,97,116,115,11,101,118,101,110,116,45,116,121,112,101,115,2,16,100,101,100,117,112,108,105\n"
-  ".byte 99,97,116,105,111,110,45,105,100,3,20,112,97,121,108,111,97,100,45,99,111,110,116,101,110,116,45,116,121,112,101,3\n"
-  ".byte 10,97,116,116,114,105,98,117,116,101,115,4,17,115,121,115,116,101,109,45,112,114,111,112,101,114,116,105,101,115,4,11\n"
-  ".byte 97,110,110,111,116,97,116,105,111,110,115,4,6,102,111,111,116,101,114,4,4,0,8,109,101,116,97,100,97,116,97,3\n"
-  ".byte 0,5,1,112,125,1,107,7,1,64,0,0,8,4,0,7,112,97,121,108,111,97,100,1,9,1,64,0,0,6,4,0\n"
-  ".byte 12,103,101,116,45,109,101,116,97,100,97,116,97,1,10,3,0,28,115,112,114,97,103,58,104,97,110,100,108,101,114,47\n"
-  ".byte 101,110,118,101,108,111,112,101,64,48,46,49,46,53,5,6,1,66,4,1,109,4,5,100,101,98,117,103,4,105,110,102\n"
-  ".byte 111,4,119,97,114,110,5,101,114,114,111,114,4,0,5,108,101,118,101,108,3,0,0,1,64,2,5,108,101,118,101,108\n"
-  ".byte 1,4,116,101,120,116,115,1,0,4,0,5,119,114,105,116,101,1,2,3,0,23,115,112,114,97,103,58,104,97,110,100\n"
-  ".byte 108,101,114,47,108,111,103,64,48,46,49,46,53,5,7,1,66,28,2,3,2,1,5,4,0,8,112,114,111,112,101,114\n"
-  ".byte 116,121,3,0,0,1,107,115,1,112,1,1,112,125,1,114,8,6,101,110,116,105,116,121,115,10,101,118,101,110,116,45\n"
-  ".byte 116,121,112,101,115,10,109,101,115,115,97,103,101,45,105,100,2,10,115,101,115,115,105,111,110,45,105,100,2,14,99,111\n"
-  ".byte 114,114,101,108,97,116,105,111,110,45,105,100,2,12,99,111,110,116,101,110,116,45,116,121,112,101,2,10,112,114,111,112\n"
-  ".byte 101,114,116,105,101,115,3,4,98,111,100,121,4,4,0,16,111,117,116,103,111,105,110,103,45,109,101,115,115,97,103,101\n"
-  ".byte 3,0,5,1,114,5,10,101,118,101,110,116,45,116,121,112,101,115,14,99,111,114,114,101,108,97,116,105,111,110,45,105\n"
-  ".byte 100,2,12,99,111,110,116,101,110,116,45,116,121,112,101,2,10,112,114,111,112,101,114,116,105,101,115,3,4,98,111,100\n"
-  ".byte 121,4,4,0,7,99,111,110,116,101,110,116,3,0,7,1,113,3,11,110,111,116,45,97,108,108,111,119,101,100,1,115\n"
-  ".byte 0,7,105,110,118,97,108,105,100,1,115,0,8,116,111,111,45,109,117,99,104,1,115,0,4,0,13,112,117,98,108,105\n"
-  ".byte 115,104,45,101,114,114,111,114,3,0,9,1,114,2,6,101,110,116,105,116,121,115,10,115,101,115,115,105,111,110,45,105\n"
-  ".byte 100,2,4,0,13,114,101,112,108,121,45,97,100,100,114,101,115,115,3,0,11,1,106,1,115,1,10,1,64,1,7,109\n"
-  ".byte 101,115,115,97,103,101,6,0,13,4,0,7,112,117,98,108,105,115,104,1,14,1,64,2,7,109,101,115,115,97,103,101\n"
-  ".byte 6,2,97,116,119,0,13,4,0,8,115,99,104,101,100,117,108,101,1,15,1,107,119,1,64,3,7,109,101,115,115,97\n"
-  ".byte 103,101,6,8,114,101,112,108,121,45,116,111,12,2,97,116,16,0,13,4,0,15,112,117,98,108,105,115,104,45,114,101\n"
-  ".byte 113,117,101,115,116,1,17,1,64,1,7,99,111,110,116,101,110,116,8,0,13,4,0,5,114,101,112,108,121,1,18,1\n"
-  ".byte 106,0,1,10,1,64,3,4,110,97,109,101,115,5,100,101,108,97,121,119,7,99,111,110,116,101,110,116,8,0,19,4\n"
-  ".byte 0,9,115,101,116,45,116,105,109,101,114,1,20,1,64,1,4,110,97,109,101,115,0,19,4,0,12,99,97,110,99,101\n"
-  ".byte 108,45,116,105,109,101,114,1,21,3,0,28,115,112,114,97,103,58,104,97,110,100,108,101,114,47,111,117,116,103,111,105\n"
-  ".byte 110,103,64,48,46,49,46,53,5,8,2,3,0,4,7,109,101,115,115,97,103,101,2,3,0,4,7,102,97,105,108,117\n"
-  ".byte 114,101,1,66,87,2,3,2,1,9,4,0,7,109,101,115,115,97,103,101,3,0,0,2,3,2,1,10,4,0,7,102\n"
-  ".byte 97,105,108,117,114,101,3,0,2,1,107,115,1,112,125,1,114,2,12,99,111,110,116,101,110,116,45,116,121,112,101,4\n"
-  ".byte 4,98,111,100,121,5,4,0,8,100,111,99,117,109,101,110,116,3,0,6,1,107,119,1,114,3,4,110,97,109,101,115\n"
-  ".byte 13,103,105,118,101,45,117,112,45,97,102,116,101,114,8,11,99,97,110,99,101,108,108,97,98,108,101,127,4,0,4,115\n"
-  ".byte 116,101,112,3,0,9,1,112,115,1,114,2,11,101,118,101,110,116,45,116,121,112,101,115,11,7,116,105,109,101,111,117\n"
-  ".byte 116,8,4,0,7,114,101,99,101,105,118,101,3,0,12,1,107,7,1,114,5,6,101,110,116,105,116,121,115,10,101,118\n"
-  ".byte 101,110,116,45,116,121,112,101,115,10,115,101,115,115,105,111,110,45,105,100,4,5,105,110,112,117,116,14,11,99,97,110\n"
-  ".byte 99,101,108,108,97,98,108,101,127,4,0,4,99,97,108,108,3,0,15,1,113,4,4,115,116,101,112,1,10,0,5,115\n"
-  ".byte 108,101,101,112,1,119,0,7,114,101,99,101,105,118,101,1,13,0,4,99,97,108,108,1,16,0,4,0,9,111,112,101\n"
-  ".byte 114,97,116,105,111,110,3,0,17,1,114,2,2,105,100,121,9,111,112,101,114,97,116,105,111,110,18,4,0,7,111,112\n"
-  ".byte 101,110,105,110,103,3,0,19,1,113,4,8,114,101,116,117,114,110,101,100,1,14,0,9,100,105,115,99,97,114,100,101\n"
-  ".byte 100,1,115,0,9,99,97,110,99,101,108,108,101,100,0,0,9,114,101,115,116,97,114,116,101,100,1,14,0,4,0,6\n"
-  ".byte 101,110,100,105,110,103,3,0,21,1,113,4,4,111,112,101,110,1,20,0,7,97,98,97,110,100,111,110,1,121,0,10\n"
-  ".byte 115,101,116,45,115,116,97,116,117,115,1,14,0,3,101,110,100,1,22,0,4,0,7,99,111,109,109,97,110,100,3,0\n"
-  ".byte 23,1,107,5,1,114,2,7,109,101,115,115,97,103,101,1,7,112,97,121,108,111,97,100,25,4,0,6,115,105,103,110\n"
-  ".byte 97,108,3,0,26,1,114,2,4,107,105,110,100,115,4,116,101,120,116,115,4,0,7,112,114,111,98,108,101,109,3,0\n"
-  ".byte 28,1,113,5,8,114,101,116,117,114,110,101,100,1,14,0,8,114,101,99,101,105,118,101,100,1,27,0,7,101,108,97\n"
-  ".byte 112,115,101,100,0,0,6,102,97,105,108,101,100,1,29,0,9,99,97,110,99,101,108,108,101,100,1,115,0,4,0,7\n"
-  ".byte 111,117,116,99,111,109,101,3,0,30,1,114,2,2,105,100,121,7,111,117,116,99,111,109,101,31,4,0,10,114,101,115\n"
-  ".byte 117,109,112,116,105,111,110,3,0,32,1,114,2,2,105,100,121,3,107,101,121,115,4,0,8,115,116,101,112,45,116,114\n"
-  ".byte 121,3,0,34,1,113,3,6,114,101,115,117,109,101,1,33,0,8,114,117,110,45,115,116,101,112,1,35,0,4,115,116\n"
-  ".byte 111,112,0,0,4,0,11,105,110,115,116,114,117,99,116,105,111,110,3,0,36,1,113,2,8,114,101,116,117,114,110,101\n"
-  ".byte 100,1,14,0,6,102,97,105,108,101,100,1,3,0,4,0,11,115,116,101,112,45,114,101,115,117,108,116,3,0,38,1\n"
-  ".byte 109,4,7,97,119,97,105,116,101,100,10,98,97,99,107,103,114,111,117,110,100,4,105,100,108,101,10,99,111,110,116,105\n"
-  ".byte 110,103,101,110,116,4,0,9,97,116,116,101,110,116,105,111,110,3,0,40,1,109,2,12,97,102,116,101,114,45,111,116\n"
-  ".byte 104,101,114,115,5,97,108,111,110,101,4,0,7,112,114,101,118,105,101,119,3,0,42,1,107,121,1,114,2,7,116,105\n"
-  ".byte 109,101,111,117,116,8,12,109,97,120,45,97,116,116,101,109,112,116,115,44,4,0,11,115,116,101,112,45,108,105,109,105\n"
-  ".byte 116,115,3,0,45,1,114,3,4,115,116,101,112,115,7,97,116,116,101,109,112,116,121,5,118,97,108,117,101,7,4,0\n"
-  ".byte 13,115,116,101,112,45,112,114,111,103,114,101,115,115,3,0,47,1,111,2,121,5,1,111,2,121,115,1,111,2,121,41\n"
-  ".byte 1,111,2,121,46,1,113,4,9,97,114,103,117,109,101,110,116,115,1,49,0,3,107,101,121,1,50,0,9,97,116,116\n"
-  ".byte 101,110,116,105,111,110,1,51,0,6,108,105,109,105,116,115,1,52,0,4,0,4,110,111,116,101,3,0,53,1,114,2\n"
-  ".byte 4,100,97,116,97,4,6,115,105,103,110,97,108,44,4,0,13,101,114,114,111,114,45,100,101,116,97,105,108,115,3,0\n"
-  ".byte 55,1,109,4,7,114,117,110,110,105,110,103,9,99,111,109,112,108,101,116,101,100,9,99,97,110,99,101,108,108,101,100\n"
-  ".byte 6,102,97,105,108,101,100,4,0,5,112,104,97,115,101,3,0,57,1,107,29,1,114,5,5,112,104,97,115,101,58,6\n"
-  ".byte 115,116,97,116,117,115,14,6,111,117,116,112,117,116,14,7,112,114,111,98,108,101,109,59,11,119,97,105,116,105,110,103\n"
-  ".byte 45,102,111,114,11,4,0,8,112,114,111,103,114,101,115,115,3,0,60,1,64,2,10,101,118,101,110,116,45,116,121,112\n"
-  ".byte 101,115,8,114,101,99,101,105,118,101,115,11,1,0,4,0,7,100,101,99,108,97,114,101,1,62,1,112,24,1,64,1\n"
-  ".byte 8,99,111,109,109,97,110,100,115,63,0,37,4,0,4,110,101,120,116,1,64,1,112,54,1,64,2,8,99,111,109,109\n"
-  ".byte 97,110,100,115,63,5,110,111,116,101,115,193,0,0,37,4,0,6,114,101,112,111,114,116,1,66,1,64,1,7,100,101\n"
-  ".byte 116,97,105,108,115,56,1,0,4,0,14,100,101,115,99,114,105,98,101,45,101,114,114,111,114,1,67,1,64,0,0,4\n"
-  ".byte 4,0,10,101,114,114,111,114,45,100,97,116,97,1,68,1,107,43,1,64,0,0,197,0,4,0,11,103,101,116,45,112\n"
-  ".byte 114,101,118,105,101,119,1,70,1,64,1,5,116,114,105,101,100,39,0,37,4,0,8,101,110,100,45,115,116,101,112,1\n"
-  ".byte 71,1,107,61,1,64,1,10,101,118,101,110,116,45,116,121,112,101,115,0,200,0,4,0,12,103,101,116,45,112,114,111\n"
-  ".byte 103,114,101,115,115,1,73,1,64,1,5,118,97,108,117,101,7,1,0,4,0,15,114,101,112,111,114,116,45,112,114,111\n"
-  ".byte 103,114,101,115,115,1,74,1,112,48,1,64,1,10,101,118,101,110,116,45,116,121,112,101,115,0,203,0,4,0,17,103\n"
-  ".byte 101,116,45,115,116,101,112,45,112,114,111,103,114,101,115,115,1,76,3,0,28,115,112,114,97,103,58,104,97,110,100,108\n"
-  ".byte 101,114,47,119,111,114,107,102,108,111,119,64,48,46,49,46,53,5,11,2,3,0,4,12,104,97,110,100,108,101,114,45\n"
-  ".byte 105,110,102,111,3,0,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,12,3,0,7,109,101,115,115,97,103,101\n"
-  ".byte 3,0,9,2,3,0,4,7,115,117,99,99,101,115,115,3,0,7,115,117,99,99,101,115,115,3,0,15,3,0,7,102\n"
-  ".byte 97,105,108,117,114,101,3,0,10,1,64,0,0,13,4,0,8,100,101,115,99,114,105,98,101,1,18,1,106,1,16,1\n"
-  ".byte 17,1,64,1,7,109,101,115,115,97,103,101,14,0,19,4,0,6,104,97,110,100,108,101,1,20,4,0,18,115,112,114\n"
-  ".byte 97,103,58,115,100,107,47,98,105,110,100,105,110,103,115,4,0,11,14,1,0,8,98,105,110,100,105,110,103,115,3,0\n"
-  ".byte 0,0,47,9,112,114,111,100,117,99,101,114,115,1,12,112,114,111,99,101,115,115,101,100,45,98,121,1,13,119,105,116\n"
-  ".byte 45,99,111,109,112,111,110,101,110,116,7,48,46,50,53,52,46,50\n"
+  ".byte 101,108,100,115,32,4,0,10,116,101,120,116,45,101,114,114,111,114,3,0,33,1,107,123,1,114,3,4,104,111,115,116\n"
+  ".byte 8,4,112,111,114,116,35,8,100,97,116,97,98,97,115,101,8,4,0,7,97,100,100,114,101,115,115,3,0,36,1,113\n"
+  ".byte 3,4,110,117,108,108,0,0,4,116,101,120,116,1,115,0,6,98,105,110,97,114,121,1,0,0,4,0,12,100,114,105\n"
+  ".byte 118,101,114,45,118,97,108,117,101,3,0,38,1,114,2,5,118,97,108,117,101,39,8,116,121,112,101,45,111,105,100,121\n"
+  ".byte 4,0,16,100,114,105,118,101,114,45,112,97,114,97,109,101,116,101,114,3,0,40,1,106,1,7,1,12,1,64,3,8\n"
+  ".byte 100,97,116,97,98,97,115,101,115,9,115,116,97,116,101,109,101,110,116,115,10,112,97,114,97,109,101,116,101,114,115,4\n"
+  ".byte 0,42,4,0,5,113,117,101,114,121,1,43,1,106,1,119,1,12,1,64,3,8,100,97,116,97,98,97,115,101,115,9\n"
+  ".byte 115,116,97,116,101,109,101,110,116,115,10,112,97,114,97,109,101,116,101,114,115,4,0,44,4,0,7,101,120,101,99,117\n"
+  ".byte 116,101,1,45,1,106,1,21,1,12,1,64,3,8,100,97,116,97,98,97,115,101,115,9,115,116,97,116,101,109,101,110\n"
+  ".byte 116,115,10,112,97,114,97,109,101,116,101,114,115,18,0,46,4,0,11,113,117,101,114,121,45,116,121,112,101,100,1,47\n"
+  ".byte 1,112,23,1,106,1,30,1,34,1,64,3,8,100,97,116,97,98,97,115,101,115,9,115,116,97,116,101,109,101,110,116\n"
+  ".byte 115,10,112,97,114,97,109,101,116,101,114,115,48,0,49,4,0,10,113,117,101,114,121,45,116,101,120,116,1,50,1,106\n"
+  ".byte 1,32,1,12,1,64,2,7,97,100,100,114,101,115,115,37,7,105,115,45,111,110,108,121,127,0,51,4,0,7,99,111\n"
+  ".byte 110,110,101,99,116,1,52,1,112,41,1,64,3,9,115,116,97,116,101,109,101,110,116,115,10,112,97,114,97,109,101,116\n"
+  ".byte 101,114,115,53,14,105,110,45,116,114,97,110,115,97,99,116,105,111,110,127,0,49,4,0,12,113,117,101,114,121,45,100\n"
+  ".byte 114,105,118,101,114,1,54,3,0,23,115,112,114,97,103,58,104,97,110,100,108,101,114,47,115,113,108,64,48,46,49,46\n"
+  ".byte 54,5,1,1,66,7,1,107,115,1,64,1,3,107,101,121,115,0,0,4,0,3,103,101,116,1,1,1,111,2,115,115\n"
+  ".byte 1,112,2,1,64,0,0,3,4,0,3,97,108,108,1,4,3,0,26,115,112,114,97,103,58,104,97,110,100,108,101,114\n"
+  ".byte 47,99,111,110,102,105,103,64,48,46,49,46,54,5,2,1,66,30,1,107,115,1,114,2,11,116,114,97,99,101,112,97\n"
+  ".byte 114,101,110,116,115,10,116,114,97,99,101,115,116,97,116,101,0,4,0,13,116,114,97,99,101,45,99,111,110,116,101,120\n"
+  ".byte 116,3,0,1,1,107,119,1,111,2,115,115,1,112,4,1,112,115,1,114,7,6,115,116,97,116,117,115,123,11,114,101\n"
+  ".byte 116,114,121,45,97,102,116,101,114,3,7,104,101,97,100,101,114,115,5,5,99,111,100,101,115,6,4,116,101,120,116,115\n"
+  ".byte 12,105,115,45,114,101,116,114,121,97,98,108,101,127,15,105,115,45,102,114,111,109,45,108,105,98,114,97,114,121,127,4\n"
+  ".byte 0,14,101,114,114,111,114,45,114,101,115,112,111,110,115,101,3,0,7,1,111,2,115,0,1,113,2,11,110,111,45,114\n"
+  ".byte 101,115,112,111,110,115,101,1,9,0,8,114,101,115,112,111,110,115,101,1,8,0,4,0,13,114,101,113,117,101,115,116\n"
+  ".byte 45,101,114,114,111,114,3,0,10,1,113,2,9,116,114,97,110,115,105,101,110,116,1,3,0,6,102,97,105,108,101,100\n"
+  ".byte 1,115,0,4,0,11,101,114,114,111,114,45,99,108,97,115,115,3,0,12,1,64,0,0,115,4,0,8,101,110,100,112\n"
+  ".byte 111,105,110,116,1,14,4,0,7,104,97,110,100,108,101,114,1,14,1,64,0,0,121,4,0,7,97,116,116,101,109,112\n"
+  ".byte 116,1,15,4,0,14,100,101,108,105,118,101,114,121,45,99,111,117,110,116,1,15,1,64,0,0,119,4,0,9,114,101\n"
+  ".byte 109,97,105,110,105,110,103,1,16,1,107,2,1,64,0,0,17,4,0,5,116,114,97,99,101,1,18,4,0,7,101,100\n"
+  ".byte 105,116,105,111,110,1,15,1,64,2,4,110,97,109,101,115,4,116,101,120,116,115,1,0,4,0,6,114,101,102,117,115\n"
+  ".byte 101,1,19,1,64,1,5,101,114,114,111,114,11,0,13,4,0,8,99,108,97,115,115,105,102,121,1,20,3,0,27,115\n"
+  ".byte 112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,116,101,120,116,64,48,46,49,46,54,5,3,1,66,28,1\n"
+  ".byte 112,125,1,113,9,4,110,117,108,108,0,0,7,98,111,111,108,101,97,110,1,127,0,7,105,110,116,101,103,101,114,1\n"
+  ".byte 120,0,8,117,110,115,105,103,110,101,100,1,119,0,5,102,108,111,97,116,1,117,0,4,116,101,120,116,1,115,0,5\n"
+  ".byte 98,121,116,101,115,1,0,0,9,116,105,109,101,115,116,97,109,112,1,120,0,4,117,117,105,100,1,115,0,4,0,14\n"
+  ".byte 112,114,111,112,101,114,116,121,45,118,97,108,117,101,3,0,1,1,114,2,4,110,97,109,101,115,5,118,97,108,117,101\n"
+  ".byte 2,4,0,8,112,114,111,112,101,114,116,121,3,0,3,1,112,119,1,113,4,4,110,111,110,101,0,0,4,100,97,116\n"
+  ".byte 97,0,0,8,115,101,99,116,105,111,110,115,1,5,0,5,118,97,108,117,101,0,0,4,0,9,98,111,100,121,45,107\n"
+  ".byte 105,110,100,3,0,6,1,107,115,1,112,4,1,114,12,10,109,101,115,115,97,103,101,45,105,100,8,8,101,118,101,110\n"
+  ".byte 116,45,105,100,115,10,101,118,101,110,116,45,116,121,112,101,115,10,115,101,115,115,105,111,110,45,105,100,8,14,99,111\n"
+  ".byte 114,114,101,108,97,116,105,111,110,45,105,100,8,12,99,111,110,116,101,110,116,45,116,121,112,101,8,7,115,117,98,106\n"
+  ".byte 101,99,116,8,8,114,101,112,108,121,45,116,111,8,11,101,110,113,117,101,117,101,100,45,97,116,119,10,112,114,111,112\n"
+  ".byte 101,114,116,105,101,115,9,4,98,111,100,121,0,9,98,111,100,121,45,107,105,110,100,7,4,0,7,109,101,115,115,97\n"
+  ".byte 103,101,3,0,10,1,112,115,1,114,1,11,101,118,101,110,116,45,116,121,112,101,115,12,4,0,12,104,97,110,100,108\n"
+  ".byte 101,114,45,105,110,102,111,3,0,13,1,107,119,1,114,3,6,114,101,97,115,111,110,115,11,101,120,116,101,114,110,97\n"
+  ".byte 108,45,105,100,8,11,101,120,112,101,99,116,101,100,45,98,121,15,4,0,7,104,97,110,100,111,102,102,3,0,16,1\n"
+  ".byte 113,3,4,100,111,110,101,0,0,7,100,105,115,99,97,114,100,1,115,0,7,104,97,110,100,111,102,102,1,17,0,4\n"
+  ".byte 0,7,115,117,99,99,101,115,115,3,0,18,1,114,2,4,116,101,120,116,115,11,114,101,116,114,121,45,97,102,116,101\n"
+  ".byte 114,15,4,0,9,116,114,97,110,115,105,101,110,116,3,0,20,1,114,3,4,107,105,110,100,115,4,116,101,120,116,115\n"
+  ".byte 11,114,101,116,114,121,45,97,102,116,101,114,15,4,0,6,102,97,105,108,101,100,3,0,22,1,114,2,6,114,101,97\n"
+  ".byte 115,111,110,115,4,116,101,120,116,115,4,0,11,100,101,97,100,45,108,101,116,116,101,114,3,0,24,1,113,3,9,116\n"
+  ".byte 114,97,110,115,105,101,110,116,1,21,0,6,102,97,105,108,101,100,1,23,0,11,100,101,97,100,45,108,101,116,116,101\n"
+  ".byte 114,1,25,0,4,0,7,102,97,105,108,117,114,101,3,0,26,3,0,25,115,112,114,97,103,58,104,97,110,100,108,101\n"
+  ".byte 114,47,116,121,112,101,115,64,48,46,49,46,54,5,4,2,3,0,4,8,112,114,111,112,101,114,116,121,1,66,13,2\n"
+  ".byte 3,2,1,5,4,0,8,112,114,111,112,101,114,116,121,3,0,0,1,112,115,1,107,115,1,112,1,1,114,8,6,102\n"
+  ".byte 111,114,109,97,116,115,11,101,118,101,110,116,45,116,121,112,101,115,2,16,100,101,100,117,112,108,105,99,97,116,105,111\n"
+  ".byte 110,45,105,100,3,20,112,97,121,108,111,97,100,45,99,111,110,116,101,110,116,45,116,121,112,101,3,10,97,116,116,114\n"
+  ".byte 105,98,117,116,101,115,4,17,115,121,115,116,101,109,45,112,114,111,112,101,114,116,105,101,115,4,11,97,110,110,111,116\n"
+  ".byte 97,116,105,111,110,115,4,6,102,111,111,116,101,114,4,4,0,8,109,101,116,97,100,97,116,97,3,0,5,1,112,125\n"
+  ".byte 1,107,7,1,64,0,0,8,4,0,7,112,97,121,108,111,97,100,1,9,1,64,0,0,6,4,0,12,103,101,116,45\n"
+  ".byte 109,101,116,97,100,97,116,97,1,10,3,0,28,115,112,114,97,103,58,104,97,110,100,108,101,114,47,101,110,118,101,108\n"
+  ".byte 111,112,101,64,48,46,49,46,54,5,6,1,66,4,1,109,4,5,100,101,98,117,103,4,105,110,102,111,4,119,97,114\n"
+  ".byte 110,5,101,114,114,111,114,4,0,5,108,101,118,101,108,3,0,0,1,64,2,5,108,101,118,101,108,1,4,116,101,120\n"
+  ".byte 116,115,1,0,4,0,5,119,114,105,116,101,1,2,3,0,23,115,112,114,97,103,58,104,97,110,100,108,101,114,47,108\n"
+  ".byte 111,103,64,48,46,49,46,54,5,7,1,66,33,2,3,2,1,5,4,0,8,112,114,111,112,101,114,116,121,3,0,0\n"
+  ".byte 1,107,115,1,112,1,1,112,125,1,114,8,6,101,110,116,105,116,121,115,10,101,118,101,110,116,45,116,121,112,101,115\n"
+  ".byte 10,109,101,115,115,97,103,101,45,105,100,2,10,115,101,115,115,105,111,110,45,105,100,2,14,99,111,114,114,101,108,97\n"
+  ".byte 116,105,111,110,45,105,100,2,12,99,111,110,116,101,110,116,45,116,121,112,101,2,10,112,114,111,112,101,114,116,105,101\n"
+  ".byte 115,3,4,98,111,100,121,4,4,0,16,111,117,116,103,111,105,110,103,45,109,101,115,115,97,103,101,3,0,5,1,114\n"
+  ".byte 5,10,101,118,101,110,116,45,116,121,112,101,115,14,99,111,114,114,101,108,97,116,105,111,110,45,105,100,2,12,99,111\n"
+  ".byte 110,116,101,110,116,45,116,121,112,101,2,10,112,114,111,112,101,114,116,105,101,115,3,4,98,111,100,121,4,4,0,7\n"
+  ".byte 99,111,110,116,101,110,116,3,0,7,1,113,3,11,110,111,116,45,97,108,108,111,119,101,100,1,115,0,7,105,110,118\n"
+  ".byte 97,108,105,100,1,115,0,8,116,111,111,45,109,117,99,104,1,115,0,4,0,13,112,117,98,108,105,115,104,45,101,114\n"
+  ".byte 114,111,114,3,0,9,1,114,2,6,101,110,116,105,116,121,115,10,115,101,115,115,105,111,110,45,105,100,2,4,0,13\n"
+  ".byte 114,101,112,108,121,45,97,100,100,114,101,115,115,3,0,11,1,106,1,115,1,10,1,64,1,7,109,101,115,115,97,103\n"
+  ".byte 101,6,0,13,4,0,7,112,117,98,108,105,115,104,1,14,1,64,2,7,109,101,115,115,97,103,101,6,2,97,116,119\n"
+  ".byte 0,13,4,0,8,115,99,104,101,100,117,108,101,1,15,1,107,119,1,64,3,7,109,101,115,115,97,103,101,6,8,114\n"
+  ".byte 101,112,108,121,45,116,111,12,2,97,116,16,0,13,4,0,15,112,117,98,108,105,115,104,45,114,101,113,117,101,115,116\n"
+  ".byte 1,17,1,64,1,7,99,111,110,116,101,110,116,8,0,13,4,0,5,114,101,112,108,121,1,18,1,106,0,1,10,1\n"
+  ".byte 64,3,4,110,97,109,101,115,5,100,101,108,97,121,119,7,99,111,110,116,101,110,116,8,0,19,4,0,9,115,101,116\n"
+  ".byte 45,116,105,109,101,114,1,20,1,64,1,4,110,97,109,101,115,0,19,4,0,12,99,97,110,99,101,108,45,116,105,109\n"
+  ".byte 101,114,1,21,1,64,0,0,121,4,0,4,109,97,114,107,1,22,1,64,1,4,109,97,114,107,121,1,0,4,0,9\n"
+  ".byte 114,111,108,108,45,98,97,99,107,1,23,4,0,7,114,101,108,101,97,115,101,1,23,3,0,28,115,112,114,97,103,58\n"
+  ".byte 104,97,110,100,108,101,114,47,111,117,116,103,111,105,110,103,64,48,46,49,46,54,5,8,2,3,0,4,7,109,101,115\n"
+  ".byte 115,97,103,101,2,3,0,4,7,102,97,105,108,117,114,101,1,66,87,2,3,2,1,9,4,0,7,109,101,115,115,97\n"
+  ".byte 103,101,3,0,0,2,3,2,1,10,4,0,7,102,97,105,108,117,114,101,3,0,2,1,107,115,1,112,125,1,114,2\n"
+  ".byte 12,99,111,110,116,101,110,116,45,116,121,112,101,4,4,98,111,100,121,5,4,0,8,100,111,99,117,109,101,110,116,3\n"
+  ".byte 0,6,1,107,119,1,114,3,4,110,97,109,101,115,13,103,105,118,101,45,117,112,45,97,102,116,101,114,8,11,99,97\n"
+  ".byte 110,99,101,108,108,97,98,108,101,127,4,0,4,115,116,101,112,3,0,9,1,112,115,1,114,2,11,101,118,101,110,116\n"
+  ".byte 45,116,121,112,101,115,11,7,116,105,109,101,111,117,116,8,4,0,7,114,101,99,101,105,118,101,3,0,12,1,107,7\n"
+  ".byte 1,114,5,6,101,110,116,105,116,121,115,10,101,118,101,110,116,45,116,121,112,101,115,10,115,101,115,115,105,111,110,45\n"
+  ".byte 105,100,4,5,105,110,112,117,116,14,11,99,97,110,99,101,108,108,97,98,108,101,127,4,0,4,99,97,108,108,3,0\n"
+  ".byte 15,1,113,4,4,115,116,101,112,1,10,0,5,115,108,101,101,112,1,119,0,7,114,101,99,101,105,118,101,1,13,0\n"
+  ".byte 4,99,97,108,108,1,16,0,4,0,9,111,112,101,114,97,116,105,111,110,3,0,17,1,114,2,2,105,100,121,9,111\n"
+  ".byte 112,101,114,97,116,105,111,110,18,4,0,7,111,112,101,110,105,110,103,3,0,19,1,113,4,8,114,101,116,117,114,110\n"
+  ".byte 101,100,1,14,0,9,100,105,115,99,97,114,100,101,100,1,115,0,9,99,97,110,99,101,108,108,101,100,0,0,9,114\n"
+  ".byte 101,115,116,97,114,116,101,100,1,14,0,4,0,6,101,110,100,105,110,103,3,0,21,1,113,4,4,111,112,101,110,1\n"
+  ".byte 20,0,7,97,98,97,110,100,111,110,1,121,0,10,115,101,116,45,115,116,97,116,117,115,1,14,0,3,101,110,100,1\n"
+  ".byte 22,0,4,0,7,99,111,109,109,97,110,100,3,0,23,1,107,5,1,114,2,7,109,101,115,115,97,103,101,1,7,112\n"
+  ".byte 97,121,108,111,97,100,25,4,0,6,115,105,103,110,97,108,3,0,26,1,114,2,4,107,105,110,100,115,4,116,101,120\n"
+  ".byte 116,115,4,0,7,112,114,111,98,108,101,109,3,0,28,1,113,5,8,114,101,116,117,114,110,101,100,1,14,0,8,114\n"
+  ".byte 101,99,101,105,118,101,100,1,27,0,7,101,108,97,112,115,101,100,0,0,6,102,97,105,108,101,100,1,29,0,9,99\n"
+  ".byte 97,110,99,101,108,108,101,100,1,115,0,4,0,7,111,117,116,99,111,109,101,3,0,30,1,114,2,2,105,100,121,7\n"
+  ".byte 111,117,116,99,111,109,101,31,4,0,10,114,101,115,117,109,112,116,105,111,110,3,0,32,1,114,2,2,105,100,121,3\n"
+  ".byte 107,101,121,115,4,0,8,115,116,101,112,45,116,114,121,3,0,34,1,113,3,6,114,101,115,117,109,101,1,33,0,8\n"
+  ".byte 114,117,110,45,115,116,101,112,1,35,0,4,115,116,111,112,0,0,4,0,11,105,110,115,116,114,117,99,116,105,111,110\n"
+  ".byte 3,0,36,1,113,2,8,114,101,116,117,114,110,101,100,1,14,0,6,102,97,105,108,101,100,1,3,0,4,0,11,115\n"
+  ".byte 116,101,112,45,114,101,115,117,108,116,3,0,38,1,109,4,7,97,119,97,105,116,101,100,10,98,97,99,107,103,114,111\n"
+  ".byte 117,110,100,4,105,100,108,101,10,99,111,110,116,105,110,103,101,110,116,4,0,9,97,116,116,101,110,116,105,111,110,3\n"
+  ".byte 0,40,1,109,2,12,97,102,116,101,114,45,111,116,104,101,114,115,5,97,108,111,110,101,4,0,7,112,114,101,118,105\n"
+  ".byte 101,119,3,0,42,1,107,121,1,114,2,7,116,105,109,101,111,117,116,8,12,109,97,120,45,97,116,116,101,109,112,116\n"
+  ".byte 115,44,4,0,11,115,116,101,112,45,108,105,109,105,116,115,3,0,45,1,114,3,4,115,116,101,112,115,7,97,116,116\n"
+  ".byte 101,109,112,116,121,5,118,97,108,117,101,7,4,0,13,115,116,101,112,45,112,114,111,103,114,101,115,115,3,0,47,1\n"
+  ".byte 111,2,121,5,1,111,2,121,115,1,111,2,121,41,1,111,2,121,46,1,113,4,9,97,114,103,117,109,101,110,116,115\n"
+  ".byte 1,49,0,3,107,101,121,1,50,0,9,97,116,116,101,110,116,105,111,110,1,51,0,6,108,105,109,105,116,115,1,52\n"
+  ".byte 0,4,0,4,110,111,116,101,3,0,53,1,114,2,4,100,97,116,97,4,6,115,105,103,110,97,108,44,4,0,13,101\n"
+  ".byte 114,114,111,114,45,100,101,116,97,105,108,115,3,0,55,1,109,4,7,114,117,110,110,105,110,103,9,99,111,109,112,108\n"
+  ".byte 101,116,101,100,9,99,97,110,99,101,108,108,101,100,6,102,97,105,108,101,100,4,0,5,112,104,97,115,101,3,0,57\n"
+  ".byte 1,107,29,1,114,5,5,112,104,97,115,101,58,6,115,116,97,116,117,115,14,6,111,117,116,112,117,116,14,7,112,114\n"
+  ".byte 111,98,108,101,109,59,11,119,97,105,116,105,110,103,45,102,111,114,11,4,0,8,112,114,111,103,114,101,115,115,3,0\n"
+  ".byte 60,1,64,2,10,101,118,101,110,116,45,116,121,112,101,115,8,114,101,99,101,105,118,101,115,11,1,0,4,0,7,100\n"
+  ".byte 101,99,108,97,114,101,1,62,1,112,24,1,64,1,8,99,111,109,109,97,110,100,115,63,0,37,4,0,4,110,101,120\n"
+  ".byte 116,1,64,1,112,54,1,64,2,8,99,111,109,109,97,110,100,115,63,5,110,111,116,101,115,193,0,0,37,4,0,6\n"
+  ".byte 114,101,112,111,114,116,1,66,1,64,1,7,100,101,116,97,105,108,115,56,1,0,4,0,14,100,101,115,99,114,105,98\n"
+  ".byte 101,45,101,114,114,111,114,1,67,1,64,0,0,4,4,0,10,101,114,114,111,114,45,100,97,116,97,1,68,1,107,43\n"
+  ".byte 1,64,0,0,197,0,4,0,11,103,101,116,45,112,114,101,118,105,101,119,1,70,1,64,1,5,116,114,105,101,100,39\n"
+  ".byte 0,37,4,0,8,101,110,100,45,115,116,101,112,1,71,1,107,61,1,64,1,10,101,118,101,110,116,45,116,121,112,101\n"
+  ".byte 115,0,200,0,4,0,12,103,101,116,45,112,114,111,103,114,101,115,115,1,73,1,64,1,5,118,97,108,117,101,7,1\n"
+  ".byte 0,4,0,15,114,101,112,111,114,116,45,112,114,111,103,114,101,115,115,1,74,1,112,48,1,64,1,10,101,118,101,110\n"
+  ".byte 116,45,116,121,112,101,115,0,203,0,4,0,17,103,101,116,45,115,116,101,112,45,112,114,111,103,114,101,115,115,1,76\n"
+  ".byte 3,0,28,115,112,114,97,103,58,104,97,110,100,108,101,114,47,119,111,114,107,102,108,111,119,64,48,46,49,46,54,5\n"
+  ".byte 11,2,3,0,4,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,12,104,97,110,100,108,101,114,45,105,110,102\n"
+  ".byte 111,3,0,12,3,0,7,109,101,115,115,97,103,101,3,0,9,2,3,0,4,7,115,117,99,99,101,115,115,3,0,7\n"
+  ".byte 115,117,99,99,101,115,115,3,0,15,3,0,7,102,97,105,108,117,114,101,3,0,10,1,64,0,0,13,4,0,8,100\n"
+  ".byte 101,115,99,114,105,98,101,1,18,1,106,1,16,1,17,1,64,1,7,109,101,115,115,97,103,101,14,0,19,4,0,6\n"
+  ".byte 104,97,110,100,108,101,1,20,4,0,18,115,112,114,97,103,58,115,100,107,47,98,105,110,100,105,110,103,115,4,0,11\n"
+  ".byte 14,1,0,8,98,105,110,100,105,110,103,115,3,0,0,0,47,9,112,114,111,100,117,99,101,114,115,1,12,112,114,111\n"
+  ".byte 99,101,115,115,101,100,45,98,121,1,13,119,105,116,45,99,111,109,112,111,110,101,110,116,7,48,46,50,53,52,46,50\n"
 );

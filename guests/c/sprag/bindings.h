@@ -281,6 +281,38 @@ typedef struct sprag_handler_sql_text_error_t {
 } sprag_handler_sql_text_error_t;
 
 typedef struct {
+  bool is_some;
+  uint16_t val;
+} bindings_option_u16_t;
+
+// Where a driver was told to connect. A part is none if the program has not given it.
+typedef struct sprag_handler_sql_address_t {
+  bindings_option_string_t   host;
+  bindings_option_u16_t   port;
+  bindings_option_string_t   database;
+} sprag_handler_sql_address_t;
+
+typedef struct sprag_handler_sql_driver_value_t {
+  uint8_t tag;
+  union {
+    bindings_string_t     text;
+    bindings_list_u8_t     binary;
+  } val;
+} sprag_handler_sql_driver_value_t;
+
+#define SPRAG_HANDLER_SQL_DRIVER_VALUE_NULL 0
+// PostgreSQL's input text.
+#define SPRAG_HANDLER_SQL_DRIVER_VALUE_TEXT 1
+// PostgreSQL's binary format for the parameter's type: the bytes themselves for `bytea`, and UTF-8 for `text`.
+#define SPRAG_HANDLER_SQL_DRIVER_VALUE_BINARY 2
+
+typedef struct sprag_handler_sql_driver_parameter_t {
+  sprag_handler_sql_driver_value_t   value;
+  // 0 lets the database infer the type.
+  uint32_t   type_oid;
+} sprag_handler_sql_driver_parameter_t;
+
+typedef struct {
   bool is_err;
   union {
     sprag_handler_sql_rows_t ok;
@@ -317,11 +349,76 @@ typedef struct {
   } val;
 } sprag_handler_sql_result_text_rows_text_error_t;
 
+typedef struct {
+  bool is_err;
+  union {
+    bindings_list_tuple2_string_string_t ok;
+    sprag_handler_sql_sql_error_t err;
+  } val;
+} sprag_handler_sql_result_list_tuple2_string_string_sql_error_t;
+
+typedef struct {
+  sprag_handler_sql_driver_parameter_t *ptr;
+  size_t len;
+} sprag_handler_sql_list_driver_parameter_t;
+
 // The message's W3C trace context, for calls to which Sprag does not add it.
 typedef struct sprag_handler_context_trace_context_t {
   bindings_string_t   traceparent;
   bindings_option_string_t   tracestate;
 } sprag_handler_context_trace_context_t;
+
+typedef struct {
+  bool is_some;
+  uint64_t val;
+} bindings_option_u64_t;
+
+// A response whose status is not 2xx.
+typedef struct sprag_handler_context_error_response_t {
+  uint16_t   status;
+  // The delay that its `Retry-After` header asks for, in milliseconds.
+  bindings_option_u64_t   retry_after;
+  // The host reads `x-should-retry`, `stripe-should-retry`, `x-ratelimit-remaining` and `x-amzn-errortype`.
+  bindings_list_tuple2_string_string_t   headers;
+  // The provider's codes for the error, such as `ThrottlingException`, if a library has decoded them.
+  bindings_list_string_t   codes;
+  // The library's message, or else the start of the body.
+  bindings_string_t   text;
+  // The library has marked its error as retryable.
+  bool   is_retryable;
+  // The response is that of a library's error, and not one of the SDK's own client.
+  bool   is_from_library;
+} sprag_handler_context_error_response_t;
+
+typedef struct {
+  bindings_string_t f0;
+  bindings_option_string_t f1;
+} bindings_tuple2_string_option_string_t;
+
+typedef struct sprag_handler_context_request_error_t {
+  uint8_t tag;
+  union {
+    bindings_tuple2_string_option_string_t     no_response;
+    sprag_handler_context_error_response_t     response;
+  } val;
+} sprag_handler_context_request_error_t;
+
+// There is no complete response. The members are the `code` and the `detail` of `http.http-error`.
+#define SPRAG_HANDLER_CONTEXT_REQUEST_ERROR_NO_RESPONSE 0
+#define SPRAG_HANDLER_CONTEXT_REQUEST_ERROR_RESPONSE 1
+
+typedef struct sprag_handler_context_error_class_t {
+  uint8_t tag;
+  union {
+    bindings_option_u64_t     transient;
+    bindings_string_t     failed;
+  } val;
+} sprag_handler_context_error_class_t;
+
+// With the minimum delay before the next try, in milliseconds.
+#define SPRAG_HANDLER_CONTEXT_ERROR_CLASS_TRANSIENT 0
+// With the failure's kind.
+#define SPRAG_HANDLER_CONTEXT_ERROR_CLASS_FAILED 1
 
 typedef struct {
   bool is_some;
@@ -419,11 +516,6 @@ typedef struct sprag_handler_types_handler_info_t {
   // The event types it handles; `*` matches types that no other handler claims.
   bindings_list_string_t   event_types;
 } sprag_handler_types_handler_info_t;
-
-typedef struct {
-  bool is_some;
-  uint64_t val;
-} bindings_option_u64_t;
 
 // Work that an external system continues.
 typedef struct sprag_handler_types_handoff_t {
@@ -915,7 +1007,7 @@ typedef struct {
   } val;
 } bindings_result_success_failure_t;
 
-// Imported Functions from `sprag:handler/state@0.1.5`
+// Imported Functions from `sprag:handler/state@0.1.6`
 extern bool sprag_handler_state_get(bindings_string_t *key, bindings_option_list_u8_t *ret, sprag_handler_state_state_error_t *err);
 // Removes any time to live that the key had, as `compare-and-set` does.
 extern bool sprag_handler_state_set(bindings_string_t *key, bindings_list_u8_t *value, sprag_handler_state_state_error_t *err);
@@ -928,7 +1020,7 @@ extern bool sprag_handler_state_compare_and_set(bindings_string_t *key, bindings
 // Entries whose key starts with `prefix`, in byte order of the keys, after the key `after`, at most `limit` (1 to 1,000).
 extern bool sprag_handler_state_scan(bindings_string_t *prefix, bindings_string_t *maybe_after, uint32_t limit, sprag_handler_state_list_entry_t *ret, sprag_handler_state_state_error_t *err);
 
-// Imported Functions from `sprag:handler/sql@0.1.5`
+// Imported Functions from `sprag:handler/sql@0.1.6`
 // Rows of one statement. Parameters are written `$1`, `$2` on the embedded engine and PostgreSQL, `@P1`, `@P2` on SQL Server.
 extern bool sprag_handler_sql_query(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, sprag_handler_sql_rows_t *ret, sprag_handler_sql_sql_error_t *err);
 // Executes a statement and returns the number of affected rows.
@@ -939,13 +1031,20 @@ extern bool sprag_handler_sql_query_typed(bindings_string_t *database, bindings_
 // Executes one statement with values in PostgreSQL's text format, for database drivers. The embedded engine accepts
 // the same statements as for `query-typed`. SQL Server refuses the call.
 extern bool sprag_handler_sql_query_text(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_text_parameter_t *parameters, sprag_handler_sql_text_rows_t *ret, sprag_handler_sql_text_error_t *err);
+// For drivers, before a connection's first statement in a run. Refuses an address that is not the store's or one of
+// its aliases. `is-only` says that the program has given its drivers no other address; edition 2026 then only warns.
+// Returns the server's settings, as in PostgreSQL's `ParameterStatus` messages.
+extern bool sprag_handler_sql_connect(sprag_handler_sql_address_t *address, bool is_only, bindings_list_tuple2_string_string_t *ret, sprag_handler_sql_sql_error_t *err);
+// Like `query-text` on the endpoint's store. With `in-transaction`, the driver has a savepoint open, and its next
+// statement after a failure is a `ROLLBACK TO`. The statement then needs no subtransaction of its own.
+extern bool sprag_handler_sql_query_driver(bindings_string_t *statement, sprag_handler_sql_list_driver_parameter_t *parameters, bool in_transaction, sprag_handler_sql_text_rows_t *ret, sprag_handler_sql_text_error_t *err);
 
-// Imported Functions from `sprag:handler/config@0.1.5`
+// Imported Functions from `sprag:handler/config@0.1.6`
 // Returns a string unchanged, and any other value as JSON.
 extern bool sprag_handler_config_get(bindings_string_t *key, bindings_string_t *ret);
 extern void sprag_handler_config_all(bindings_list_tuple2_string_string_t *ret);
 
-// Imported Functions from `sprag:handler/context@0.1.5`
+// Imported Functions from `sprag:handler/context@0.1.6`
 // The endpoint's configured name.
 extern void sprag_handler_context_endpoint(bindings_string_t *ret);
 // The handler's configured name.
@@ -958,17 +1057,25 @@ extern uint32_t sprag_handler_context_delivery_count(void);
 // Milliseconds that are left before the run is stopped as `timeout`.
 extern uint64_t sprag_handler_context_remaining(void);
 extern bool sprag_handler_context_trace(sprag_handler_context_trace_context_t *ret);
+// The edition that the build has written into the component: 2026, which is also the default, or 2027.
+extern uint32_t sprag_handler_context_edition(void);
+// Reports an effect that the component cannot perform, just before it raises its own error. In edition 2027 the run
+// then fails as `refused` whatever its result, unless the handler's `ignore_refusals` has the name. In 2026 the host
+// logs a warning. `name` is short and stable, such as `socket:mail.example.com:25`. `text` includes the remedy.
+extern void sprag_handler_context_refuse(bindings_string_t *name, bindings_string_t *text);
+// Decides whether the error of an HTTP request is transient.
+extern void sprag_handler_context_classify(sprag_handler_context_request_error_t *error, sprag_handler_context_error_class_t *ret);
 
-// Imported Functions from `sprag:handler/envelope@0.1.5`
+// Imported Functions from `sprag:handler/envelope@0.1.6`
 // The business payload without its envelope. None: `message.body` is the payload.
 extern bool sprag_handler_envelope_payload(bindings_list_u8_t *ret);
 extern void sprag_handler_envelope_get_metadata(sprag_handler_envelope_metadata_t *ret);
 
-// Imported Functions from `sprag:handler/log@0.1.5`
+// Imported Functions from `sprag:handler/log@0.1.6`
 // Lines beyond `limits.log` are dropped, and the host logs their number.
 extern void sprag_handler_log_write(sprag_handler_log_level_t level, bindings_string_t *text);
 
-// Imported Functions from `sprag:handler/outgoing@0.1.5`
+// Imported Functions from `sprag:handler/outgoing@0.1.6`
 // Publishes the message when the run commits. Returns its message id.
 extern bool sprag_handler_outgoing_publish(sprag_handler_outgoing_outgoing_message_t *message, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
 // Like `publish`, but delivered at a time given in milliseconds since 1970-01-01T00:00:00Z.
@@ -984,8 +1091,15 @@ extern bool sprag_handler_outgoing_reply(sprag_handler_outgoing_content_t *conte
 extern bool sprag_handler_outgoing_set_timer(bindings_string_t *name, uint64_t delay, sprag_handler_outgoing_content_t *content, sprag_handler_outgoing_publish_error_t *err);
 // Cancels the session's timer of this name, if there is one. After the commit it cannot fire, even if it was due.
 extern bool sprag_handler_outgoing_cancel_timer(bindings_string_t *name, sprag_handler_outgoing_publish_error_t *err);
+// For database drivers, at the start of a transaction or a savepoint. Returns a mark for `roll-back`.
+extern uint32_t sprag_handler_outgoing_mark(void);
+// In edition 2027, drops what the run has published, scheduled, replied, written to state and done to timers since
+// the mark, and logs that. In 2026 it only logs a warning. The mark stays open.
+extern void sprag_handler_outgoing_roll_back(uint32_t mark);
+// Closes a mark at the end of its transaction or savepoint. Both functions ignore a mark that is not open.
+extern void sprag_handler_outgoing_release(uint32_t mark);
 
-// Imported Functions from `sprag:handler/workflow@0.1.5`
+// Imported Functions from `sprag:handler/workflow@0.1.6`
 // Makes an event type start a workflow. Call it from `describe`. The handler then also claims `receives`.
 extern void sprag_handler_workflow_declare(bindings_string_t *event_type, bindings_list_string_t *receives);
 extern void sprag_handler_workflow_next(sprag_handler_workflow_list_command_t *commands, sprag_handler_workflow_instruction_t *ret);
