@@ -51,6 +51,8 @@ pub struct Config {
     pub webhooks: Vec<Webhook>,
     pub schedules: Vec<sprag_schedules::Schedule>,
     pub telemetry: Telemetry,
+    /// The warnings about how values are written.
+    pub(crate) source_warnings: Vec<String>,
 }
 
 /// The settings that a source has on any broker.

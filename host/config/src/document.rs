@@ -37,11 +37,12 @@ pub(crate) struct Document<'a> {
     /// Leave `env:` and `file:` references unresolved.
     pub is_offline: bool,
     pub findings: RefCell<Vec<ConfigFinding>>,
+    pub warnings: RefCell<Vec<String>>,
 }
 
 impl<'a> Document<'a> {
     pub(crate) fn new(text: &'a str, base: &'a Path, variables: &'a [Variable]) -> Self {
-        Self { text, base, variables, is_offline: false, findings: RefCell::default() }
+        Self { text, base, variables, is_offline: false, findings: RefCell::default(), warnings: RefCell::default() }
     }
 
     /// Each variable has an offset past the end of the text, so its values can be traced like those of the file.
@@ -60,6 +61,10 @@ impl<'a> Document<'a> {
         let at = variable.is_none().then(|| (lines.count() + 1, column));
         let variable = variable.map(|variable| variable.name.clone());
         self.findings.borrow_mut().push(ConfigFinding { at, variable, code, text });
+    }
+
+    pub(crate) fn warn(&self, text: String) {
+        self.warnings.borrow_mut().push(text);
     }
 
     /// Reads the target of `env:NAME` or `file:PATH`. Other text is returned unchanged.

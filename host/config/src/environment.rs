@@ -89,6 +89,7 @@ impl<'i> Override<'i> {
                     _ => Ok(()),
                 }
             }
+            (Kind::Map, parts) if key.name == "env" => self.set_in_map(table, key, &parts.join(SEPARATOR)),
             (Kind::Map, [name]) => self.set_in_map(table, key, name),
             (_, _) => {
                 let text = format!("`{}` has no nested keys; did you mean {}?", key.name, prefix.trim_end_matches('_'));
@@ -168,14 +169,16 @@ impl<'i> Override<'i> {
     fn set_in_map(&self, table: &mut DeTable<'i>, key: SchemaKey, name: &str) -> Applied {
         let Some(map) = self.table_of(table, key) else { return Ok(()) };
         let known: Vec<String> = map.keys().map(|name| name.get_ref().to_string()).collect();
-        let matching = match known.iter().any(|known| variable_part(known) == name) {
+        let is_exact = known.iter().any(|known| known == name);
+        let matching = match !is_exact && known.iter().any(|known| variable_part(known) == name) {
             true => known[self.find_entry(&known, key, "", name, &[])?].clone(),
-            false if key.name == "env" => name.to_owned(),
+            false if is_exact || key.name == "env" => name.to_owned(),
             false => name.to_lowercase(),
         };
-        // A number in the file stays a number.
+        // A number in the file stays a number, except that a variable has only text.
         let value = match map.get(matching.as_str()).map(Spanned::get_ref) {
             None | Some(DeValue::String(_)) => DeValue::String(self.value.into()),
+            Some(_) if key.name == "env" => DeValue::String(self.value.into()),
             Some(_) => self.parse_toml("a TOML value of the same type as in the file")?,
         };
         map.insert(self.spanned(matching.into()), self.spanned(value));

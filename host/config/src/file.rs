@@ -91,6 +91,7 @@ impl File {
             webhooks: Vec::new(),
             schedules: Vec::new(),
             telemetry: self.telemetry.resolve(&root.get("telemetry")),
+            source_warnings: Vec::new(),
         };
         entities::check_names(root, &config);
         let is_online = !root.document.is_offline;

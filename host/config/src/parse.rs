@@ -42,7 +42,10 @@ impl Document<'_> {
         let tree = DeValue::Table(tree);
         let root = Node::root(self, &tree);
         match File::deserialize(validate(&root, root_key())?) {
-            Ok(file) => Some(file.resolve(&root)),
+            Ok(file) => {
+                let config = file.resolve(&root);
+                Some(Config { source_warnings: self.warnings.take(), ..config })
+            }
             // A required key is missing or invalid, which validation has reported.
             Err(_) if !self.findings.borrow().is_empty() => None,
             Err(error) => root.check(BAD_VALUE, Err(error)),

@@ -13,7 +13,7 @@ use crate::{
 
 impl Config {
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings = self.source_warnings.clone();
         for endpoint in &self.endpoints {
             warnings.extend(volatile_store(endpoint));
             warnings.extend(self.omitted_inbox(endpoint));

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use sprag_runtime::{Folder, HandlerConfig, HttpGrant, Limits};
 
+use super::handler_env::{Variables, read_variables};
 use crate::{
     config::Config,
     document::{BAD_VALUE, Node, SECRET, UNKNOWN_NAME, suggest},
@@ -30,7 +31,11 @@ pub(crate) struct HandlerSection {
     /// Environment variables (docs/handlers/environment.md). `env:NAME` and `file:PATH` are resolved, and kept out of
     /// logs.
     #[schemars(example = json!({ "LOG_LEVEL": "info" }))]
+    #[expect(dead_code, reason = "the values are read from the TOML tree, which has their text")]
     env: Option<BTreeMap<String, Value>>,
+    /// A `.env` file with further variables, relative to this file. Its values are kept out of logs.
+    #[schemars(example = &".env")]
+    env_file: Option<PathBuf>,
     /// Capabilities in addition to context, outgoing, log, clocks and random: state, config, sql:NAME (the endpoint's
     /// store), http:HOST (docs/handlers/outgoing-http.md).
     #[schemars(example = ["state"])]
@@ -131,9 +136,7 @@ impl HandlerSection {
             folders.push(Folder { path: node.document.base.join(host), guest, write });
         }
         let secret_keys = secret_names(&node.get("config"));
-        let secret_variables = secret_names(&node.get("env"));
-        let env =
-            self.env.into_iter().flatten().filter_map(|(name, _)| read_variable(&node.get("env"), name)).collect();
+        let Variables { values: env, secrets: secret_variables } = read_variables(node, self.env_file.as_deref());
         let read = |name: String| read_value(&node.get("config").entry(&name)).map(|value| (name, value));
         // The presence of the table grants the import; `grant = ["config"]` alone grants an empty table.
         let table = self.config.or_else(|| grant.iter().any(|grant| grant == "config").then(BTreeMap::new));
@@ -167,18 +170,6 @@ fn secret_names(table: &Node<'_>) -> BTreeSet<String> {
 fn read_value(entry: &Node<'_>) -> Option<String> {
     let Some(text) = entry.text() else { return entry.value.map(to_json) };
     entry.check(SECRET, entry.document.dereference(text))
-}
-
-fn read_variable(table: &Node<'_>, name: String) -> Option<(String, String)> {
-    let entry = table.entry(&name);
-    if name.is_empty() || name.contains(['=', '\0']) {
-        entry.report(BAD_VALUE, format!("{name:?} cannot name a variable: it is empty, or contains `=` or a NUL byte"));
-    }
-    let value = read_value(&entry)?;
-    if value.contains('\0') {
-        entry.report(BAD_VALUE, format!("the variable {name} contains a NUL byte; encode binary data, as with Base64"));
-    }
-    Some((name, value))
 }
 
 fn check_grant(node: &Node<'_>, grant: &str, handler: &str, config: &Config) {

@@ -4,6 +4,7 @@ mod circuit;
 pub(crate) mod endpoint;
 pub(crate) mod entities;
 pub(crate) mod handler;
+mod handler_env;
 pub(crate) mod host;
 pub(crate) mod identity;
 pub(crate) mod ingress;
