@@ -243,4 +243,20 @@ mod tests {
         assert!(delay(&policy, "trap", "", 1, None, 0.0).is_none());
         assert!(delay(&policy, kind::HANDOFF_EXPIRED, "", 1, None, 0.0).is_some());
     }
+
+    #[test]
+    fn an_exceeded_limit_is_retried_only_if_its_kind_is_named() {
+        let mut policy = policy(Strategy::Fixed, Jitter::None);
+        let schedule = Some(policy.schedule.clone());
+        policy.rules =
+            vec![Rule { event_type: Some("orderplaced".into()), schedule: schedule.clone(), ..Rule::default() }];
+        for limit in ["http-too-much", "sql-too-much", "output-limit"] {
+            assert_eq!(delay(&policy, limit, "", 1, None, 0.0), None, "{limit}");
+        }
+        policy.on = vec!["http-too-much".into()];
+        policy.rules.push(Rule { kind: Some("sql-too-much".into()), schedule, ..Rule::default() });
+        for limit in ["http-too-much", "sql-too-much"] {
+            assert_eq!(delay(&policy, limit, "", 1, None, 0.0), Some(SECOND), "{limit}");
+        }
+    }
 }
