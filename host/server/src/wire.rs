@@ -24,7 +24,7 @@ use sprag_core::{
     identity,
     input::json,
     limits,
-    message::{Body, Message, MessageType, Value, property},
+    message::{Body, Message, MessageType, property},
 };
 
 const MAX_DELAY_MS: u64 = 36_525 * 86_400_000;
@@ -179,6 +179,8 @@ fn decode_base64_in_place(text: String) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use sprag_core::message::Value;
+
     use super::*;
 
     fn parse(line: &str) -> Result<Message, String> {
