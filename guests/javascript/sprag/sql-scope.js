@@ -16,11 +16,11 @@ export function beginSqlScope() {
 
 /**
  * Returns an error if the transaction must not commit.
- * @returns {Error | undefined}
+ * @type {(hasFailed?: boolean) => Error | undefined}
  */
-export function endSqlScope() {
+export function endSqlScope(hasFailed = false) {
   const owner = findOwner();
   const driver = owner.sqlScope?.driver;
   owner.sqlScope = undefined;
-  return driver?.finish();
+  return driver?.finish(hasFailed);
 }

@@ -1,7 +1,7 @@
 // Finds the settings that a statement changes.
 
 import { readFunctionSources } from "./catalog.js";
-import { sqlError } from "./host.js";
+import { refuse } from "./host.js";
 import { tokenize } from "./lexer.js";
 
 /** @import { Schema } from "./catalog.js" */
@@ -63,7 +63,10 @@ function findArguments(tokens, open) {
 function findSetConfigCalls(tokens, parameters) {
   /** @type {(token: Token | undefined) => string | undefined} */
   const evaluate = (token) => {
-    if (token && /^\$\d+$/.test(token.text)) return parameters[Number(token.text.slice(1)) - 1]?.value;
+    if (token && /^\$\d+$/.test(token.text)) {
+      const value = parameters[Number(token.text.slice(1)) - 1]?.value;
+      return value?.tag === "text" ? value.val : undefined;
+    }
     return token && /^('|true$|false$)/.test(token.text) ? unquote(token) : undefined;
   };
   return tokens.flatMap((token, index) => {
@@ -76,7 +79,7 @@ function findSetConfigCalls(tokens, parameters) {
 /** @type {(call: { name?: string, isLocal?: boolean }) => Assignment} */
 function requireConstants({ name, isLocal }) {
   if (name !== undefined && isLocal !== undefined) return { name, isLocal };
-  throw sqlError("0A000", "in a handler, set_config's first and last arguments must be literals or parameters");
+  throw refuse("in a handler, set_config's first and last arguments must be literals or parameters");
 }
 
 /**

@@ -3,12 +3,13 @@
 import { EventEmitter } from "node:events";
 
 import { parseControl } from "./control.js";
-import { NO_ROWS, errorFields, sqlError } from "./host.js";
+import { NO_ROWS, errorFields, refuse, toValue } from "./host.js";
 import { splitStatements } from "./lexer.js";
 import { Session } from "./session.js";
 import { Statement } from "./statement.js";
 
-/** @import { Column, Parameter, Rows } from "./host.js" */
+/** @import { Column, Parameter, Rows, Value } from "./host.js" */
+/** @import { ClientParameters } from "./session.js" */
 
 /**
  * @typedef {object} Portal A statement with its parameters and, once it has run, its result.
@@ -29,13 +30,11 @@ const queueJob = Promise.prototype.then.bind(Promise.resolve());
 /** @type {Record<string, string>} The start of each command tag that ends with a row count. */
 const COUNTED = { SELECT: "SELECT", INSERT: "INSERT 0", UPDATE: "UPDATE", DELETE: "DELETE", MERGE: "MERGE" };
 
-/** @type {(value: string | Buffer | null) => string | undefined} */
+/** @type {(value: string | Buffer | null) => Value} */
 function encodeParameter(value) {
-  if (value === null || value === undefined) return undefined;
-  if (typeof value === "string") return value.toWellFormed();
-  // node-postgres sends a Buffer in binary format, which text columns accept too. Such text means the same to both.
-  const text = value.toString();
-  return /[\0\\\ufffd]/.test(text) ? `\\x${value.toString("hex")}` : text;
+  // The caller may change its Buffer before the statement runs.
+  if (value instanceof Uint8Array) return { tag: "binary", val: new Uint8Array(value) };
+  return toValue(value?.toWellFormed());
 }
 
 /** @type {(column: Column) => object} */
@@ -59,7 +58,9 @@ export class Connection extends EventEmitter {
   /** @type {object | undefined} The client's address and credentials. Only unit tests connect to it. */
   parameters;
   #DatabaseError;
-  #session = new Session();
+  #session = new Session((parameterName, parameterValue) => {
+    this.emit("parameterStatus", { name: "parameterStatus", parameterName, parameterValue });
+  });
   /** @type {Map<string, { text: string, types?: any }>} */
   #prepared = new Map();
   /** @type {Portal | undefined} Clients use one portal at a time. */
@@ -77,10 +78,10 @@ export class Connection extends EventEmitter {
     this.#DatabaseError = DatabaseError;
   }
 
-  /** @param {{ options?: string }} parameters */
-  configure(parameters) {
+  /** @type {(parameters: ClientParameters, options: unknown) => void} `options` is the client's argument. */
+  configure(parameters, options) {
     this.parameters = parameters;
-    if (parameters.options) this.#session.configure(parameters.options);
+    this.#session.configure(parameters, options);
   }
 
   connect() {
@@ -125,8 +126,9 @@ export class Connection extends EventEmitter {
   describe() {
     const portal = this.#portal;
     const respond = () => {
-      const fields = portal?.result?.columns.map(toField) ?? [];
-      this.emit(fields.length > 0 ? "rowDescription" : "noData", { fields });
+      const { columns, rows } = portal?.result ?? NO_ROWS;
+      // `SELECT FROM t` has rows without columns.
+      this.emit(columns.length + rows.length > 0 ? "rowDescription" : "noData", { fields: columns.map(toField) });
     };
     this.#enqueue({ portal, respond });
   }
@@ -189,11 +191,14 @@ export class Connection extends EventEmitter {
    */
   #run(portal) {
     const { statement, parameters } = portal;
-    if (portal.isBinary) throw sqlError("0A000", "handlers cannot get results in binary format; remove `binary`");
+    if (portal.isBinary) throw refuse("handlers cannot get results in binary format; remove `binary`");
     portal.result = statement.keyword ? runtime.testConnections?.query(this, statement.text, parameters) : NO_ROWS;
     if (portal.result) return true;
-    if (portal.isInScript) this.#session.beginImplicit();
     const control = parseControl(statement);
+    const begins = portal.isInScript || control?.action === "begin";
+    this.#session.connect();
+    if (begins && !this.#session.acquireForBegin(statement, this.#resume)) return false;
+    if (portal.isInScript) this.#session.beginImplicit();
     if (control) portal.tag = this.#session.control(control);
     portal.result = control ? NO_ROWS : this.#session.query(statement, parameters, this.#resume);
     if (portal.result && portal.isLast) this.#session.commitImplicit();

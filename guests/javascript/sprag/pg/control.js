@@ -1,6 +1,6 @@
 // Parses the statements that control a transaction.
 
-import { sqlError } from "./host.js";
+import { refuse } from "./host.js";
 
 /** @import { Statement } from "./statement.js" */
 
@@ -57,7 +57,7 @@ export function checkModes(modes) {
   const level = /serializable|repeatable read/.exec(modes)?.[0];
   if (level) {
     const advice = "remove the option, and lock rows with FOR UPDATE or use an advisory lock";
-    throw sqlError("0A000", `a handler's transaction cannot change its isolation level to ${level}; ${advice}`);
+    throw refuse(`a handler's transaction cannot change its isolation level to ${level}; ${advice}`);
   }
   const access = modes.match(/read (only|write)/g)?.at(-1);
   return access === undefined ? undefined : access === "read only";

@@ -4,36 +4,49 @@ import { failed, log } from "../index.js";
 import { currentSqlScope } from "../sql-scope.js";
 import { findAssignments } from "./assignments.js";
 import { readSchema } from "./catalog.js";
-import { errorFields, queryText } from "./host.js";
-import { Journal, Transaction } from "./journal.js";
+import { Journal } from "./edition2026/journal.js";
+import { Turns } from "./edition2026/turns.js";
+import { errorFields, marks, queryText, readEdition } from "./host.js";
+import { SavepointStack } from "./savepoint-stack.js";
 import { NO_SETTINGS } from "./settings.js";
 import { Statement } from "./statement.js";
-import { Turns } from "./turns.js";
+import { TransactionLock } from "./transaction-lock.js";
+import { Transaction } from "./transaction.js";
 
+/** @import { Outcome, Request } from "./executor.js" */
 /** @import { Parameter, Rows } from "./host.js" */
-/** @import { Outcome, Request } from "./journal.js" */
 /** @import { Scope } from "./settings.js" */
 
 /** @typedef {{ settings: Scope, isReadOnly: boolean }} Defaults A connection's state between its transactions. */
 
 /** Makes the host run a statement in read-only mode. */
 const READ_ONLY = "\n--sprag:read-only";
+const STILL_OPEN = "a transaction was still open at the end of the run or step";
 
 export class Driver {
   /** @type {{ forgetBorrowers(): void }[]} The pools that the run has used. */
   pools = [];
-  turns = new Turns();
-  /** @type {Journal | undefined} */
+  /** @type {TransactionLock | Turns} Decides when a connection's statement may run. */
+  scheduler;
+  /** Whether the rules of edition 2026 apply, which let transactions overlap. */
+  #interleaves;
+  /** @type {SavepointStack | Journal | undefined} */
   #lazyJournal;
   /** @type {Transaction[]} */
   #open = [];
   /** @type {Error | undefined} Fails the run, even if the handler catches it. */
   #failure;
 
+  /** @param {number} edition */
+  constructor(edition) {
+    this.#interleaves = edition < 2027;
+    this.scheduler = this.#interleaves ? new Turns() : new TransactionLock((error) => (this.#failure ??= error));
+  }
+
   /** Undefined outside a run or a step. */
   static find() {
     const scope = currentSqlScope();
-    return scope && (scope.driver ??= new Driver());
+    return scope && (scope.driver ??= new Driver(readEdition()));
   }
 
   static current() {
@@ -46,17 +59,31 @@ export class Driver {
 
   /** A run that only connects does not use the database. */
   get #journal() {
-    return (this.#lazyJournal ??= new Journal(readSchema()));
+    return (this.#lazyJournal ??= new (this.#interleaves ? Journal : SavepointStack)(readSchema()));
   }
 
   get isEmbedded() {
     return this.#journal.schema.isEmbedded ?? false;
   }
 
+  /**
+   * If the statement cannot run now, `resume` is called when it should ask again.
+   * @type {(owner: Transaction | undefined, statement: Statement, resume: () => void) => boolean}
+   */
+  acquire(owner, statement, resume) {
+    return this.#guard(() => this.scheduler.acquire(owner, statement, resume));
+  }
+
+  /** @type {(statement: Statement, resume: () => void) => boolean} */
+  acquireForBegin(statement, resume) {
+    return this.#guard(() => this.scheduler.acquireForBegin(statement, resume));
+  }
+
   /** @param {Defaults} defaults */
   begin({ settings, isReadOnly }) {
-    const transaction = new Transaction(settings, isReadOnly);
+    const transaction = new Transaction(settings, isReadOnly, marks.add());
     this.#open.push(transaction);
+    this.scheduler.begin(transaction);
     return transaction;
   }
 
@@ -74,8 +101,9 @@ export class Driver {
     }
   }
 
-  /** @param {Transaction} transaction */
-  rollBack(transaction) {
+  /** @type {(transaction: Transaction, dropsMessages?: boolean) => void} */
+  rollBack(transaction, dropsMessages = true) {
+    if (dropsMessages) marks.rollBack(transaction.mark);
     this.#close(transaction);
     this.#guard(() => {
       this.#journal.rollBack(transaction, 0);
@@ -84,12 +112,13 @@ export class Driver {
   }
 
   /**
-   * Rolls back where no caller can receive an error. `finish` reports it.
-   * @param {Transaction} transaction
+   * Rolls back where no caller can receive an error. `finish` reports it. A transaction that has only read needs no
+   * commit, so its messages are kept.
+   * @type {(transaction: Transaction, dropsMessages?: boolean) => void}
    */
-  abandon(transaction) {
+  abandon(transaction, dropsMessages = this.#needsRollback(transaction)) {
     try {
-      this.rollBack(transaction);
+      this.rollBack(transaction, dropsMessages);
     } catch (error) {
       this.#failure ??= /** @type {Error} */ (error);
     }
@@ -98,18 +127,19 @@ export class Driver {
   /** @type {(transaction: Transaction, name: string) => void} */
   addSavepoint(transaction, name) {
     const { settings, isReadOnly } = transaction;
-    transaction.savepoints.push({ name, position: this.#journal.position, settings, isReadOnly });
+    transaction.savepoints.push({ name, position: this.#journal.position, mark: marks.add(), settings, isReadOnly });
   }
 
   /** @type {(transaction: Transaction, index: number) => void} */
   releaseSavepoint(transaction, index) {
-    transaction.savepoints.length = index;
+    for (const { mark } of transaction.savepoints.splice(index)) marks.release(mark);
     this.#guard(() => this.#journal.compact());
   }
 
   /** @type {(transaction: Transaction, index: number) => void} */
   rollBackToSavepoint(transaction, index) {
-    const { position, settings, isReadOnly } = transaction.savepoints[index];
+    const { position, mark, settings, isReadOnly } = transaction.savepoints[index];
+    marks.rollBack(mark);
     this.#guard(() => this.#journal.rollBack(transaction, position));
     this.releaseSavepoint(transaction, index + 1);
     Object.assign(transaction, { settings, isReadOnly, isFailed: false });
@@ -121,7 +151,8 @@ export class Driver {
     const { settings, isReadOnly } = owner ?? defaults;
     const text = isReadOnly ? statement.text + READ_ONLY : statement.text;
     const assignments = findAssignments(statement, values, journal.schema);
-    const request = { statement, call: () => queryText(text, values), assignments };
+    /** @type {Request} */
+    const request = { statement, call: (inTransaction) => queryText(text, values, inTransaction), assignments };
     if (!owner && (assignments.length > 0 || (journal.schema.hasDeferrable && statement.mayWrite))) {
       return this.#run(owner, statement, () => this.#autocommit(defaults, request));
     }
@@ -133,43 +164,66 @@ export class Driver {
    * @type {<T>(text: string, call: () => T) => T}
    */
   queryNow(text, call) {
-    if (!this.#lazyJournal) return call();
+    if (!this.#lazyJournal && this.#open.length === 0) return call();
     const statement = new Statement(text);
-    if (!this.#journal.isEmpty && ["savepoint", "release", "rollback"].includes(statement.keyword ?? "")) {
+    const isSavepoint = ["savepoint", "release", "rollback"].includes(statement.keyword ?? "");
+    if (this.#interleaves && isSavepoint && !this.#journal.isEmpty) {
       throw failed("sql-refused", "the SDK's sql cannot use savepoints while a transaction of pg is open");
     }
     const request = { statement, call, assignments: [], isFromSdk: true };
     return this.#run(undefined, statement, () => this.#journal.execute(undefined, NO_SETTINGS, request));
   }
 
-  /** Rolls back the open transactions. Returns an error if the run must not commit. */
-  finish() {
+  /**
+   * Rolls back the open transactions. Returns an error if the run must not commit.
+   * @param {boolean} hasFailed The handler's own error then explains any unfinished work.
+   */
+  finish(hasFailed) {
     this.pools.forEach((pool) => pool.forgetBorrowers());
-    if (this.turns.takeWaiters().some(({ owner, statement }) => !owner && statement.mayWrite)) {
-      const text = "the handler ended while a write was waiting for an open transaction; is an await missing?";
+    const waiters = this.scheduler.takeWaiters();
+    const lost = waiters.find(({ owner, statement }) => !this.#interleaves || (!owner && statement.mayWrite));
+    if (lost && !hasFailed) {
+      const text =
+        `the handler ended while a statement (${lost.statement.summary}) was waiting for an open transaction; ` +
+        "is an await missing?";
       this.#failure ??= failed("sql-overlap", text);
     }
     while (this.#open.length > 0) {
       const transaction = this.#open[this.#open.length - 1];
-      if (this.#lazyJournal?.hasWrites(transaction)) {
-        log.warn("a transaction was still open at the end of the run or step, so its writes were rolled back");
-      }
-      this.abandon(transaction);
+      if (!hasFailed && this.#needsRollback(transaction)) this.#reportOpenTransaction();
+      this.abandon(transaction, false);
     }
     return this.#failure;
+  }
+
+  #reportOpenTransaction() {
+    if (this.#interleaves) {
+      log.warn(`${STILL_OPEN}, so its writes were rolled back; edition 2027 fails such a run`);
+    } else {
+      const advice = "commit it or roll it back, and check for a missing await";
+      this.#failure ??= failed("sql-aborted", `${STILL_OPEN}; ${advice}`);
+    }
+  }
+
+  /** @param {Transaction} transaction */
+  #needsRollback(transaction) {
+    return transaction.isFailed || (this.#lazyJournal?.hasWrites(transaction) ?? false);
   }
 
   /** @param {Transaction} transaction */
   #close(transaction) {
     transaction.isOpen = false;
+    for (const { mark } of transaction.savepoints) marks.release(mark);
+    marks.release(transaction.mark);
     this.#open.splice(this.#open.indexOf(transaction), 1);
-    this.turns.release(transaction);
+    this.scheduler.release(transaction);
   }
 
   /** @type {(transaction: Transaction, defaults: Defaults) => unknown} */
   #tryCommit(transaction, defaults) {
     const journal = this.#journal;
-    const error = journal.schema.hasDeferrable && this.turns.isAlone(transaction) && journal.checkDeferred(transaction);
+    const error =
+      journal.schema.hasDeferrable && this.scheduler.isAlone(transaction) && journal.checkDeferred(transaction);
     if (error) {
       this.rollBack(transaction);
       return error;
@@ -195,7 +249,7 @@ export class Driver {
 
   /** @type {(owner: Transaction | undefined, statement: Statement, execute: () => Outcome) => any} */
   #run(owner, statement, execute) {
-    const { result, error } = this.#guard(() => this.turns.run(owner, statement, execute));
+    const { result, error } = this.#guard(() => this.scheduler.run(owner, statement, execute));
     if (error) throw error;
     return result;
   }

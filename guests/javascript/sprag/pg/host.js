@@ -1,10 +1,18 @@
 // The driver's calls to the host, and their errors.
 
 // @ts-expect-error: the host provides this module.
+import * as context from "sprag:handler/context@0.1.6";
+// @ts-expect-error: the host provides this module.
+import * as outgoing from "sprag:handler/outgoing@0.1.6";
+// @ts-expect-error: the host provides this module.
 import * as sql from "sprag:handler/sql@0.1.6";
 
+import { currentSqlScope } from "../sql-scope.js";
+
 /**
- * @typedef {{ value: string | undefined, typeOid: number }} Parameter
+ * @typedef {{ tag: "null", val?: undefined } | { tag: "text", val: string } | { tag: "binary", val: Uint8Array }} Value
+ * @typedef {{ value: Value, typeOid: number }} Parameter
+ * @typedef {{ host?: string, port?: number, database?: string }} Address
  * @typedef {{ name: string, typeOid: number, typeModifier: number }} Column
  * @typedef {{ columns: Column[], rows: (string | undefined)[][], affected: bigint }} Rows
  */
@@ -15,11 +23,34 @@ const CODES = { refused: "0A000", "too-much": "54000", over: "40000" };
 /** @type {Rows} */
 export const NO_ROWS = { columns: [], rows: [], affected: 0n };
 
-/** @type {(text: string, parameters?: Parameter[]) => Rows} */
-export const queryText = (text, parameters = []) => sql.queryText("embedded", text, parameters);
+/**
+ * With `inTransaction`, an error undoes everything since the innermost savepoint, and ROLLBACK TO must follow.
+ * @type {(text: string, parameters?: Parameter[], inTransaction?: boolean) => Rows}
+ */
+export const queryText = (text, parameters = [], inTransaction = false) =>
+  sql.queryDriver(text, parameters, inTransaction);
 
-/** @type {(value: string | undefined) => Parameter} */
-export const toParameter = (value) => ({ value, typeOid: 0 });
+/** @type {(address: Address, isOnly: boolean) => [name: string, value: string][]} Returns the server's settings. */
+export const connect = (address, isOnly) => sql.connect(address, isOnly);
+
+/** @type {() => number} */
+export const readEdition = () => context.edition();
+
+/** @type {() => number} */
+export const remainingMilliseconds = () => Number(context.remaining());
+
+/** A mark lets a rollback drop the messages, timers and state writes that follow it. */
+export const marks = {
+  add: () => /** @type {number} */ (outgoing.mark()),
+  rollBack: (/** @type {number} */ mark) => void outgoing.rollBack(mark),
+  release: (/** @type {number} */ mark) => void outgoing.release(mark),
+};
+
+/** @type {(text: string | null | undefined) => Value} */
+export const toValue = (text) => (typeof text === "string" ? { tag: "text", val: text } : { tag: "null" });
+
+/** @type {(text: string | undefined) => Parameter} */
+export const toParameter = (text) => ({ value: toValue(text), typeOid: 0 });
 
 /**
  * An error in the form in which the host throws it.
@@ -27,6 +58,15 @@ export const toParameter = (value) => ({ value, typeOid: 0 });
  */
 export function sqlError(code, text) {
   return Object.assign(new Error(text), { payload: { error: { tag: "failed", val: { code, text } }, fields: [] } });
+}
+
+/**
+ * Reports a feature that the driver lacks, and returns the error to throw.
+ * @type {(text: string) => Error}
+ */
+export function refuse(text) {
+  if (currentSqlScope()) context.refuse("sql-statement", text);
+  return sqlError("0A000", text);
 }
 
 /**

@@ -1,26 +1,34 @@
 // Connects the application's own `pg` package to the run's transaction. The build applies these functions to the
 // package's classes; values, results, pools and errors remain the package's.
 
-import { beginSqlScope, endSqlScope } from "../sql-scope.js";
+import { beginSqlScope, currentSqlScope, endSqlScope } from "../sql-scope.js";
+import { addAddress, findAddress, withoutAddingAddresses } from "./address.js";
 import { Connection } from "./connection.js";
 import { Driver } from "./driver.js";
 
+export { adaptPrisma } from "./prisma.js";
+
+/** @import { SqlScope } from "../sql-scope.js" */
+
 /** @typedef {new (...values: any[]) => any} Class */
 
-/** @type {string | undefined} */
-let firstDatabase;
+/** @type {Class | undefined} The package's own class, which resolves connection strings and variables. */
+let PlainClient;
 
 /**
- * Every connection leads to the endpoint's store, so one that expects other tables must not succeed.
- * @type {(database: string | undefined) => void}
+ * A pool counts from its creation, since a run may use only the second of two pools.
+ * @param {unknown} options
  */
-function checkDatabase(database) {
-  firstDatabase ??= database;
-  if (!database || database === firstDatabase) return;
-  throw new Error(
-    `a handler has only its endpoint's database, but pg was given "${firstDatabase}" and "${database}"; if one is a ` +
-      "replica of the other, give both the same URL in the handler's `env`",
-  );
+function addPoolAddress(options) {
+  if (!PlainClient) return;
+  let parameters;
+  try {
+    parameters = new PlainClient(options).connectionParameters;
+  } catch {
+    // As on Node.js, invalid options fail the pool's first connection instead.
+    return;
+  }
+  addAddress(findAddress(parameters, options));
 }
 
 /** @type {(DatabaseError: Class) => Class} */
@@ -32,13 +40,22 @@ export const createConnectionClass = (DatabaseError) =>
   };
 
 /** @type {(Base: Class) => Class} */
-export const adaptClient = (Base) =>
-  class Client extends Base {
+export function adaptClient(Base) {
+  PlainClient = Base;
+  return class Client extends Base {
+    #options;
+
+    /** @param {unknown} options */
+    constructor(options) {
+      super(options);
+      this.#options = options;
+      addAddress(findAddress(this.connectionParameters, options));
+    }
+
     /** @param {(error?: Error) => void} callback */
     _connect(callback) {
       try {
-        if (Driver.find()) checkDatabase(this.connectionParameters.database);
-        this.connection.configure(this.connectionParameters);
+        this.connection.configure(this.connectionParameters, this.#options);
       } catch (/** @type {any} */ error) {
         return queueMicrotask(() => callback(error));
       }
@@ -48,6 +65,7 @@ export const adaptClient = (Base) =>
       return super._connect(callback);
     }
   };
+}
 
 /** @type {(Base: Class) => Class} */
 export const adaptPool = (Base) =>
@@ -57,6 +75,7 @@ export const adaptPool = (Base) =>
       super(...values);
       // Idle connections cost nothing, and their timers would outlive the run.
       Object.assign(this.options, { idleTimeoutMillis: 0, maxLifetimeSeconds: 0, connectionTimeoutMillis: 0 });
+      addPoolAddress(this.options);
     }
 
     /** @param {Function} [callback] */
@@ -80,10 +99,12 @@ export const adaptPool = (Base) =>
 export function addWarmUp(pg) {
   // The application may replace this export.
   const { Pool } = pg;
-  Reflect.get(globalThis, Symbol.for("sprag.runtime")).warmUps?.push(async () => {
+  /** @param {number} edition */
+  async function transact(edition) {
     const pool = new Pool({ connectionString: "postgres://a:b@c:1/d" });
     (await pool.connect()).release();
     beginSqlScope();
+    /** @type {SqlScope} */ (currentSqlScope()).driver = new Driver(edition);
     try {
       await pool.query("begin");
       await pool.query({ text: "select $1, $2", rowMode: "array" }, [1, "a"]);
@@ -91,6 +112,9 @@ export function addWarmUp(pg) {
     } finally {
       endSqlScope();
     }
-  });
+  }
+  // The fake host has no edition.
+  const warmUps = [2026, 2027].map((edition) => () => withoutAddingAddresses(() => transact(edition)));
+  Reflect.get(globalThis, Symbol.for("sprag.runtime")).warmUps?.push(...warmUps);
   return pg;
 }

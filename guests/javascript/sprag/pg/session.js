@@ -1,19 +1,28 @@
 // One connection's transaction state, with the rules and errors of a PostgreSQL session.
 
+import { findAddress, isOnlyAddress } from "./address.js";
 import { isTrue, parseSet } from "./assignments.js";
 import { checkModes } from "./control.js";
 import { Driver } from "./driver.js";
-import { NO_ROWS, sqlError } from "./host.js";
+import { NO_ROWS, connect, sqlError } from "./host.js";
+import { needsUtc } from "./prisma.js";
 import { EMPTY_SCOPE, assign, parseOptions, reachesDatabase } from "./settings.js";
 
 /** @import { Control } from "./control.js" */
-/** @import { Parameter, Rows } from "./host.js" */
-/** @import { Transaction } from "./journal.js" */
+/** @import { Address, Parameter, Rows } from "./host.js" */
 /** @import { Statement } from "./statement.js" */
+/** @import { Transaction } from "./transaction.js" */
+
+/**
+ * @typedef {Address & { user?: string, options?: string, statement_timeout?: unknown, lock_timeout?: unknown }}
+ *   ClientParameters The package's ConnectionParameters.
+ */
 
 const ABORTED = "current transaction is aborted, commands ignored until end of transaction block";
 const DEFAULT_READ_ONLY = "default_transaction_read_only";
 const DEFAULT_ISOLATION = "default_transaction_isolation";
+const TIMEOUTS = /** @type {const} */ (["statement_timeout", "lock_timeout"]);
+const UTC = /^(Etc\/)?(UTC|GMT)$/i;
 
 export class Session {
   /** The settings between transactions. */
@@ -24,6 +33,19 @@ export class Session {
   #latest;
   /** Whether the transaction only groups the statements of one query text. */
   #isImplicit = false;
+  /** @type {Address} */
+  #address = {};
+  /** @type {unknown} The client's argument, which all clients of a pool share. */
+  #options;
+  /** @type {Driver | undefined} That of the latest run in which the host has accepted the address. */
+  #driver;
+  #isServerInUtc = true;
+  #reportSetting;
+
+  /** @param {(name: string, value: string) => void} reportSetting */
+  constructor(reportSetting) {
+    this.#reportSetting = reportSetting;
+  }
 
   /** The end of a run closes it too. */
   get #transaction() {
@@ -34,12 +56,41 @@ export class Session {
     return this.settings !== EMPTY_SCOPE && isTrue(this.settings.current.get(DEFAULT_READ_ONLY));
   }
 
-  /** @param {string} options */
-  configure(options) {
-    const values = parseOptions(options);
+  /** @type {(parameters: ClientParameters, options: unknown) => void} */
+  configure(parameters, options) {
+    this.#address = findAddress(parameters, options);
+    this.#options = options;
+    const values = new Map(parameters.options ? parseOptions(parameters.options) : undefined);
+    for (const name of TIMEOUTS) {
+      if (parameters[name]) values.set(name, String(parseInt(String(parameters[name]), 10)));
+    }
+    if (values.size === 0) return;
     checkModes(values.get(DEFAULT_ISOLATION)?.toLowerCase() ?? "");
     this.#initial = { current: values, session: values };
     this.settings = this.#initial;
+  }
+
+  /** Call before each statement. Throws if the client's address is not the store's. */
+  connect() {
+    const driver = Driver.current();
+    if (driver !== this.#driver) {
+      for (const [name, value] of connect(this.#address, isOnlyAddress())) {
+        // The parsers of `pg` and the ORMs misread every other style. The order of day and month in input remains.
+        if (name === "DateStyle" && !value.startsWith("ISO")) this.#addDefault("datestyle", "ISO");
+        if (name === "TimeZone") this.#isServerInUtc = UTC.test(value);
+        this.#reportSetting(name, value);
+      }
+      this.#driver = driver;
+    }
+    if (!this.#isServerInUtc && needsUtc(this.#options)) this.#addDefault("timezone", "UTC");
+  }
+
+  /**
+   * Returns false if a transaction cannot begin yet. Repeat the call when `resume` is called.
+   * @type {(statement: Statement, resume: () => void) => boolean}
+   */
+  acquireForBegin(statement, resume) {
+    return this.#transaction !== undefined || Driver.current().acquireForBegin(statement, resume);
   }
 
   beginImplicit() {
@@ -67,7 +118,7 @@ export class Session {
 
   /** @param {() => void} resume */
   close(resume) {
-    Driver.find()?.turns.cancel(resume);
+    Driver.find()?.scheduler.cancel(resume);
     if (this.#transaction) Driver.find()?.abandon(this.#transaction);
   }
 
@@ -84,7 +135,7 @@ export class Session {
     if ((transaction ?? this).isReadOnly && driver.isEmbedded && statement.effects.targets.length > 0) {
       throw sqlError("25006", `cannot execute ${statement.command} in a read-only transaction`);
     }
-    if (!driver.turns.acquire(transaction, statement, resume)) return undefined;
+    if (!driver.acquire(transaction, statement, resume)) return undefined;
     return driver.query(transaction, this, statement, parameters);
   }
 
@@ -142,6 +193,13 @@ export class Session {
     if (name === DEFAULT_ISOLATION) checkModes(value?.toLowerCase() ?? "");
     this.#assign(name, value ?? this.#initial.current.get(name), isLocal);
     return true;
+  }
+
+  /** @type {(name: string, value: string) => void} The connection's own value takes precedence. */
+  #addDefault(name, value) {
+    if (this.#initial.current.has(name)) return;
+    this.#initial = assign(this.#initial, name, value, false);
+    if (this.settings.current.get(name) === undefined) this.settings = assign(this.settings, name, value, false);
   }
 
   /** @type {(name: string, value: string | undefined, isLocal: boolean) => void} */

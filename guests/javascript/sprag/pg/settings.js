@@ -1,6 +1,6 @@
 // Gives each connection its own settings. In the database, all of them share one set until the run ends.
 
-import { queryText, sqlError, toParameter } from "./host.js";
+import { queryText, refuse, toParameter } from "./host.js";
 
 /** @typedef {ReadonlyMap<string, string | undefined>} Values */
 
@@ -49,7 +49,7 @@ export function parseOptions(options) {
     return "";
   });
   // Hosted services route connections by words such as `endpoint=name`.
-  if (/(^|\s)-/.test(rest)) throw new Error("in a handler, pg's `options` can have only the form -c name=value");
+  if (/(^|\s)-/.test(rest)) throw refuse("in a handler, pg's `options` can have only the form -c name=value");
   return values;
 }
 
@@ -97,7 +97,7 @@ export class Settings {
    * @param {string[]} names
    */
   read(names) {
-    if (this.#isEmbedded) throw sqlError("0A000", `the embedded engine cannot set ${names[0]}; develop on PostgreSQL`);
+    if (this.#isEmbedded) throw refuse(`the embedded engine cannot set ${names[0]}; develop on PostgreSQL`);
     const columns = names.map((_, index) => `current_setting($${index + 1}, true)`);
     const [values] = queryText(`SELECT ${columns}`, names.map(toParameter)).rows;
     for (const [index, name] of names.entries()) {

@@ -99,7 +99,9 @@ export function queryInRun(run, text, values) {
     .join("");
   const isSavepoint = SAVEPOINT_COMMAND.test(words);
   if (REFUSED_SET.test(words) || !(isSavepoint || ALLOWED.test(words))) {
-    throw textError("refused", `handlers cannot run this ${words.split(" ")[0].toUpperCase()} statement`);
+    const reason = `handlers cannot run this ${words.split(" ")[0].toUpperCase()} statement`;
+    run.refuse("sql-refused", "sql-statement", reason);
+    throw textError("refused", reason);
   }
   if (transaction?.run !== run) {
     closeTransaction();
@@ -132,7 +134,7 @@ export const testConnections = {
     const { host, port, user, password, database, ssl, options } = connection.parameters;
     const client = testClients.get(connection) ?? new Client({ host, port, user, password, database, ssl, options });
     testClients.set(connection, client);
-    const values = parameters.map(({ value }) => value);
+    const values = parameters.map(({ value }) => value.val);
     return client.query(text, values);
   },
 

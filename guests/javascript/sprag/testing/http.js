@@ -3,6 +3,7 @@
 import { toBody, toOptions } from "../arguments.js";
 import { encodeValue } from "../http-fields.js";
 import { toInputJson } from "../json.js";
+import { Statement } from "../pg/statement.js";
 import { decompress } from "./content-coding.js";
 import { FetchClient } from "./fetch.js";
 import { Run } from "./run.js";
@@ -11,6 +12,20 @@ import { Content, hostError } from "./values.js";
 export const TOKEN = /^[\w!#$%&'*+.^`|~-]+$/;
 export const FORBIDDEN_HEADER =
   /^(host|(proxy-)?connection|keep-alive|proxy-auth(enticate|orization)|transfer-encoding|upgrade|http2-settings)$/i;
+
+const SAFE_METHODS = ["GET", "HEAD", "OPTIONS", "TRACE"];
+
+/** @type {(run: Run, method: string) => void} Unlike the host, this does not see the writes of functions. */
+function refuseRequestAfterWrite(run, method) {
+  if (run.edition < 2027 || run.options.allowRequestsAfterWrites || SAFE_METHODS.includes(method)) return;
+  if (!run.statements.some(({ text }) => new Statement(text).effects.targets.length > 0)) return;
+  const text =
+    `a ${method} request after a SQL write was not sent. Send the request first, use two steps of a workflow, or ` +
+    "publish a message. If the request is safe to repeat, set allow_requests_after_writes in sprag.toml, and " +
+    "allowRequestsAfterWrites in the test host's options";
+  run.refusal ??= { kind: "request-after-write", text };
+  throw hostError("HTTP-request-denied");
+}
 
 /**
  * @param {{ method: string, url: string, headers: Record<string, string> }} head
@@ -21,6 +36,7 @@ export function callStub(head, content) {
   if (!TOKEN.test(head.method) || head.method === "CONNECT") throw hostError("HTTP-request-method-invalid");
   if (!/^https?:\/\/[^/@]+\//.test(head.url) || /[ \p{Cc}]/u.test(head.url))
     throw hostError("HTTP-request-URI-invalid");
+  refuseRequestAfterWrite(run, head.method);
   if (run.requests.length >= run.limits.httpRequests) {
     run.refuse("http-too-much", "limits.http_requests", "the run exceeds limits.httpRequests");
     throw hostError("connection-limit-reached");

@@ -62,6 +62,10 @@ export interface HostOptions {
   edition?: 2026 | 2027;
   /** As `ignore_refusals` in sprag.toml. */
   ignoreRefusals?: string[];
+  /** As `sql_aliases` in sprag.toml: further addresses that mean `database`. */
+  sqlAliases?: string[];
+  /** As `allow_requests_after_writes` in sprag.toml. */
+  allowRequestsAfterWrites?: boolean;
 }
 
 /** A snapshot of a workflow. */

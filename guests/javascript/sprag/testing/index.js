@@ -22,6 +22,8 @@ const HOST_OPTIONS = [
   "crashSteps",
   "edition",
   "ignoreRefusals",
+  "sqlAliases",
+  "allowRequestsAfterWrites",
 ];
 const MESSAGE_FIELDS = ["messageId", "eventId", "sessionId", "correlationId", "contentType", "subject", "replyTo"];
 const CONTEXT_FIELDS = ["attempt", "deliveryCount", "metadata", "replyToSessionId"];

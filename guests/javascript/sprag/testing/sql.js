@@ -5,10 +5,18 @@ import { fromTyped, toTyped } from "../sql-values.js";
 import { scalarFromDatabase, toDatabase, typedFromDatabase } from "./database-values.js";
 import { queryInRun, textError } from "./database.js";
 import { Run } from "./run.js";
+import { checkAddress } from "./sql-address.js";
 import { fromVariant, hostError, toVariant } from "./values.js";
+
+/** @import { Address, Parameter, Rows } from "../pg/host.js" */
 
 /** @typedef {import("./values.js").Variant} Variant */
 /** @typedef {[database: string, text: string, parameters: Variant[]]} SqlArguments */
+
+const SETTINGS = [
+  ...["server_version", "server_encoding", "client_encoding", "DateStyle", "IntervalStyle", "TimeZone"],
+  ...["integer_datetimes", "standard_conforming_strings"],
+];
 
 /**
  * @param {SqlArguments} call
@@ -66,12 +74,36 @@ export function queryTyped(/** @type {SqlArguments} */ ...call) {
   return callStub(call, fromTyped, (name, value) => toTyped(name, value, toInputJson));
 }
 
-/** @type {(database: string, text: string, values: import("../pg/host.js").Parameter[]) => object} */
-export function queryText(database, text, values) {
+/** @type {(run: Run) => string} */
+function requireDatabase(run) {
+  return run.options.database ?? run.failTest(textError("refused", "pg needs the test host's `database` option"));
+}
+
+/** @type {(address: Address, isOnly: boolean) => [string, string | undefined][]} */
+export function connect(address, isOnly) {
   const run = Run.current();
-  if (!run.options.database) run.failTest(textError("refused", "pg needs the test host's `database` option"));
-  const parameters = values.map(({ value }) => value ?? null);
+  checkAddress(run, requireDatabase(run), address, isOnly);
+  const [values] = queryInRun(run, `SELECT ${SETTINGS.map((name) => `current_setting('${name}')`)}`, []).rows;
+  return SETTINGS.map((name, index) => [name, values[index]]);
+}
+
+/** @type {(database: string, text: string, parameters: any[]) => Rows} */
+function queryAsText(database, text, parameters) {
+  const run = Run.current();
+  requireDatabase(run);
   const result = queryInRun(run, text, parameters);
   if (!text.endsWith("\n--sprag:cache")) run.statements.push({ database, text, parameters });
   return result;
+}
+
+/** @type {(database: string, text: string, values: { value?: string }[]) => Rows} */
+export function queryText(database, text, values) {
+  const parameters = values.map(({ value }) => value ?? null);
+  return queryAsText(database, text, parameters);
+}
+
+/** @type {(text: string, values: Parameter[]) => Rows} */
+export function queryDriver(text, values) {
+  const parameters = values.map(({ value }) => value.val ?? null);
+  return queryAsText("embedded", text, parameters);
 }

@@ -1,11 +1,14 @@
-// Shows the SDK's `pg` driver whether a run has stalled. The SDK's pg/turns.js documents these functions.
+// Shows the SDK's `pg` driver whether a run has stalled. The SDK's pg/event-loop.js documents these functions.
 
-import { hasTasks, queueTask } from "./event-loop.mjs";
+import { queueTask } from "./event-loop.mjs";
+import { hasOtherTasks } from "./pending-work.mjs";
+import { startAwaitedTimer } from "./timers.mjs";
 
 const runtime = Reflect.get(globalThis, Symbol.for("sprag.runtime"));
 
 runtime.eventLoop = {
   afterJobs: queueTask,
-  hasTimers: hasTasks,
+  setTimeout: (/** @type {() => void} */ callback, /** @type {number} */ delay) => startAwaitedTimer(callback, delay),
+  hasTimers: hasOtherTasks,
   awaitsResponse: () => runtime.awaitsResponse?.() ?? false,
 };

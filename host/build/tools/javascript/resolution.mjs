@@ -91,7 +91,7 @@ function deferUnknownFileType(file) {
 
 const MISSING_EXPORT = /^No matching export in "((.*node_modules\/((?:@[^/]+\/)?[^/]+))\/.*)" for import "([\w$]+)"$/;
 
-/** @type {Map<string, Map<string, string>>} By file and name, the error of each export that a browser build lacks. */
+/** @type {Map<string, Map<string, string[]>>} By file and name, the refusal of each export that a browser build lacks. */
 const missingExports = new Map();
 
 /** @type {(errorText: string, directory: string) => boolean} Returns whether the error names a new one. */
@@ -106,14 +106,15 @@ function addMissingExport(errorText, directory) {
     `the browser build of ${name} does not export ${exported}. ` +
     "If the handler needs it, add the package to sprag.nodeBuilds in package.json.";
   console.error(`warning: ${message}`);
-  missingExports.set(resolve(directory, file), messages.set(exported, message));
+  missingExports.set(resolve(directory, file), messages.set(exported, [`package:${name}`, message]));
   return true;
 }
 
 /** @type {(file: { path: string }) => object | undefined} */
 function appendMissingExports({ path }) {
-  const additions = [...(missingExports.get(path) ?? [])].map(([name, message]) => {
-    const fail = `function () { throw new Error(${JSON.stringify(message)}); }`;
+  const additions = [...(missingExports.get(path) ?? [])].map(([name, refusal]) => {
+    const report = `globalThis[Symbol.for("sprag.runtime")]?.refuse?.(...${JSON.stringify(refusal)});`;
+    const fail = `function () { ${report} throw new Error(${JSON.stringify(refusal[1])}); }`;
     const members = `{ get: (fail, key) => fail[key] ?? (typeof key === "string" ? fail : undefined) }`;
     return `\nconst missing_${name} = new Proxy(${fail}, ${members}); export { missing_${name} as ${name} };`;
   });
@@ -188,6 +189,16 @@ function adaptPgFile(path) {
   return "module.exports = {};";
 }
 
+const PRISMA_ADAPTER = /\/node_modules\/@prisma\/adapter-pg\/dist\/index\.m?js$/;
+
+/** @type {(path: string) => string} An older copy of the SDK has no `adaptPrisma`. */
+function adaptPrismaFile(path) {
+  const findClass = path.endsWith(".mjs")
+    ? 'import { PrismaPg as spragPrismaPg } from "./index.mjs";'
+    : "const spragPrismaPg = module.exports.PrismaPg;";
+  return `${readFileSync(path, "utf8")}\n;${findClass} require("sprag-pg").adaptPrisma?.(spragPrismaPg);`;
+}
+
 /**
  * Makes the `pg` package use the run's transaction. `findModules` returns the SDK's driver and any modules to evaluate
  * before it, or nothing to leave the package unchanged.
@@ -199,12 +210,15 @@ export const pgPlugin = (findModules) => ({
     build.onLoad({ filter: PG_FILES, namespace: "file" }, (/** @type {{ path: string }} */ { path }) =>
       findModules().length > 0 ? { contents: adaptPgFile(path) } : undefined,
     );
+    build.onLoad({ filter: PRISMA_ADAPTER, namespace: "file" }, (/** @type {{ path: string }} */ { path }) =>
+      findModules().length > 0 ? { contents: adaptPrismaFile(path) } : undefined,
+    );
     // In a unit test, Node.js loads the SDK, and only an ES module can import it.
     build.onResolve({ filter: /^sprag-pg$/ }, () => ({ path: "driver", namespace: "sprag-pg" }));
     build.onLoad({ filter: /^/, namespace: "sprag-pg" }, () => {
       const [driver, ...others] = findModules().map((path) => JSON.stringify(path));
       const imports = others.map((path) => `import ${path};`).join("");
-      const contents = `${imports} export { adaptClient, adaptPool, addWarmUp, createConnectionClass } from ${driver};`;
+      const contents = `${imports} export * from ${driver};`;
       return { contents, resolveDir: "/" };
     });
   },

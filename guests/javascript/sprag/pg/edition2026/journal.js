@@ -3,25 +3,18 @@
 // Each savepoint starts a segment, which has consecutive statements of one transaction and then any statements that
 // count as committed. A rollback also undoes the later statements of other connections, so it repeats them.
 
-import { failed } from "../index.js";
-import { hasVolatileView, listDeferredConstraints } from "./catalog.js";
-import { errorFields, queryText, toParameter } from "./host.js";
-import { Settings, assign } from "./settings.js";
-import { Statement } from "./statement.js";
+import { failed } from "../../index.js";
+import { Executor, attempt } from "../executor.js";
+import { errorFields, queryText } from "../host.js";
+import { hasVolatileView } from "./catalog.js";
 
-/** @import { Assignment } from "./assignments.js" */
-/** @import { Schema } from "./catalog.js" */
-/** @import { Scope, Values } from "./settings.js" */
+/** @import { Schema } from "../catalog.js" */
+/** @import { Outcome, Request } from "../executor.js" */
+/** @import { Values } from "../settings.js" */
+/** @import { Statement } from "../statement.js" */
+/** @import { Transaction } from "../transaction.js" */
 
 /**
- * @typedef {{ result?: any, error?: unknown }} Outcome
- *
- * @typedef {object} Request
- * @property {Statement} statement
- * @property {() => unknown} call
- * @property {Assignment[]} assignments
- * @property {boolean} [isFromSdk] Its settings last for the SDK's following statements.
- *
  * @typedef {object} Entry
  * @property {Transaction | undefined} owner
  * @property {Statement} statement
@@ -34,32 +27,6 @@ import { Statement } from "./statement.js";
  * @property {Values} settings Those at its start.
  * @property {Entry[]} entries
  */
-
-export class Transaction {
-  isOpen = true;
-  isFailed = false;
-  number = Statement.count;
-  /** @type {{ name: string, position: number, settings: Scope, isReadOnly: boolean }[]} */
-  savepoints = [];
-
-  /**
-   * @param {Scope} settings
-   * @param {boolean} isReadOnly
-   */
-  constructor(settings, isReadOnly) {
-    this.settings = settings;
-    this.isReadOnly = isReadOnly;
-  }
-}
-
-/** @type {(call: () => unknown) => Outcome} */
-function attempt(call) {
-  try {
-    return { result: call() };
-  } catch (error) {
-    return { error };
-  }
-}
 
 /** @type {(outcome: Outcome) => string} */
 function fingerprint({ result, error }) {
@@ -88,16 +55,14 @@ export class Journal {
   position = 0;
   /** @type {Segment[]} */
   #segments = [];
+  #executor;
   #settings;
-  /** Whether a function may have changed a setting since the last reset. */
-  #needsReset = false;
-  /** @type {string | null | undefined} */
-  #deferredConstraints;
 
   /** @param {Schema} schema */
   constructor(schema) {
     this.schema = schema;
-    this.#settings = new Settings(schema.isEmbedded ?? false);
+    this.#executor = new Executor(schema);
+    this.#settings = this.#executor.settings;
   }
 
   get isEmpty() {
@@ -113,23 +78,18 @@ export class Journal {
    * Only a statement with an owner can have assignments.
    * @type {(owner: Transaction | undefined, before: Values, request: Request) => Outcome}
    */
-  execute(owner, before, { statement, call, assignments, isFromSdk }) {
-    const settings = this.#settings;
-    if (this.#needsReset && this.isEmpty) settings.reset();
-    this.#needsReset = Boolean(this.schema.setters) && !(isFromSdk && this.isEmpty);
+  execute(owner, before, request) {
+    const { statement, call } = request;
+    this.#executor.prepare(request, this.isEmpty);
     if (owner && !canExtend(this.#segments.at(-1), owner, this.position)) this.#open(this.position++, owner);
-    let previous;
-    try {
-      settings.apply(before);
-      if (assignments.length > 0) previous = settings.read(assignments.map(({ name }) => name));
-    } catch (error) {
-      return { error };
-    }
-    const outcome = attempt(call);
-    if (owner && previous && !outcome.error) this.#recordAssignments(owner, assignments, previous);
-    if (this.isEmpty) return outcome;
     const isExposed = this.#segments.some((segment) => segment.owner !== owner && segment.owner?.isOpen);
-    const redo = isExposed ? { call, seen: fingerprint(outcome), before, after: settings.applied } : undefined;
+    const inTransaction = owner !== undefined && !isExposed;
+    const outcome = this.#executor.execute(owner, before, request, inTransaction);
+    if (this.isEmpty) return outcome;
+    // The host accepts no other connection's statement before this. The owner's rollback would undo the segment anyway.
+    if (outcome.error && inTransaction) this.#undo(this.#segments[this.#segments.length - 1]);
+    if (outcome.isUnsent) return outcome;
+    const redo = isExposed ? { call, seen: fingerprint(outcome), before, after: this.#settings.applied } : undefined;
     this.#segments.at(-1)?.entries.push({ owner, statement, redo });
     return outcome;
   }
@@ -140,14 +100,8 @@ export class Journal {
    * @type {(owner: Transaction) => unknown}
    */
   checkDeferred(owner) {
-    const matters = (/** @type {Entry} */ { statement }) => statement.keyword === "set" || statement.mayWrite;
-    if (!this.#segments.some(({ entries }) => entries.some(matters))) return undefined;
-    this.#settings.apply(owner.settings.current);
-    const { error } = attempt(() => queryText("SET CONSTRAINTS ALL IMMEDIATE"));
-    if (error) return error;
-    if (this.#deferredConstraints === undefined) this.#deferredConstraints = listDeferredConstraints();
-    if (this.#deferredConstraints) queryText(`SET CONSTRAINTS ${this.#deferredConstraints} DEFERRED`);
-    return undefined;
+    const statements = this.#segments.flatMap(({ entries }) => entries.map(({ statement }) => statement));
+    return this.#executor.checkDeferred(owner, statements);
   }
 
   /**
@@ -167,8 +121,7 @@ export class Journal {
       segment.owner = undefined;
     }
     if (!target) return;
-    queryText(`ROLLBACK TO SAVEPOINT sprag_driver_${target.id}`);
-    this.#settings.applied = target.settings;
+    this.#undo(target);
     for (const segment of affected.slice(affected.indexOf(target))) {
       if (segment !== target) queryText(`SAVEPOINT sprag_driver_${segment.id}`);
       segment.settings = this.#settings.applied;
@@ -190,16 +143,10 @@ export class Journal {
     if (released) queryText(`RELEASE SAVEPOINT sprag_driver_${released.id}`);
   }
 
-  /** @type {(owner: Transaction, assignments: Assignment[], previous: (string | undefined)[]) => void} */
-  #recordAssignments(owner, assignments, previous) {
-    const values = this.#settings.read(assignments.map(({ name }) => name));
-    for (const [index, { name, isLocal, isUncertain }] of assignments.entries()) {
-      if (isUncertain && values[index] === previous[index]) continue;
-      owner.settings = assign(owner.settings, name, values[index], isLocal);
-      // The host clears its connection for the next run only if it has seen a change.
-      if (isUncertain && !isLocal) queryText("SELECT set_config($1, $2, true)", [name, values[index]].map(toParameter));
-    }
-    this.#settings.applied = owner.settings.current;
+  /** @param {Segment} segment */
+  #undo({ id, settings }) {
+    queryText(`ROLLBACK TO SAVEPOINT sprag_driver_${id}`);
+    this.#settings.applied = settings;
   }
 
   /** @type {(id: number, owner: Transaction) => void} */

@@ -6,13 +6,13 @@
 // - The transaction awaits the statement. If a lock blocked the statement, real connections would hang.
 // - The rest of the transaction does not conflict with the statement, so waiting would have had the same outcome.
 
-import { failed } from "../index.js";
+import { failed } from "../../index.js";
 import { findLockProbes } from "./catalog.js";
 import { conflicts, startMeasuring } from "./footprint.js";
 
 /** @import { Footprint } from "./footprint.js" */
-/** @import { Transaction } from "./journal.js" */
-/** @import { Statement } from "./statement.js" */
+/** @import { Transaction } from "../transaction.js" */
+/** @import { Statement } from "../statement.js" */
 
 /**
  * @typedef {object} Overtaker

@@ -4,17 +4,14 @@
 // other transactions have ended. A transaction may itself be awaiting that statement, so one waiting statement is
 // admitted whenever the run stalls. The choice is a guess; overtaking.js fails the run if a wrong one could do harm.
 
+import { log } from "../../index.js";
+import { eventLoop } from "../event-loop.js";
+import { Statement } from "../statement.js";
 import { Overtaking } from "./overtaking.js";
-import { Statement } from "./statement.js";
 
-/** @import { Transaction } from "./journal.js" */
+/** @import { Transaction } from "../transaction.js" */
 
 /**
- * @typedef {object} EventLoop `sprag build` and the test host provide it.
- * @property {(callback: () => void) => void} afterJobs Waits until no promise job is left.
- * @property {() => boolean} hasTimers
- * @property {() => boolean} awaitsResponse
- *
  * @typedef {{ owner: Transaction | undefined, statement: Statement, resume(): void }} Waiter
  *
  * @typedef {object} Holder An open transaction that has run a statement.
@@ -29,9 +26,6 @@ const POLL_MILLISECONDS = 20;
 // The run counts as stalled after one of these delays without a statement or a request.
 const DELAY_MILLISECONDS = { otherTables: 200, mayConflict: 1000, startedEarlier: 10_000 };
 
-/** @type {() => EventLoop} */
-const eventLoop = () => Reflect.get(globalThis, Symbol.for("sprag.runtime")).eventLoop;
-
 export class Turns {
   /** @type {Holder[]} The last one has the turn. */
   #holders = [];
@@ -45,6 +39,19 @@ export class Turns {
   #isCheckQueued = false;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
+  /** @type {Set<Transaction>} Includes those that have run no statement yet. */
+  #open = new Set();
+  #hasWarned = false;
+
+  /** Only statements wait. */
+  acquireForBegin() {
+    return true;
+  }
+
+  /** @param {Transaction} owner */
+  begin(owner) {
+    this.#open.add(owner);
+  }
 
   /** @param {Transaction | undefined} owner */
   isAlone(owner) {
@@ -68,6 +75,7 @@ export class Turns {
    * @type {<T>(owner: Transaction | undefined, statement: Statement, execute: () => T) => T}
    */
   run(owner, statement, execute) {
+    this.#warnAboutEdition(owner, statement);
     this.#idleMilliseconds = 0;
     if (owner) {
       const holder = this.#remove(owner) ?? { owner, since: Statement.count, texts: [], longestDelay: 0 };
@@ -83,6 +91,7 @@ export class Turns {
 
   /** @param {Transaction} owner */
   release(owner) {
+    this.#open.delete(owner);
     if (!this.#remove(owner)) return;
     this.#overtaking?.forget(owner);
     if (this.#waiters.length === 0) return;
@@ -97,6 +106,17 @@ export class Turns {
   takeWaiters() {
     this.#stopTimer();
     return this.#waiters.splice(0);
+  }
+
+  /** @type {(owner: Transaction | undefined, statement: Statement) => void} */
+  #warnAboutEdition(owner, statement) {
+    // In edition 2027, the transaction that began first runs first.
+    if (this.#hasWarned || this.#open.size === 0 || this.#open.values().next().value === owner) return;
+    this.#hasWarned = true;
+    log.warn(
+      `a statement (${statement.summary}) ran while another connection's transaction was open; in edition 2027 it ` +
+        "waits for that transaction's end, and the run fails if the transaction awaits it",
+    );
   }
 
   /** @type {(owner: Transaction) => Holder | undefined} */
@@ -158,7 +178,7 @@ export class Turns {
   }
 
   #poll() {
-    this.#timer = setTimeout(() => {
+    this.#timer = eventLoop().setTimeout(() => {
       this.#idleMilliseconds += POLL_MILLISECONDS;
       this.#queueCheck();
     }, POLL_MILLISECONDS);
