@@ -336,6 +336,7 @@ fn the_sample_can_be_used() {
         .replace("env:KAFKA_PASSWORD", "env:HOME")
         .replace("env:KAFKA_KEY_PASSWORD", "env:HOME")
         .replace("env:KAFKA_STORE_PASSWORD", "env:HOME")
+        .replace("env_file = \".env\"", "env_file = \"/dev/null\"")
         // A keystore excludes `certificate_file`.
         .replace("# keystore =", "## keystore =")
         // The sample's endpoint is not on NimBus's topology.

@@ -119,7 +119,8 @@ fn has_reference(value: &str, variables: &BTreeMap<String, String>) -> bool {
     let is_name_part = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit() || letter == '_';
     let is_name = |text: &str| text.starts_with(|it: char| it.is_ascii_uppercase()) && text.chars().all(is_name_part);
     let is_reference = |rest: &str| {
-        let name = rest.split(|letter| !is_name_part(letter)).next().unwrap_or_default();
+        let name =
+            rest.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').next().unwrap_or_default();
         rest.starts_with('{') && rest.contains('}') || variables.contains_key(name)
     };
     let is_whole = ["$", "env:"].iter().any(|prefix| value.strip_prefix(prefix).is_some_and(is_name));
