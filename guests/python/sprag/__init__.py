@@ -48,10 +48,12 @@ from componentize_py_types import Err
 from wit_world.imports import envelope, outgoing, types
 
 from . import _arguments as _check
-from . import _asyncio, _json, _logging, _session, _text, log
+from . import _asyncio, _causes, _json, _logging, _session, _text, _unawaited, log
+from . import _refusals as _refusals  # The interpreter's patches look for this module.
 from ._db import imports as _db_imports
 from ._json import JsonNumber as JsonNumber
 from ._net.traffic import Traffic as _Traffic
+from ._net.traffic import announce_effect as _announce_effect
 
 #: The contract that this SDK needs. `sprag build` looks for it here.
 CONTRACT = "sprag:handler@0.1.6"
@@ -118,19 +120,19 @@ class WitWorld(wit_world.WitWorld):
         """Runs the function registered for the message's event type. The host calls it."""
         try:
             if _workflows and (definition := _find_workflow(message.event_type)):
-                with _Traffic(), _session.Scope(message.session_id):
+                with _Traffic(is_workflow=True), _session.Scope(message.session_id):
                     return definition.run(message, envelope.payload())
             function = _functions.get(message.event_type) or _functions.get("*")
             if function is None:
                 raise failed("no-handler", f"this handler does not claim {message.event_type}")
             with _Traffic(), _session.Scope(message.session_id):
                 result = function(Message(message, envelope.payload()))
-                return _success(_asyncio.run(result) if isinstance(result, Coroutine) else result)
+                return _success(_unawaited.run(result) if isinstance(result, Coroutine) else result)
         except Failure as failure:
             raise Err(failure.failure) from failure
         except BaseException as error:
             log.error(traceback.format_exc())
-            raise Err(failed("exception", f"{type(error).__name__}: {error}").failure) from error
+            raise Err(failed("exception", _causes.describe(error)).failure) from error
 
 
 def _find_workflow(event_type: str) -> Any:
@@ -379,6 +381,7 @@ def _content(
 
 
 def _call_outgoing(function: Callable[..., Any], *arguments: object) -> Any:
+    _announce_effect()
     try:
         return function(*arguments)
     except Err as error:

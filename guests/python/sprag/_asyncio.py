@@ -1,15 +1,17 @@
-"""Runs `async def` handlers. The standard event loop needs real sockets, which a handler does not have."""
+"""The event loop of a handler. The standard one needs real sockets, which a handler does not have."""
 
 import asyncio
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from importlib import import_module
 from typing import Any, NoReturn
 
 # Marks a loop of its own as running when it is imported, so that has to happen before `install`.
 import componentize_py_async_support  # noqa: F401
+
+from . import _places
 
 
 class Loop(asyncio.BaseEventLoop):
@@ -24,6 +26,12 @@ class Loop(asyncio.BaseEventLoop):
         #: Gets the timeout when no request is pending, and returns whether it has made a task ready.
         self.on_idle: Callable[[float | None], bool] | None = None
 
+    def has_requests(self) -> bool:
+        return any(transport.is_waiting for transport in self._connections)
+
+    def describe_tasks(self) -> str:
+        return ", ".join(sorted({_places.describe_task(task) for task in asyncio.all_tasks(self)}))
+
     def select(self, timeout: float | None) -> None:
         waiting = [transport for transport in self._connections if transport.is_waiting]
         if not waiting and self.on_idle and self.on_idle(timeout):
@@ -35,7 +43,9 @@ class Loop(asyncio.BaseEventLoop):
 
             wait_for_any(waiting, timeout)
         elif timeout is None:
-            raise RuntimeError("deadlock: every task is waiting, and no timer is pending")
+            places = self.describe_tasks()
+            text = "deadlock: the handler awaits a future that nothing can resolve, as no request or timer is pending"
+            raise RuntimeError(f"{text} (at {places})" if places else text)
         else:
             time.sleep(timeout)
 
@@ -81,10 +91,28 @@ class Loop(asyncio.BaseEventLoop):
     def _refuse_socket(self, *_: object, **__: object) -> NoReturn:
         from ._net.errors import not_http
 
-        raise not_http("this socket operation of asyncio")
+        raise not_http("socket", "this socket operation of asyncio")
 
-    create_server = create_unix_connection = create_datagram_endpoint = _refuse_socket
-    add_reader = add_writer = sock_recv = sock_recv_into = sock_sendall = _refuse_socket
+    add_reader = add_writer = sock_recv = sock_recv_into = sock_sendall = sock_sendto = _refuse_socket
+
+    def _refuse_server(self, *_: object, **__: object) -> NoReturn:
+        from ._net.errors import not_http
+
+        raise not_http("listen", "listening")
+
+    create_server = create_unix_server = _refuse_server
+
+    async def create_unix_connection(self, _factory: object, path: Any = None, **_: object) -> NoReturn:  # type: ignore[override]
+        from ._net.errors import not_http, socket_name
+
+        raise not_http(socket_name(path), "a Unix socket")
+
+    async def create_datagram_endpoint(  # type: ignore[override]
+        self, _factory: object, local_addr: Any = None, remote_addr: Any = None, **_: object
+    ) -> NoReturn:
+        from ._net.errors import not_http, socket_name
+
+        raise not_http(socket_name(remote_addr), "UDP")
 
     async def _make_subprocess_transport(self, _protocol: object, arguments: Any, *_: object, **__: object) -> None:
         """Fails with the message of `subprocess`."""
@@ -103,16 +131,3 @@ class Loop(asyncio.BaseEventLoop):
 def install() -> None:
     asyncio._set_running_loop(None)
     asyncio.new_event_loop = asyncio.events.new_event_loop = Loop  # type: ignore[assignment]
-
-
-def run(coroutine: Coroutine[Any, Any, Any]) -> Any:
-    """Like `asyncio.run`, but a task's exception that nobody retrieved is raised instead of logged."""
-    lost: list[BaseException] = []
-    with asyncio.Runner() as runner:
-        runner.get_loop().set_exception_handler(
-            lambda _, context: lost.append(context.get("exception") or RuntimeError(context["message"]))
-        )
-        result = runner.run(coroutine)
-    if lost:
-        raise lost[0]
-    return result

@@ -20,7 +20,7 @@ from typing import Any, NoReturn
 from wit_world.imports import types
 from wit_world.imports import workflow as host
 
-from . import Failure, Success, _asyncio, _json, _text, failed, log, transient
+from . import Failure, Success, _asyncio, _causes, _json, _text, _unawaited, failed, log, transient
 from . import _arguments as _check
 from . import _workflow_errors as _errors
 from ._net.traffic import Traffic
@@ -492,7 +492,7 @@ class Execution:
         self.is_in_step = True
         self._nested_use = None
         try:
-            with _separate_generators(), Traffic(is_step=True):
+            with _separate_generators(), Traffic():
                 value = run_step(lambda: context.copy().run(self._call_step, code, step_try.key))
             # The step's own code may have caught this error.
             if self._nested_use:
@@ -511,7 +511,7 @@ class Execution:
     def _call_step(self, code: StepCode, key: str) -> object:
         value = code.call(key)
         if inspect.isawaitable(value):
-            value = _asyncio.run(_await(value))
+            value = _unawaited.run(_await(value))
         if isinstance(value, Exception):
             raise value
         return value
@@ -576,4 +576,4 @@ def _to_step_failure(error: BaseException) -> Failure:
         if isinstance(leaf, Failure):
             return leaf
     log.error("".join(traceback.format_exception(error)))
-    return transient(f"{type(errors[0]).__name__}: {errors[0]}")
+    return transient(_causes.describe(errors[0]))

@@ -19,21 +19,12 @@ from typing import Any, Optional, Union
 from componentize_py_types import Err
 from wit_world.imports import http as _host
 
-from . import Failure, _http_fields, _json, _text, failed, transient
+from . import Failure, _http_errors, _http_fields, _json, _text, failed, transient
 from . import _arguments as _check
 
 # A host call can pass only so much of a body.
 _PIECE = 1 << 20
 _URL = re.compile(r"https?://([^/?#]*)[^#]*")
-_KINDS = {
-    "HTTP-request-denied": "denied",
-    "destination-IP-prohibited": "denied",
-    "HTTP-request-URI-invalid": "invalid",
-    "HTTP-request-method-invalid": "invalid",
-    "HTTP-request-header-invalid": "invalid",
-    "HTTP-request-body-size": "invalid",
-    "connection-limit-reached": "too-much",
-}
 
 
 class HttpFailed(Failure):
@@ -85,14 +76,13 @@ class Answer:
             raise failed("http-answer", f"{self.host}: {error}") from error
 
     def success(self) -> "Answer":
-        """Returns the response if its status is 2xx. Statuses 408, 425, 429 and 5xx are transient failures, so the
-        message is redelivered; others fail as `http-status`."""
+        """Returns the response if its status is 2xx. The host decides whether another status is transient, as 429 and
+        5xx are, so that the message is redelivered, or fails as `http-status`."""
         if 200 <= self.status <= 299:
             return self
-        text = f"{self.host} answered {self.status}"
-        if self.status in (408, 425, 429) or self.status >= 500:
-            raise transient(text, _http_fields.retry_delay(self.header("retry-after") or "", self.header("date") or ""))
-        raise failed("http-status", text)
+        headers = {name.lower(): value.decode("latin-1") for name, value in reversed(self.headers)}
+        body = self.body[: _http_errors.BODY_START].decode(errors="replace")
+        raise _http_errors.classify_response(self.status, headers, body, f"{self.host} answered {self.status}")
 
 
 def get(url: str, **options: Any) -> Answer:
@@ -190,6 +180,6 @@ def _to_answer(host: str, head: _host.Head, body: bytes) -> Answer:
 
 
 def _failure(host: str, error: _host.HttpError) -> HttpFailed:
-    kind = _KINDS.get(error.code) or ("too-much" if "limits.http_bytes" in (error.detail or "") else "failed")
+    kind = (_http_errors.classify_fault(error.code, error.detail) or "failed").removeprefix("http-")
     name = "".join(word.capitalize() for word in error.code.split("-"))
     return HttpFailed(kind, f"{host}: {error.detail or name}")

@@ -18,6 +18,7 @@ from sprag import Message, WitWorld, on, publish  # noqa: F401
 PRIVATE_CA = "root.pem"
 SESSION = requests.Session()
 CLIENT = httpx.Client(timeout=None)
+TASKS: list[asyncio.Task[None]] = []
 CASES: dict[str, Callable[[SimpleNamespace], object]] = {}
 
 
@@ -160,6 +161,21 @@ def context_settings(_: SimpleNamespace) -> object:
 @on("Cases")
 def run_cases(message: Message) -> None:
     publish("results", "Results", json={name: run(SimpleNamespace(**message.json())) for name, run in CASES.items()})
+
+
+@on("Unawaited")
+async def start_requests(message: Message) -> None:
+    async def notify(url: str) -> None:
+        publish("results", "Notified", body=await get_async(url))
+
+    async def give_up(url: str) -> None:
+        try:
+            await asyncio.wait_for(get_async(url), 0.05)
+        except TimeoutError:
+            publish("results", "TimedOut", body="timed out")
+
+    url = message.json()["http"]
+    TASKS.extend(map(asyncio.create_task, [notify(f"{url}/redirect"), give_up(f"{url}/silent"), asyncio.sleep(3600)]))
 
 
 @on("Code")

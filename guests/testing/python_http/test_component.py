@@ -72,3 +72,10 @@ def test_the_result_equals_cpythons(name: str, results: tuple[Any, Any]) -> None
 def test_an_uncaught_error_names_its_fix(code: str, status: str, text: str, urls: dict[str, str]) -> None:
     result = invoke("Code", urls | {"code": code})["result"]
     assert result["status"] == status and text in result["detail"] and "SECRET" not in result["detail"], result
+
+
+def test_the_commit_waits_for_requests_within_their_timeouts(urls: dict[str, str]) -> None:
+    run = invoke("Unawaited", urls)
+    assert run["result"]["status"] == "completed", run["logs"]
+    assert sorted(message["body"] for message in run["published"]) == ["abc", "timed out"]
+    assert "so they were dropped: sleep." in str(run["logs"])

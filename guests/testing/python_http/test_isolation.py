@@ -85,7 +85,7 @@ def test_the_scheme_does_not_depend_on_the_port(origin: str) -> None:
         ("socket.create_connection(address).sendall(b'*1\\r\\n$4\\r\\nPING\\r\\n')", "sprag.state"),
         ("socket.create_connection(address).sendall(bytes([0, 0, 0, 8]))", "sprag.sql"),
         ("socket.create_connection(address).close()", "without sending a request"),
-        ("socket.socket(type=socket.SOCK_DGRAM)", "UDP"),
+        ("socket.socket(type=socket.SOCK_DGRAM).sendto(b'', address)", "UDP"),
         ("socket.getaddrinfo('localhost', 80)", "socket.getaddrinfo"),
         ("import _socket; _socket.socket().connect(address)", "sprag.sql"),
         ("import contextvars; contextvars.Context().run(socket.create_connection, address)", "without sending"),

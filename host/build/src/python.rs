@@ -40,7 +40,7 @@ import zoneinfo
 zoneinfo.reset_tzpath(["/3/tzdata/zoneinfo"])
 from _sprag_main import WitWorld
 "#;
-const BUNDLER: [embedded::File; 22] = [
+const BUNDLER: [embedded::File; 24] = [
     ("_sprag_start.py", START),
     ("_sprag_bundle.py", include_str!("../tools/python/_sprag_bundle.py")),
     ("_sprag_bytecode.py", include_str!("../tools/python/_sprag_bytecode.py")),
@@ -56,8 +56,10 @@ const BUNDLER: [embedded::File; 22] = [
     ("_sprag_network.py", include_str!("../tools/python/_sprag_network.py")),
     ("_sprag_packages.py", include_str!("../tools/python/_sprag_packages.py")),
     ("_sprag_placeholders.py", include_str!("../tools/python/_sprag_placeholders.py")),
+    ("_sprag_refusals.py", include_str!("../tools/python/_sprag_refusals.py")),
     ("_sprag_scan.py", include_str!("../tools/python/_sprag_scan.py")),
     ("_sprag_set_copies.py", include_str!("../tools/python/_sprag_set_copies.py")),
+    ("_sprag_skipped_names.py", include_str!("../tools/python/_sprag_skipped_names.py")),
     ("_sprag_slots.py", include_str!("../tools/python/_sprag_slots.py")),
     ("_sprag_stdlib.py", include_str!("../tools/python/_sprag_stdlib.py")),
     ("_sprag_survey.py", include_str!("../tools/python/_sprag_survey.py")),

@@ -110,3 +110,23 @@ def status_of(error: BaseException) -> int | None:
     names = ("status_code", "http_status", "status", "code")
     values = (getattr(holder, name, None) for holder in (error, response) for name in names)
     return next((value for value in values if isinstance(value, int)), None)
+
+
+def is_response_error(error: BaseException) -> bool:
+    """For an error without a matching request, as from a client that is built on `sprag.http`. A bare `code` can mean
+    anything."""
+    return any(hasattr(error, name) for name in ("status_code", "http_status", "status", "response"))
+
+
+def headers_of(error: BaseException) -> dict[str, str]:
+    for holder in (error, getattr(error, "response", None)):
+        if items := getattr(getattr(holder, "headers", None), "items", None):
+            return {str(name).lower(): str(value) for name, value in items()}
+    return {}
+
+
+def code_of(error: BaseException) -> str | None:
+    """The provider's own name for the error, such as `card_declined`. botocore has it in a dict."""
+    response = getattr(error, "response", None)
+    code = response.get("Error", {}).get("Code") if isinstance(response, dict) else getattr(error, "code", None)
+    return code if isinstance(code, str) else None

@@ -4,8 +4,9 @@ from collections import deque
 from collections.abc import Generator
 from urllib.parse import urlsplit
 
+from .. import _refusals
 from . import clients
-from .errors import Unsupported, not_http
+from .errors import not_http, unsupported_option
 from .exchange import Request, exchange
 from .parser import Message, Parser
 
@@ -24,6 +25,7 @@ class Connection:
         self._is_ambient_proxy = (host.lower(), port) in ambient_proxies
         #: Whether it was opened outside an HTTP library and is still unused.
         self.is_bare = not clients.is_http_library_calling()
+        self.place = _refusals.find_place() if self.is_bare else None
         self.is_closed = False
         self.sent: list[Request] = []
         self._is_tls, self._verifies = False, True
@@ -49,7 +51,8 @@ class Connection:
 
     def start_tls(self, server_name: str | None, verifies: bool) -> None:
         if server_name and server_name.strip("[]").rstrip(".").lower() != self.host.rstrip(".").lower():
-            raise Unsupported(f"{self.name}: a TLS server name other than the host is not supported; put it in the URL")
+            text = "a TLS server name other than the host is not supported; put it in the URL"
+            raise unsupported_option(f"{self.name}: {text}")
         self._is_tls, self._verifies = True, verifies
 
     def send(self, data: bytes) -> None:
@@ -91,7 +94,7 @@ class Connection:
             return None
         if not self.sent:
             self.is_bare = False
-            raise not_http(f"waiting for {self.name} to speak first")
+            raise not_http(f"socket:{self.name}", f"waiting for {self.name} to speak first")
         return b""
 
     def close(self) -> None:
@@ -122,7 +125,7 @@ class Connection:
 
     def _skip_proxy(self, message: Message) -> None:
         if not self._is_ambient_proxy:
-            raise Unsupported(
+            raise unsupported_option(
                 f"{self.name}: a handler cannot choose a proxy; remove the option and set HTTPS_PROXY for the host"
             )
         url = urlsplit(f"//{message.target}" if message.method == "CONNECT" else message.target)
@@ -132,11 +135,12 @@ class Connection:
 
     def _to_request(self, message: Message) -> Request:
         if message.header("upgrade"):
-            raise not_http(f"upgrading the connection to {self.name}, as for a WebSocket,")
+            raise not_http(f"socket:{self.name}", f"upgrading the connection to {self.name}, as for a WebSocket,")
         is_default_port = self.port == (443 if self._is_tls else 80)
         authority = self._address if is_default_port else self.name
         if message.header("host") not in ("", authority.lower(), self.name.lower()):
-            raise Unsupported(f"{self.name}: a Host header other than the URL's host is not supported; change the URL")
+            text = "a Host header other than the URL's host is not supported; change the URL"
+            raise unsupported_option(f"{self.name}: {text}")
         grant = f"http:{self._address if self._is_tls and is_default_port else self.name}"
         wrap = clients.connect_error_wrapper()
         return Request(message, authority, grant, self._is_tls, self._verifies, self._connect_timeout, wrap)

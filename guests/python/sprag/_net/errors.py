@@ -1,8 +1,15 @@
-"""The errors for network features that the host does not offer."""
+"""The errors for network features that the host does not offer. Creating one reports the refusal."""
 
-from .. import Failure, failed
+import os
+from typing import Any, NoReturn
+
+from .. import Failure, _refusals, failed
 
 CA_FILES = "add the server's CA certificate to `ca_files` in the handler's section of sprag.toml"
+ONLY_HTTP = (
+    "a handler's sockets carry only HTTP/1.1 requests. Use sprag.sql for a database, sprag.state for a cache, "
+    "sprag.publish for messages, and an HTTP API for mail and other services"
+)
 
 
 class Unsupported(Failure):
@@ -12,8 +19,29 @@ class Unsupported(Failure):
         super().__init__(failed("http-unsupported", text).failure, text)
 
 
-def not_http(subject: str) -> Unsupported:
-    return Unsupported(
-        f"{subject} is not supported: a handler's sockets carry only HTTP/1.1 requests. Use sprag.sql for a database, "
-        "sprag.state for a cache, sprag.publish for messages, and an HTTP API for mail and other services"
-    )
+class SocketError(Unsupported, OSError):
+    """Clients for metrics and caches catch an `OSError` and continue, which `ignore_refusals` needs."""
+
+
+def socket_name(address: Any) -> str:
+    """The name of the refusal for an address in any form that a socket accepts."""
+    if isinstance(address, tuple):
+        host = os.fsdecode(address[0])
+        return f"socket:[{host}]:{address[1]}" if ":" in host else f"socket:{host}:{address[1]}"
+    return f"socket:{os.fsdecode(address)}" if address else "socket"
+
+
+def not_http(name: str, subject: str, place: str | None = None) -> Unsupported:
+    # In 2026, a client that caught an `OSError` would let the run complete.
+    cls = SocketError if _refusals.is_enforced() else Unsupported
+    return cls(_refusals.report(name, f"{subject} is not supported: {ONLY_HTTP}", place))
+
+
+def refuse_datagram(address: Any) -> NoReturn:
+    name = socket_name(address)
+    text = f"sending a UDP datagram to {name.removeprefix('socket:')} is not supported: {ONLY_HTTP}"
+    raise SocketError(_refusals.report(name, text))
+
+
+def unsupported_option(text: str) -> Unsupported:
+    return Unsupported(_refusals.report("http-option", text))

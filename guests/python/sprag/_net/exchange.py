@@ -5,6 +5,7 @@ import itertools
 import math
 import socket
 import sys
+import zlib
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -12,8 +13,9 @@ from typing import Any, NoReturn
 
 from componentize_py_types import Err
 
-from .. import Failure, failed, transient
-from .errors import CA_FILES, Unsupported
+from .. import Failure, _refusals
+from .._http_errors import BODY_START
+from .errors import CA_FILES, Unsupported, unsupported_option
 from .parser import Message
 
 try:
@@ -49,6 +51,8 @@ class Request:
     part: Any = None
     #: Whether the host has more parts.
     is_open: bool = False
+    #: The start of an error response's body, which a library's error may leave out. It can be compressed.
+    error_body: bytes = b""
 
     @property
     def target(self) -> str:
@@ -57,6 +61,14 @@ class Request:
     @property
     def response(self) -> "http.Answer | None":
         return http._to_answer(self.authority, self.head, b"") if self.head else None
+
+    def read_error_body(self) -> str:
+        try:
+            # Recognises both gzip and zlib.
+            body = zlib.decompressobj(zlib.MAX_WBITS | 32).decompress(self.error_body, BODY_START)
+        except zlib.error:
+            body = self.error_body
+        return body.decode(errors="replace")
 
 
 def wait(requests: list[Request], timeout: float | None) -> None:
@@ -74,7 +86,7 @@ def exchange(request: Request, timeout: float | None, is_blocking: bool) -> Gene
     Raises EOFError if the server closed the connection early."""
     if not HAS_HTTP:
         text = "HTTP requests need `import wasi:http/outgoing-handler@0.2.0;` in the world in wit/world.wit"
-        raise Unsupported(text)
+        raise Unsupported(_refusals.report("http", text))
     _start(request, timeout)
     try:
         if not is_blocking:
@@ -141,6 +153,8 @@ def _serialize(request: Request, is_blocking: bool) -> Generator[bytes | None, N
     received = 0
     while True:
         received += len(part.body)
+        if status >= 400:
+            request.error_body = (request.error_body + part.body[:BODY_START])[:BODY_START]
         data += b"%x\r\n%s\r\n" % (len(part.body), part.body) if is_chunked and part.body else part.body
         if str(received) == length:
             return data
@@ -156,10 +170,12 @@ def _serialize(request: Request, is_blocking: bool) -> Generator[bytes | None, N
 
 def _raise_at_end(request: Request, error: Any) -> NoReturn:
     """Ends a body that neither its length nor a last chunk has ended."""
-    if error and "limits.http_bytes" in (error.detail or ""):
-        raise _marked(http.HttpFailed("too-much", f"{request.authority}: the response exceeds limits.http_bytes"))
-    if error and error.code == "connection-read-timeout":
-        raise _marked(TimeoutError("timed out"), http._failure(request.authority, error))
+    if error:
+        failure = http._failure(request.authority, error)
+        if failure.error != "failed":
+            raise _marked(failure)
+        if error.code == "connection-read-timeout":
+            raise _marked(TimeoutError("timed out"), failure)
     raise EOFError
 
 
@@ -186,20 +202,20 @@ def _raise(request: Request, cause: Any) -> NoReturn:
     match cause.code:
         case "HTTP-request-denied":
             advice = f'add "{request.grant}" to the handler\'s `grant` in sprag.toml, or set `http` in a unit test'
-            raise _marked(http.HttpFailed("denied", f"{request.authority} is not granted: {advice}"))
+            raise _marked(http.HttpFailed(failure.error, f"{request.authority} is not granted: {advice}"))
         case "connection-limit-reached":
-            raise _marked(failed("http-too-much", f"{request.authority}: the run exceeds limits.http_requests"))
+            raise _marked(http.HttpFailed(failure.error, f"{request.authority}: the run exceeds limits.http_requests"))
         case _ if failure.error != "failed":
             raise _marked(failure)
         case "connection-read-timeout":
             raise _marked(TimeoutError("timed out"), failure)
         case "TLS-certificate-error" if not request.verifies:
-            raise Unsupported(f"{request.authority}: certificate verification cannot be turned off; {CA_FILES}")
+            raise unsupported_option(f"{request.authority}: certificate verification cannot be turned off; {CA_FILES}")
         case "TLS-certificate-error":
             reason = f"certificate verify failed; if a private CA issued it, {CA_FILES}"
             error = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, f"[SSL: CERTIFICATE_VERIFY_FAILED] {reason}")
             vars(error).update(library="SSL", reason="CERTIFICATE_VERIFY_FAILED", verify_code=1, verify_message=reason)
-            failure = transient(f"{request.authority}: {reason}")
+            failure = http.HttpFailed(failure.error, f"{request.authority}: {reason}")
         case "TLS-protocol-error":
             error = ssl.SSLError(ssl.SSL_ERROR_SSL, "[SSL] the TLS handshake failed")
         case "DNS-error":

@@ -2,16 +2,17 @@
 
 import re
 import traceback
-from collections.abc import Iterator
 
-from .. import Failure, log, transient
-from . import clients, step_errors
+from wit_world.imports import context, types
+
+from .. import Failure, _causes, _http_errors, failed, log, transient
+from . import clients
 from .connection import Connection
 from .errors import Unsupported, not_http
 from .exchange import Request
 
 
-def conclude(connections: list[Connection], error: BaseException | None, is_step: bool) -> None:
+def conclude(connections: list[Connection], error: BaseException | None, is_workflow: bool) -> None:
     """Closes the connections. Raises the run's failure, unless that is `error` itself."""
     original = error
     for connection in connections:
@@ -21,10 +22,14 @@ def conclude(connections: list[Connection], error: BaseException | None, is_step
             error = error or unsent
         if connection.is_bare and not isinstance(error, Failure):
             # The host connects only to send a request, so a port check would always succeed.
-            error = not_http(f"connecting to {connection.name} without sending a request")
+            subject = f"connecting to {connection.name} without sending a request"
+            refusal = not_http(f"socket:{connection.name}", subject, connection.place)
+            # Later editions leave the result to the host, which knows `ignore_refusals`.
+            if context.edition() == 2026:
+                error = refusal
     if not isinstance(error, Exception):
         return
-    failure = error if isinstance(error, Failure) else _classify(error, connections, is_step) or error
+    failure = error if isinstance(error, Failure) else _classify(error, connections, is_workflow) or error
     if isinstance(failure, Unsupported) and error.__traceback__:
         # Only the frames: a library's message may contain the URL.
         log.error("".join([*traceback.format_tb(error.__traceback__), str(failure)]))
@@ -32,51 +37,58 @@ def conclude(connections: list[Connection], error: BaseException | None, is_step
         raise failure
 
 
-def _classify(error: BaseException, connections: list[Connection], is_step: bool) -> Failure | None:
+def _classify(error: BaseException, connections: list[Connection], is_workflow: bool) -> Failure | None:
     requests = [request for connection in connections for request in connection.sent]
-    for link in _chain(error, set()):
+    for link in _causes.walk(error, with_context=True):
         if failure := link if isinstance(link, Unsupported) else getattr(link, "sprag_failure", None):
             return failure
-        status = clients.status_of(link)
-        responses = (request.response for request in reversed(requests))
-        response = next((it for it in responses if it and it.status == status), None)
-        if is_step and status and step_errors.is_error_response(link, status, response):
-            source = f"{response.host} answered" if response else "HTTP status"
-            return step_errors.to_failure(link, status, response, f"{source} {status} ({_describe(error, requests)})")
-        if response:
-            try:
-                response.success()
-            except Failure as failure:
-                result = failure.failure.value
-                result.text += f" ({_describe(error, requests)})"
-                return Failure(failure.failure, result.text)
+        if is_workflow or isinstance(link, Failure):
+            continue
+        if failure := _classify_status(link, error, requests):
+            return failure
         if requests and clients.is_network_error(link):
             hosts = ", ".join(sorted({request.authority for request in requests}))
-            return transient(f"{hosts}: {type(error).__name__}")
+            text = f"{hosts}: {type(error).__name__}"
+            kind = _http_errors.classify_fault("HTTP-response-incomplete", None)
+            return failed(kind, text) if kind else transient(text)
+    # A workflow's function that wraps a step's failure has caught it.
+    return None if is_workflow else _find_wrapped_failure(error)
+
+
+def _find_wrapped_failure(error: BaseException) -> Failure | None:
+    """The SDK's own failure keeps its meaning inside a wrapper if it is transient or that of a request."""
+    failure = next((link for link in _causes.walk(error) if isinstance(link, Failure)), None)
+    if failure and (isinstance(failure.failure, types.Failure_Transient) or (failure.kind or "").startswith("http-")):
+        return failure
     return None
 
 
-def _chain(error: BaseException | None, seen: set[int]) -> Iterator[BaseException]:
-    """The error and those that it wraps, outermost first."""
-    if error is None or id(error) in seen:
-        return
-    seen.add(id(error))
-    yield error
-    for member in error.exceptions if isinstance(error, BaseExceptionGroup) else ():
-        yield from _chain(member, seen)
-    yield from _chain(error.__cause__, seen)
-    # A built-in error in an `except` block, such as a KeyError, is a bug in that block and wraps nothing.
-    if type(error).__module__ != "builtins":
-        yield from _chain(error.__context__, seen)
-
-
-def _describe(error: BaseException, requests: list[Request]) -> str:
-    return f"{type(error).__name__}: {_without_urls(str(error), requests)}"
+def _classify_status(link: BaseException, error: BaseException, requests: list[Request]) -> Failure | None:
+    """The failure for the response that `link` reports, if any. `error` is the outermost exception."""
+    status = clients.status_of(link)
+    if status is None or not 300 <= status <= 599:
+        return None
+    request = next((it for it in reversed(requests) if it.head and it.head.status == status), None)
+    if request and (response := request.response):
+        source = f"{response.host} answered"
+        headers = {name: value.decode("latin-1") for name, value in reversed(response.headers)}
+    elif status >= 400 and clients.is_response_error(link):
+        source = "HTTP status"
+        headers = clients.headers_of(link)
+    else:
+        return None
+    code = clients.code_of(link)
+    codes = [type(link).__name__, code or ""]
+    body = f"{_without_urls(str(link), requests)}\n{request.read_error_body() if request else ''}"
+    text = f"{source} {status} ({_without_urls(_causes.describe(error), requests)})"
+    failure = _http_errors.classify_response(status, headers, body, text, codes, is_library=True)
+    if failure.details and code is not None:
+        failure.details["code"] = code
+    return failure
 
 
 def _without_urls(text: str, requests: list[Request]) -> str:
-    """Failures are stored, and any part of a URL but its host may be secret."""
-    text = re.sub(r"(https?://)(?:[^/\s]*@)?([^/?#\s'\"]*)[^\s'\"]*", r"\1\2", text)
+    text = _causes.without_urls(text)
     parts = {part for request in requests for part in request.target.split("?", 1) if len(part) > 1}
     for part in sorted(parts, key=len, reverse=True):
         text = text.replace(part, "...")

@@ -4,7 +4,7 @@ import re
 from collections.abc import Generator
 from dataclasses import dataclass
 
-from .errors import Unsupported, not_http
+from .errors import not_http, unsupported_option
 
 _TOKEN = rb"[\w!#$%&'*+.^`|~-]"
 _REQUEST_LINE = re.compile(rb"(%s+) (\S+) HTTP/1\.([01])" % _TOKEN)
@@ -46,7 +46,7 @@ class Parser:
                 yield None
             start = _REQUEST_LINE.fullmatch((yield from self._read_line())) if b"\n" in self._buffer else None
             if not start:
-                raise not_http(f"the protocol spoken to {self._peer}")
+                raise not_http(f"socket:{self._peer}", f"the protocol spoken to {self._peer}")
             headers = yield from self._read_fields()
             message = Message(start[1].decode(), start[2].decode("latin-1"), start[3] == b"0", headers)
             self.expects_continue = message.header("expect") == "100-continue"
@@ -85,5 +85,5 @@ class Parser:
             chunks.append((yield from self._read_exactly(size)))
             yield from self._read_line()
         if (yield from self._read_fields()):
-            raise Unsupported(f"{self._peer}: request trailers are not supported; send them as headers")
+            raise unsupported_option(f"{self._peer}: request trailers are not supported; send them as headers")
         return b"".join(chunks)

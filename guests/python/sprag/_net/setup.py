@@ -33,7 +33,8 @@ def divert_sockets() -> None:
     divert(socket.socket, "__new__", sockets.create)
     divert(_socket, "getaddrinfo", sockets.getaddrinfo)
     divert(socket, "gethostbyname", sockets.gethostbyname)
-    for name in ("gethostbyname_ex", "gethostbyaddr", "getnameinfo"):
+    divert(socket, "gethostbyname_ex", sockets.gethostbyname_ex)
+    for name in ("gethostbyaddr", "getnameinfo"):
         divert(socket, name, sockets.refuse_lookup)
     divert(select, "select", sockets.select)
     divert(select, "poll", sockets.Poll)
@@ -57,6 +58,8 @@ def install_in_component() -> None:
     from . import openssl
 
     sys.modules["_ssl"] = openssl
+    # CPython omits this constant of WASI, and with it classes such as `socketserver.UnixStreamServer`.
+    vars(socket)["AF_UNIX"] = 3
     divert_sockets()
     silence_request_logs()
     # Top-level code has no real sockets either.

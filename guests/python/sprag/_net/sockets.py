@@ -9,15 +9,18 @@ import time
 from typing import Any, NoReturn
 from weakref import WeakValueDictionary
 
+from .. import _refusals
 from . import clients, traffic
 from .connection import Connection
-from .errors import not_http
+from .errors import Unsupported, not_http, refuse_datagram, socket_name
 
 _POLLIN, _POLLOUT = 1, 4
 if sys.platform != "win32":
     from select import POLLIN as _POLLIN
     from select import POLLOUT as _POLLOUT
 
+_FAMILIES = {family.value: family for family in socket.AddressFamily}
+_NO_LOOKUPS = "a handler cannot look up names; pass the name to the HTTP client"
 # Above any real descriptor, so that a real `poll` reports a socket that outlived its unit test's run as dropped.
 _descriptors = itertools.count(1 << 30)
 _by_descriptor: "WeakValueDictionary[int, VirtualSocket]" = WeakValueDictionary()
@@ -27,10 +30,11 @@ class VirtualSocket(socket.socket):
     """A TCP client socket without a descriptor. It inherits `makefile`, and the `close` that waits for those files."""
 
     def __init__(self, family: int = -1, type: int = -1, proto: int = -1, fileno: int | None = None) -> None:
-        if family not in (-1, socket.AF_INET, socket.AF_INET6) or type not in (-1, socket.SOCK_STREAM) or fileno:
-            raise not_http("a UDP, raw or Unix socket")
+        if fileno:
+            raise not_http("socket", "a socket for an existing descriptor")
+        self._source: Any = None
         self._io_refs, self._closed = 0, False
-        self._family = socket.AF_INET if family == -1 else socket.AddressFamily(family)
+        self._family = socket.AF_INET if family == -1 else _FAMILIES.get(family, family)
         self._timeout = socket.getdefaulttimeout()
         self._descriptor = next(_descriptors)
         self._connection: Connection | None = None
@@ -49,6 +53,10 @@ class VirtualSocket(socket.socket):
         return self._connection
 
     def connect(self, address: Any) -> None:
+        if self._family not in (socket.AF_INET, socket.AF_INET6):
+            raise not_http(socket_name(address), "a Unix socket")
+        if self._source not in (None, "", "0.0.0.0", "::"):
+            raise not_http(socket_name(address), "choosing a source address")
         host = address[0].decode() if isinstance(address[0], bytes) else address[0]
         self._connection = Connection(host.encode("idna").decode(), int(address[1]), self._timeout)
         if self._tls:
@@ -131,17 +139,52 @@ class VirtualSocket(socket.socket):
     def shutdown(self, how: int) -> None:
         """The end of a request follows from its headers."""
 
-    def bind(self, *_: object) -> NoReturn:
-        raise not_http("listening, or choosing a source address,")
+    def bind(self, address: Any) -> None:
+        """Libraries bind to port 0 to test for IPv6, which has no effect until the socket listens or connects."""
+        if not isinstance(address, tuple) or address[1] != 0:
+            self.listen()
+        self._source = address[0]
 
-    listen = accept = bind  # type: ignore[assignment]
+    def listen(self, *_: object) -> NoReturn:
+        raise not_http("listen", "listening")
+
+    accept = listen  # type: ignore[assignment]
 
 
-def create(cls: type, *_: object, **__: object) -> VirtualSocket:
+class DatagramSocket(VirtualSocket):
+    """A UDP or raw socket. Clients create theirs in advance, so only sending and receiving are refused."""
+
+    def __init__(self, family: int = -1, type: int = -1, proto: int = -1, fileno: int | None = None) -> None:
+        super().__init__(family, type, proto, fileno)
+        self._type = type
+        self._peer: Any = None
+
+    type = property(lambda self: self._type)
+
+    def connect(self, address: Any) -> None:
+        self._peer = address
+
+    def getsockname(self) -> NoReturn:
+        """Programs connect such a socket to find the machine's address, and have a fallback."""
+        raise OSError(errno.ENETUNREACH, "a handler has no network address")
+
+    def send(self, *_: object) -> NoReturn:  # type: ignore[override]
+        self.sendto(self._peer)
+
+    def sendto(self, *arguments: object) -> NoReturn:  # type: ignore[override]
+        refuse_datagram(arguments[-1])
+
+    def sendmsg(self, _buffers: Any, _data: Any = (), _flags: int = 0, address: Any = None) -> NoReturn:  # type: ignore[override]
+        self.sendto(address or self._peer)
+
+    recv = recv_into = recvfrom = recvfrom_into = VirtualSocket.listen  # type: ignore[assignment]
+
+
+def create(cls: type, family: int = -1, type: int = -1, *_: object, **__: object) -> VirtualSocket:
     """Replaces `socket.socket.__new__`, which also reaches the modules that have imported the class by name."""
     if cls is not socket.socket:
-        raise not_http(f"the socket class {cls.__module__}.{cls.__name__}")
-    return socket.SocketType.__new__(VirtualSocket)
+        raise not_http("socket", f"the socket class {cls.__module__}.{cls.__name__}")
+    return socket.SocketType.__new__(VirtualSocket if type in (-1, socket.SOCK_STREAM) else DatagramSocket)
 
 
 def _is_address(host: object) -> bool:
@@ -152,24 +195,41 @@ def _is_address(host: object) -> bool:
     return True
 
 
-def getaddrinfo(host: Any, port: Any, *_: object, **__: object) -> list[tuple[Any, ...]]:
+def getaddrinfo(host: Any, port: Any, family: int = 0, type: int = 0, *_: object, **__: object) -> list[Any]:
     """Returns the name in place of an address, because the host checks grants by name and then resolves it."""
     host = host.decode() if isinstance(host, bytes) else host
+    if host is None:
+        host = "0.0.0.0"
+    is_datagram = type == socket.SOCK_DGRAM
     is_for_connect = sys._getframe(3).f_code is socket.create_connection.__code__ or clients.is_http_library_calling()
-    if not is_for_connect and not _is_address(host):
-        raise not_http(f"resolving {host} with socket.getaddrinfo")
+    if not (is_datagram or is_for_connect or _is_address(host)):
+        if port:
+            raise not_http(socket_name((host, port)), f"connecting to {host}:{port} through socket.getaddrinfo")
+        raise Unsupported(_report_lookup(host))
     port = int({"http": 80, "https": 443}.get(port, port) or 0)
     family, address = (socket.AF_INET6, (host, port, 0, 0)) if ":" in host else (socket.AF_INET, (host, port))
+    if is_datagram:
+        return [(family, socket.SOCK_DGRAM, socket.IPPROTO_UDP, "", address)]
     return [(family, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", address)]
 
 
 def gethostbyname(host: str) -> str:
-    return host if _is_address(host) else refuse_lookup()
+    return host if _is_address(host) else gethostbyname_ex(host)
+
+
+def gethostbyname_ex(host: str) -> NoReturn:
+    raise socket.gaierror(socket.EAI_FAIL, _report_lookup(host))
+
+
+def _report_lookup(host: str) -> str:
+    text = f"{host}: {_NO_LOOKUPS}"
+    # Programs look up their own machine to describe it, as smtplib and loggers do.
+    return text if host in ("", "localhost", socket.gethostname()) else _refusals.report(f"dns:{host}", text)
 
 
 def refuse_lookup(*_: object) -> NoReturn:
     # An OSError, because callers such as `socket.getfqdn` have a fallback.
-    raise socket.gaierror(socket.EAI_FAIL, "a handler cannot look up names; pass the name to the HTTP client")
+    raise socket.gaierror(socket.EAI_FAIL, _NO_LOOKUPS)
 
 
 def _is_readable(file: Any) -> bool:
@@ -182,7 +242,7 @@ def select(readers: Any, writers: Any, _errors: Any, timeout: float | None = Non
     readable, writable = [file for file in readers if _is_readable(file)], list(writers)
     if not readable and not writable:
         if timeout is None:
-            raise not_http("waiting on a socket without a request")
+            raise not_http("socket", "waiting on a socket without a request")
         # Even a sleep of zero is a host call that waits for the timer's next tick.
         if timeout != 0:
             time.sleep(timeout)

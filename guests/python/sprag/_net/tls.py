@@ -6,20 +6,20 @@ import sys
 from collections.abc import Callable
 from typing import Any, NoReturn
 
+from .._places import IN_PACKAGE
 from .connection import TLS_HELLO
-from .errors import CA_FILES, Unsupported, not_http
+from .errors import CA_FILES, not_http, unsupported_option
 from .sockets import VirtualSocket, _is_address
 
 # Libraries and SDKs pass their own bundles of public CAs, and the host's roots stand in for them. A bundle is
-# recognised by its size, or by being part of an installed package, which a build mounts at /1 or /2.
+# recognised by its size, or by being part of an installed package.
 _SMALLEST_BUNDLE = 5
-_IN_PACKAGE = r"^/[12]/|(site|dist)-packages"
 
 
 def noting_bundles(load_verify_locations: Callable[..., None]) -> Callable[..., None]:
     def load(context: Any, cafile: Any = None, capath: Any = None, cadata: Any = None) -> None:
         load_verify_locations(context, cafile, capath, cadata)
-        if cafile and re.search(_IN_PACKAGE, os.fsdecode(cafile)):
+        if cafile and re.search(IN_PACKAGE, os.fsdecode(cafile)):
             context._sprag_has_bundle = True
 
     return load
@@ -30,12 +30,12 @@ def verifies(context: Any) -> bool:
     if context.verify_mode == 0:
         return False
     if not hasattr(context, "_sprag_has_bundle") and 0 < context.cert_store_stats()["x509"] < _SMALLEST_BUNDLE:
-        raise Unsupported(f"a client cannot choose its own CA certificates; remove the option and {CA_FILES}")
+        raise unsupported_option(f"a client cannot choose its own CA certificates; remove the option and {CA_FILES}")
     return True
 
 
 def _refuse_certificate(*_: object) -> NoReturn:
-    raise Unsupported(f"the server's certificate cannot be read or pinned; to trust a private CA, {CA_FILES}")
+    raise unsupported_option(f"the server's certificate cannot be read or pinned; to trust a private CA, {CA_FILES}")
 
 
 class _Certificate(dict[str, Any]):
@@ -108,7 +108,7 @@ def wrap_socket(
     session: object = None,
 ) -> VirtualSocket:
     if server_side or not isinstance(sock, VirtualSocket):
-        raise not_http("TLS on this socket")
+        raise not_http("socket", "TLS on this socket")
     tls = Session(context, server_hostname)
     sock.start_tls(tls.server_hostname, tls.verifies)
     tls.server_hostname = tls.server_hostname or (sock._connection and sock._connection.host) or None
@@ -126,12 +126,12 @@ def wrap_bio(
     session: object = None,
 ) -> Session:
     if server_side:
-        raise not_http("a TLS server")
+        raise not_http("listen", "a TLS server")
     return _MemorySession(context, server_hostname, incoming, outgoing)
 
 
 def load_cert_chain(*_: object, **__: object) -> NoReturn:
-    raise Unsupported(
+    raise unsupported_option(
         "client certificates are not supported; authenticate with a header, or call the service through a gateway "
         "that presents the certificate"
     )

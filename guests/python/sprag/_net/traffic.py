@@ -16,6 +16,12 @@ def current() -> "Traffic | None":
     return _running.get(get_ident())
 
 
+def announce_effect() -> None:
+    """Precedes each message, change of a timer and write to state, which a transaction's rollback can drop."""
+    if (traffic := current()) and traffic.transactions:
+        traffic.transactions.prepare_for_effect()
+
+
 @contextmanager
 def suspend() -> Iterator[None]:
     """Gives code that a run calls, such as a test's stub, its real sockets."""
@@ -32,8 +38,9 @@ class Traffic:
     #: The `Coordinator` of the database drivers, once the run has used one.
     transactions: Any = None
 
-    def __init__(self, *, is_step: bool = False) -> None:
-        self._is_step = is_step
+    def __init__(self, *, is_workflow: bool = False) -> None:
+        #: Whether the scope is a workflow's function, which sends no requests.
+        self._is_workflow = is_workflow
         self.connections: list[Connection] = []
 
     def __enter__(self) -> None:
@@ -45,7 +52,7 @@ class Traffic:
                 # Imported late because it needs the SDK's main module, which imports this one.
                 from .outcome import conclude
 
-                conclude(self.connections, error, self._is_step)
+                conclude(self.connections, error, self._is_workflow)
         finally:
             _running[get_ident()] = self._outer
             if self.transactions:

@@ -11,7 +11,9 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
-from .. import _asyncio
+from wit_world.imports import context
+
+from .. import _unawaited
 from . import exchange
 from .traffic import Traffic
 
@@ -57,7 +59,7 @@ def _use_async_httpx(url: str) -> None:
             (await client.get(url)).json()
             (await client.post(url, json={"c": 1})).raise_for_status()
 
-    _asyncio.run(send())
+    _unawaited.run(send())
 
 
 @contextmanager
@@ -71,8 +73,10 @@ def _fake_host() -> Iterator[None]:
         "cancel": lambda _id: None,
     }
     originals = {name: getattr(host, name) for name in fakes}
+    edition = context.edition
     disabled = logging.root.manager.disable
     vars(host).update(fakes)
+    context.edition = lambda: 2027
     logging.disable()
     try:
         with Traffic():
@@ -80,6 +84,7 @@ def _fake_host() -> Iterator[None]:
     finally:
         logging.disable(disabled)
         vars(host).update(originals)
+        context.edition = edition
 
 
 def _refuse_unknown_code(frame: FrameType, event: str, _argument: Any) -> None:

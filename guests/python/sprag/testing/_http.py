@@ -8,6 +8,7 @@ from wit_world.imports import http
 from .._arguments import to_body, wrong_type
 from ._content_coding import decompress
 from ._run import current, current_for
+from ._sql import check_request
 from ._values import Request, Response
 
 TOKEN = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
@@ -93,13 +94,18 @@ def call_stub(request: Request, wants_decoding: bool) -> tuple[int, list[tuple[s
         raise _error("HTTP-request-method-invalid")
     if not re.match("https?://[^/@]+/", request.url) or re.search(r"[\x00-\x20\x7f]", request.url):
         raise _error("HTTP-request-URI-invalid")
+    check_request(request.method)
     if len(run.requests) >= run.host.limits.http_requests:
+        run.refuse("http-too-much", "limits.http_requests", "the run exceeds limits.http_requests")
         raise _error("connection-limit-reached")
     run.requests.append(request)
     with run.calling_stub():
         response = run.host.http(request) if run.host.http else None
         if not isinstance(response, Response | OSError | None):
             raise wrong_type("the http stub's result", "a Response, a ConnectionError or None", response)
+    if response is None:
+        host = request.url.split("/")[2]
+        run.refuse("http-denied", f"http:{host}", f"{host} is not granted: the test's http stub returned no response")
     if not isinstance(response, Response):
         raise _error(_error_code(response))
     with run.calling_stub():
@@ -113,10 +119,14 @@ def call_stub(request: Request, wants_decoding: bool) -> tuple[int, list[tuple[s
     if response.json is not None and "content-type" not in dict(headers):
         headers.append(("content-type", b"application/json"))
     limit = run.host.limits.http_bytes
+    content: bytes | str = body
     if len(body) > limit:
-        return response.status, headers, "its response exceeds limits.http_bytes"
-    with run.calling_stub():
-        content = decompress(request.method, response.status, headers, body, limit) if wants_decoding else body
+        content = "its response exceeds limits.http_bytes"
+    elif wants_decoding:
+        with run.calling_stub():
+            content = decompress(request.method, response.status, headers, body, limit)
+    if isinstance(content, str) and "limits.http_bytes" in content:
+        run.refuse("http-too-much", "limits.http_bytes", content)
     return response.status, headers, content
 
 

@@ -16,12 +16,13 @@ from typing import Any, NoReturn
 from urllib.parse import urlsplit
 from urllib.request import getproxies
 
+from .. import _refusals
 from .._asyncio import Loop
 from .._db import imports
 from .._db.libpq_functions import NO_NETWORK
 from .._net import traffic
 from .._net.connection import ambient_proxies
-from .._net.errors import not_http
+from .._net.errors import ONLY_HTTP, not_http, refuse_datagram, socket_name
 from .._net.setup import divert, divert_sockets, divert_tls, silence_request_logs
 from ._run import active
 
@@ -101,26 +102,32 @@ def _check_call(frame: FrameType, event: str, function: Any) -> None:
 
 def _check_module(module: object) -> None:
     if (package := str(module).partition(".")[0]) in _NATIVE_CLIENTS and traffic.current():
-        raise NativeClientError(str(not_http(f"the package {package}")))
+        raise NativeClientError(f"the package {package} is not supported: {ONLY_HTTP}")
 
 
-def _refuse_real_socket(*_: object, **__: object) -> NoReturn:
-    raise not_http("using a socket that was opened outside the run")
+def _refuse_real_socket(sock: socket.socket, *_: object, **__: object) -> NoReturn:
+    _refuse_address(sock, None, "using a socket that was opened outside the run")
+
+
+def _refuse_address(sock: Any, address: object, subject: str) -> NoReturn:
+    """Names the refusal as a component does, where a socket of top-level code is virtual too."""
+    with suppress(OSError):
+        address = address or sock.getpeername()
+    if sock.type == socket.SOCK_DGRAM:
+        refuse_datagram(address)
+    raise not_http(socket_name(address), subject)
 
 
 def _refuse_thread(*_: object) -> NoReturn:
-    raise RuntimeError(
-        "threading.Thread.start is not available in a Sprag handler. "
-        "Call the function directly, or use asyncio or concurrent.futures.ThreadPoolExecutor."
-    )
+    advice = "Call the function directly, or use asyncio or concurrent.futures.ThreadPoolExecutor."
+    text = f"threading.Thread.start is not available in a Sprag handler. {advice}"
+    raise RuntimeError(_refusals.report("thread", text))
 
 
 def _refuse_process(*_: object) -> NoReturn:
-    raise OSError(
-        errno.ENOTSUP,
-        "subprocess is not available in a Sprag handler. "
-        "Do the work in the handler, or call a service with sprag.http.",
-    )
+    advice = "Do the work in the handler, or call a service with sprag.http."
+    text = f"subprocess is not available in a Sprag handler. {advice}"
+    raise OSError(errno.ENOTSUP, _refusals.report("subprocess", text))
 
 
 def _run_at_once(pool: Any, function: Callable[..., object], /, *args: object, **options: object) -> Future[object]:
@@ -156,5 +163,7 @@ def _audit(event: str, arguments: tuple[object, ...]) -> None:
             _refuse_thread()
         if event in _PROCESS_EVENTS:
             _refuse_process()
+        if event in ("socket.connect", "socket.sendto", "socket.sendmsg"):
+            _refuse_address(arguments[0], arguments[1], event)
         if event.startswith("socket.") and event not in ("socket.gethostname", "socket.getservbyname"):
-            raise not_http(event)
+            raise not_http("socket", event)

@@ -91,6 +91,8 @@ class Run:
     statements: list[Statement] = field(default_factory=list)
     #: The open transaction on the test's database.
     database: Any = None
+    #: Whether a statement has written. A rollback does not reset it.
+    has_written: bool = False
     requests: list[Request] = field(default_factory=list)
     logs: list[LogLine] = field(default_factory=list)
     #: Published messages and timers so far.
@@ -117,7 +119,8 @@ class Run:
             if name == pattern or (pattern.endswith("*") and name.startswith(pattern[:-1])):
                 return
         if not self.refused_effect or (_is_limit(kind) and not _is_limit(self.refused_effect[0])):
-            self.refused_effect = (kind, text)
+            advice = f'. If the handler can do without it: ignore_refusals = ["{name}"]' if self.edition >= 2027 else ""
+            self.refused_effect = (kind, text.removesuffix(".") + advice)
 
     def end_transaction(self, *, commit: bool) -> None:
         if database := self.database:

@@ -17,7 +17,10 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from typing import IO, Any
 
+from _sprag_refusals import report
+
 PROJECT = "/0"
+_WRITE_FLAGS = os.O_CREAT | os.O_WRONLY
 _MACHINE_CODE = re.compile(r"\.(so(\.\d+)*|pyd|dylib)$")
 
 _files: dict[str, tuple[int, bytes]] = {}
@@ -140,6 +143,46 @@ def _is_mounted(path: str) -> bool:
     return _real_access("/" + os.path.normpath(path).lstrip("/").partition("/")[0], os.F_OK)
 
 
+def _is_in_granted_folder(path: str) -> bool:
+    while not _real_access(path, os.F_OK):
+        if path == os.path.dirname(path):
+            return False
+        path = os.path.dirname(path)
+    return True
+
+
+def _refuse_writes(modules: list[Any], name: str, is_write: Callable[..., object]) -> None:
+    """Reports a write that fails for want of a writable folder. `is_write` gets the function's arguments."""
+    original = getattr(modules[0], name)
+
+    def call(*args: Any, **options: Any) -> Any:
+        try:
+            return original(*args, **options)
+        except OSError as error:
+            has_path = isinstance(error.filename, str | bytes | os.PathLike) and options.get("dir_fd") is None
+            if error.errno in (errno.ENOENT, errno.EROFS, errno.EPERM) and has_path and is_write(*args, **options):
+                _report_write(error)
+            raise
+
+    for module in modules:
+        setattr(module, name, call)
+
+
+def _report_write(error: OSError) -> None:
+    path = os.path.abspath(os.fsdecode(error.filename))
+    # WASI answers a write to a read-only folder with EPERM.
+    if path == os.devnull or (error.errno != errno.EPERM and _is_in_granted_folder(path)):
+        return
+    # The rest of the path can differ between messages.
+    folder = "/".join(path.split("/")[:2])
+    if _find(folder) or (error.filename and "/" not in os.fsdecode(error.filename)):
+        folder = "."
+    advice = "Use io.BytesIO, or grant the handler a writable folder" + ("" if folder == "." else f" at {folder}")
+    error.strerror = report(
+        f"folder:{folder}", f"{error.strerror}: a handler can write only to its writable folders. {advice}"
+    )
+
+
 def _overlay(modules: list[Any], name: str, embedded: Callable[..., Any]) -> None:
     original = getattr(modules[0], name)
 
@@ -188,3 +231,6 @@ _overlay([os, posix], "access", _access)
 _overlay([os, posix], "mkdir", _mkdir)
 _overlay([os, posix], "listdir", _listdir)
 _overlay([os, posix], "scandir", _Scandir)
+_refuse_writes([builtins, io, _io], "open", lambda file, mode="r", *_, **__: set(mode) & set("wax+"))
+_refuse_writes([os, posix], "open", lambda path, flags, *_, **__: flags & _WRITE_FLAGS)
+_refuse_writes([os, posix], "mkdir", lambda *_, **__: True)

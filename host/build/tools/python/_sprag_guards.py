@@ -56,7 +56,7 @@ def _line(instruction: dis.Instruction) -> int | None:
     return instruction.positions.lineno if instruction.positions else None
 
 
-def _handler_offsets(code: CodeType, offset: int) -> Iterator[int]:
+def handler_offsets(code: CodeType, offset: int) -> Iterator[int]:
     entries = dis._parse_exception_table(code)  # type: ignore[attr-defined]
     return (entry.target for entry in entries if entry.start <= offset < entry.end)
 
@@ -64,7 +64,7 @@ def _handler_offsets(code: CodeType, offset: int) -> Iterator[int]:
 @functools.cache
 def _follow(code: CodeType, offset: int, error: type | None) -> tuple[bool, type | None]:
     """Whether the code can continue after an error at this offset, and the type that it raises, or None if unknown."""
-    reached = list(_handler_offsets(code, offset))
+    reached = list(handler_offsets(code, offset))
     instructions = list(dis.get_instructions(code)) if reached else []
     # Of all context managers, only `contextlib.suppress` is assumed to catch the error.
     suppressing = {_line(it) for it in instructions if it.argval == "suppress"}
@@ -81,7 +81,7 @@ def _follow(code: CodeType, offset: int, error: type | None) -> tuple[bool, type
                 error = None
             is_exit = name == "WITH_EXCEPT_START"
             if name in ("RAISE_VARARGS", "RERAISE") or (is_exit and _line(instruction) not in suppressing):
-                reached.extend(it for it in _handler_offsets(code, instruction.offset) if it not in reached)
+                reached.extend(it for it in handler_offsets(code, instruction.offset) if it not in reached)
                 break
             if instruction.opcode in dis.hasjrel and instruction.argval not in reached:
                 reached.append(instruction.argval)

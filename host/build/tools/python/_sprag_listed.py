@@ -15,11 +15,14 @@ from typing import Any
 import _sprag_extensions
 import _sprag_packages
 import _sprag_placeholders
+import _sprag_skipped_names
 from _sprag_extensions import NativeCodeError, listed
 from _sprag_files import PROJECT
 from _sprag_guards import callers, is_guarded, package_of
 from _sprag_placeholders import UnavailableError, explain
 from _sprag_top_level import is_library
+
+_REMEDY = "Use a pure Python package, or call a service with sprag.http."
 
 _real_import = builtins.__import__
 _real_import_module = importlib.import_module
@@ -39,15 +42,16 @@ class ListedPackageError(ModuleNotFoundError):
 class _PartialModule(_sprag_placeholders.Module):
     """Has the names of a module that could be imported, and placeholders for all others."""
 
-    def __init__(self, name: str, alternative: str) -> None:
+    def __init__(self, name: str, package: str, alternative: str) -> None:
         super().__init__(name)
+        self._sprag_package = package
         self._sprag_alternative = alternative
 
     def __getattr__(self, name: str) -> Any:
         real = sys.modules.get(self.__name__)
         path = f"{self.__name__}.{name}"
         if any(f"{failed}.".startswith(f"{path}.") for failed in _failures):
-            return _PartialModule(path, self._sprag_alternative)
+            return _PartialModule(path, self._sprag_package, self._sprag_alternative)
         if real and name in vars(real):
             return vars(real)[name]
         if name == "__version__" and (owners := _sprag_packages.providing([self.__name__])):
@@ -86,10 +90,11 @@ def _substitute(name: str, attributes: Sequence[str], bound: str) -> ModuleType 
     failures = [_try_import(name), *(_try_import(name, attribute) for attribute in attributes)]
     if not (failure := next(filter(None, failures), None)):
         return None
-    alternative = f"The package {package} is listed in unavailable-packages, and its import failed: {failure}"
+    cause = f"The package {package} is listed in unavailable-packages, and its import failed: {failure}"
+    alternative = f"{cause.removesuffix('.')}. {_REMEDY}"
     if is_guarded(sys._getframe()):
         raise ListedPackageError(explain(name, alternative), name=name)
-    return _PartialModule(bound, alternative)
+    return _PartialModule(bound, package, alternative)
 
 
 def import_or_substitute(
@@ -103,9 +108,10 @@ def import_or_substitute(
         module = _real_import(name, globals, locals, fromlist, level)
     except (ListedPackageError, NativeCodeError) as error:
         if globals:
-            _lacking[str(globals.get("__name__"))] = (
-                error.module if isinstance(error, NativeCodeError) else str(error.name)
-            )
+            cause = error.module if isinstance(error, NativeCodeError) else str(error.name)
+            _lacking[str(globals.get("__name__"))] = cause
+            for importer in callers(sys._getframe())[:1]:
+                _sprag_skipped_names.record(importer, cause.partition(".")[0])
         raise
     return _complete(module, name, fromlist) if fromlist and not level and name in _lacking else module
 
@@ -117,7 +123,8 @@ def _complete(module: ModuleType, name: str, attributes: Sequence[str]) -> Modul
     package = _lacking[name].partition(".")[0]
     if package not in listed:
         raise NativeCodeError(_lacking[name])
-    return _PartialModule(name, f"It needs the package {package}, which is listed in unavailable-packages.")
+    cause = f"It needs the package {package}, which is listed in unavailable-packages"
+    return _PartialModule(name, package, f"{cause}. {_REMEDY}")
 
 
 def _import_module(name: str, package: str | None = None) -> ModuleType:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from _sprag_guards import is_guarded
+from _sprag_refusals import report
 
 _ARITHMETIC = "add sub mul truediv floordiv mod pow matmul and xor lshift rshift"
 _CONVERSIONS = "int float index bytes fspath iter len contains lt le gt ge enter exit await"
@@ -27,9 +28,12 @@ class UnavailableError(NotImplementedError):
 
 
 class Module(types.ModuleType):
+    _sprag_package: str
     _sprag_alternative: str
     _sprag_error: type[UnavailableError] = UnavailableError
     _sprag_is_lazy = True
+    #: The prefixes of the names with which programs only inspect the machine. Their errors stay catchable.
+    _sprag_probes: tuple[str, ...] = ()
 
     def __getattr__(self, name: str) -> Any:
         if name == "__all__":
@@ -48,7 +52,11 @@ class Placeholder(type):
     _sprag_is_result: bool
 
     def _sprag_refuse(cls, *_: object, **__: object) -> NoReturn:
-        raise cls._sprag_module._sprag_error(explain(cls._sprag_path, cls._sprag_module._sprag_alternative))
+        module = cls._sprag_module
+        text = explain(cls._sprag_path, module._sprag_alternative)
+        if not cls._sprag_path.startswith(module._sprag_probes):
+            text = report(f"package:{module._sprag_package}", text)
+        raise module._sprag_error(text)
 
     def __call__(cls, /, *_: object, **__: object) -> "Placeholder":
         if not is_top_level or not cls._sprag_module._sprag_is_lazy or is_guarded(sys._getframe(1), UnavailableError):

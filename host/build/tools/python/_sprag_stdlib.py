@@ -1,5 +1,6 @@
 """Corrects the standard library where CPython on WASI differs silently, or fails without naming an alternative."""
 
+import _thread
 import asyncio
 import contextvars
 import errno
@@ -18,12 +19,14 @@ from types import ModuleType
 from typing import Any, NoReturn
 
 from _sprag_placeholders import explain
+from _sprag_refusals import report
 
 _NO_THREADS = "Call the function directly, or use asyncio or concurrent.futures.ThreadPoolExecutor."
 _NO_PROCESSES = "Do the work in the handler, or call a service with sprag.http."
 _NO_SIGNALS = "Use limits.time to bound a run, or sprag.set_timer to act later."
-_TEMPORARY = "/tmp"
 _POSIX_DIRECTIVES = "aAbBcCdDeFgGhHIjmMnprRsStTuUVwWxXyYzZ%"
+# The directives that glibc accepts after each modifier.
+_DIRECTIVES = {"": f"{_POSIX_DIRECTIVES}klP", "E": "cCnpPrRstTuxXyYzZ%", "O": "bBCdegGhHIjklmMnpPrRsStTuUVwWyzZ%"}
 
 _swap_task = asyncio.tasks._swap_current_task  # type: ignore[attr-defined]
 
@@ -31,11 +34,19 @@ _swap_task = asyncio.tasks._swap_current_task  # type: ignore[attr-defined]
 process_id = os.getpid()
 
 
-def _refusal(error: Callable[[str], Exception], api: str, alternative: str) -> Callable[..., NoReturn]:
+def _refusal(name: str, error: Callable[[str], Exception], api: str, alternative: str) -> Callable[..., NoReturn]:
     def refuse(*_: object, **__: object) -> NoReturn:
-        raise error(explain(api, alternative))
+        raise error(report(name, explain(api, alternative)))
 
     return refuse
+
+
+def _not_supported(text: str) -> OSError:
+    return OSError(errno.ENOTSUP, text)
+
+
+def _process_refusal(error: Callable[[str], Exception], api: str) -> Callable[..., NoReturn]:
+    return _refusal("subprocess", error, api, _NO_PROCESSES)
 
 
 def _explain_attributes(module: Any, alternatives: dict[str, str]) -> None:
@@ -58,7 +69,10 @@ def _replace_builtin(module: ModuleType, name: str, function: Callable[..., obje
 def _patch_os(module: Any) -> None:
     _replace_builtin(module, "getpid", lambda: process_id)
     users = "A handler has no operating system user; read settings with sprag.config."
-    processes = "fork forkpty system execv execve posix_spawn kill killpg wait waitpid pipe getppid"
+    # Linux, macOS and Windows all have these, so programs call them without testing for them.
+    for name in ("system", "execv", "execve", "kill"):
+        _replace_builtin(module, name, _process_refusal(_not_supported, f"os.{name}"))
+    processes = "fork forkpty posix_spawn killpg wait waitpid pipe getppid"
     _explain_attributes(module, {processes: _NO_PROCESSES, "getuid geteuid getgid getegid getlogin chown": users})
 
 
@@ -66,12 +80,13 @@ def _patch_time(module: Any) -> None:
     musl_strftime = time.strftime
 
     def directive(match: re.Match[str], moment: time.struct_time) -> str:
-        flags, width, letter = match.groups()
+        flags, width, modifier, letter = match.groups()
         flags = {"k": "_", "l": "_"}.get(letter, "") + flags
-        if letter not in f"{_POSIX_DIRECTIVES}klP":
-            return match[0]
+        padding = re.sub(r"[#^]", "", flags)[-1:] or ("_" if letter in ("e", "s") else "")
+        if not letter or letter not in _DIRECTIVES[modifier]:
+            text = match[0].upper() if "^" in flags else match[0]
+            return text.rjust(int(width or 0), "0" if padding == "0" else " ")
         text = musl_strftime("%" + {"k": "H", "l": "I", "P": "p"}.get(letter, letter), moment)
-        padding = re.sub(r"[#^]", "", flags)[-1:] or ("_" if letter == "e" else "")
         if text.strip().isdigit():
             digits, size = str(int(text)), max(int(width or 0), 0 if padding == "-" else len(text))
             return digits.rjust(size, " " if padding in ("_", "-") else "0")
@@ -86,9 +101,9 @@ def _patch_time(module: Any) -> None:
         moment = time.localtime() if moment is None else moment
         if not unusual(format):
             return musl_strftime(format, moment)
-        return re.sub(r"%([-_0^#]*)(\d*)[EO]?(.)", lambda match: directive(match, moment), format)
+        return re.sub(r"%([-_0^#]*)([0-9]*)([EO]?)([\x01-\x7f]?)", lambda match: directive(match, moment), format)
 
-    unusual = re.compile(f"%[^{_POSIX_DIRECTIVES}]").search
+    unusual = re.compile(f"%(?![{_POSIX_DIRECTIVES}])").search
     _replace_builtin(module, "strftime", strftime)
     # The C library subtracts the time at which the interpreter was prepared, which gives negative values.
     module.process_time = module.thread_time = time.perf_counter
@@ -121,7 +136,9 @@ def _patch_threading(module: Any) -> None:
     module.Condition.wait = wait
     module.get_native_id = module.get_ident
     module.Thread.native_id = module.Thread.ident
-    module.Thread.start = _refusal(RuntimeError, "threading.Thread.start", _NO_THREADS)
+    module.Thread.start = _refusal("thread", RuntimeError, "threading.Thread.start", _NO_THREADS)
+    start_new_thread = _refusal("thread", RuntimeError, "_thread.start_new_thread", _NO_THREADS)
+    _replace_builtin(_thread, "start_new_thread", start_new_thread)
 
 
 def run_inline(function: Callable[..., object], /, *args: object, **options: object) -> Future[object]:
@@ -174,13 +191,13 @@ def _patch_multiprocessing(module: Any) -> None:
     for name in ("Lock", "RLock", "Condition", "Semaphore", "BoundedSemaphore", "Event"):
         setattr(module.BaseContext, name, factory(name))
     for name in ("Pool", "Manager", "Pipe", "Queue", "JoinableQueue", "SimpleQueue", "Value", "Array", "Barrier"):
-        setattr(module.BaseContext, name, _refusal(NotImplementedError, f"multiprocessing.{name}", _NO_PROCESSES))
-    module.process.BaseProcess.start = _refusal(NotImplementedError, "multiprocessing.Process.start", _NO_PROCESSES)
+        setattr(module.BaseContext, name, _process_refusal(NotImplementedError, f"multiprocessing.{name}"))
+    module.process.BaseProcess.start = _process_refusal(NotImplementedError, "multiprocessing.Process.start")
 
 
 def _patch_process_pool(module: Any) -> None:
     module._check_system_limits = _refusal(
-        NotImplementedError, "ProcessPoolExecutor", "Use ThreadPoolExecutor instead."
+        "subprocess", NotImplementedError, "ProcessPoolExecutor", "Use ThreadPoolExecutor instead."
     )
 
 
@@ -216,21 +233,8 @@ def _patch_hashlib(module: Any) -> None:
 
 
 def _patch_tempfile(module: Any) -> None:
-    def explained(create: Callable[..., object]) -> Callable[..., object]:
-        def call(*args: object, **options: object) -> object:
-            try:
-                return create(*args, **options)
-            except FileNotFoundError as error:
-                if os.path.dirname(error.filename) != _TEMPORARY:
-                    raise
-                advice = f"Use io.BytesIO, or grant the handler a writable folder at {_TEMPORARY}."
-                raise FileNotFoundError(errno.ENOENT, explain("tempfile's directory", advice)) from None
-
-        return call
-
     # Libraries ask for the directory when they are imported, and the build has none of the handler's folders.
-    module._get_default_tempdir = lambda: os.environ.get("TMPDIR", _TEMPORARY)
-    module._mkstemp_inner, module.mkdtemp = explained(module._mkstemp_inner), explained(module.mkdtemp)
+    module._get_default_tempdir = lambda: os.environ.get("TMPDIR", "/tmp")
 
 
 ON_IMPORT = {
@@ -265,8 +269,7 @@ def install() -> None:
     _patch_locale(locale)
     _patch_threading(threading)
     _explain_attributes(signal, {"alarm setitimer pause pthread_kill pthread_sigmask sigwait": _NO_SIGNALS})
-    no_processes = _refusal(lambda text: OSError(errno.ENOTSUP, text), "subprocess", _NO_PROCESSES)
-    subprocess.Popen.__init__ = no_processes  # type: ignore[method-assign]
+    subprocess.Popen.__init__ = _process_refusal(_not_supported, "subprocess")  # type: ignore[method-assign]
     for name in ON_IMPORT.keys() & sys.modules.keys():
         ON_IMPORT[name](sys.modules[name])
     sys.meta_path.insert(0, _PatchingFinder)

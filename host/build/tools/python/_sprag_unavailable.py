@@ -45,6 +45,7 @@ class UnavailableSystemError(UnavailableError, OSError):
 class _Module(Module):
     _sprag_error = UnavailableSystemError
     _sprag_is_lazy = False
+    _sprag_probes = ("ctypes.", "curses.", "fcntl.ioctl", "grp.", "pwd.", "readline.", "resource.", "termios.")
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith(_WINDOWS_PREFIXES):
@@ -86,6 +87,7 @@ class _Importer:
         if frames and (frames[0].f_code.co_name != "<module>" or is_guarded(frames[0])):
             raise ModuleNotFoundError(explain(spec.name, spec.loader_state), name=spec.name)
         module = _Module(spec.name)
+        module._sprag_package = spec.name.partition(".")[0]
         module._sprag_alternative = spec.loader_state
         return module
 

@@ -1,0 +1,189 @@
+"""Runs an `async def` handler or step, and then the work that it has started without awaiting it.
+
+After the function has returned, the loop continues while a callback is ready, a timer is due or a task's request is in
+flight. SQL needs no waiting, because a statement blocks. A timer is due if it had no delay when it was set, so the
+machine's speed does not decide what runs, and a task that polls stops at its next sleep.
+"""
+
+import asyncio
+import heapq
+import traceback
+from collections.abc import Coroutine
+from typing import Any
+from weakref import WeakKeyDictionary, ref
+
+from wit_world.imports import context
+
+from . import _places, log
+from ._asyncio import Loop
+
+# Sprag 0.5.0 cancelled the remaining work at once. Edition 2026 cancels it before it can fail the run as a timeout:
+# after this share of the time that is left, or this many iterations in a row without a request.
+_SHARE_OF_TIME_IN_2026 = 0.5
+_ITERATIONS_IN_2026 = 1000
+
+_end_sleep = asyncio.futures._set_result_unless_cancelled  # type: ignore[attr-defined]
+
+
+class _Timer(asyncio.TimerHandle):
+    __slots__ = ("is_due", "task")
+
+    is_due: bool
+    #: The task whose deadline it is. Timeouts use `call_at`, while sleeps use `call_later`.
+    task: ref[asyncio.Task[Any]] | None
+    _callback: Any
+    _scheduled: bool
+
+    def is_timeout(self) -> bool:
+        """Whether it can interrupt an unfinished task, as the timeout of a request does."""
+        task = self.task() if self.task else None
+        return task is not None and not task.done()
+
+    def describe(self) -> str:
+        callback = getattr(self._callback, "func", self._callback)
+        if code := getattr(callback, "__code__", None):
+            return _places.describe_line(code, code.co_firstlineno)
+        return str(getattr(callback, "__qualname__", type(callback).__name__))
+
+
+class _HandlerLoop(Loop):
+    _ready: Any
+    _scheduled: list[_Timer]
+    _clock_resolution: float
+
+    def __init__(self) -> None:
+        super().__init__()
+        #: The exceptions of tasks and callbacks that no code has retrieved.
+        self.errors: list[BaseException] = []
+        self._is_2026 = context.edition() == 2026
+        # In the order of creation. The references are weak, because a task reports its exception when it is freed.
+        self._tasks: WeakKeyDictionary[asyncio.Task[Any], None] = WeakKeyDictionary()
+        self._drops_timers = False
+        self._is_finishing = False
+        self._dropped_timers: list[_Timer] = []
+        self._dropped_places: list[str] = []
+        self._deadline: _Timer | None = None
+        self._iterations = 0
+        self.set_exception_handler(lambda _, details: self._note_error(details))
+
+    def _note_error(self, details: dict[str, Any]) -> None:
+        if "task" in details and not details["task"].done():
+            # The garbage collector has found a task that nothing can wake.
+            self._dropped_places.append(_places.describe_task(details["task"]))
+        else:
+            self.errors.append(details.get("exception") or RuntimeError(details["message"]))
+
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
+        task = super().create_task(coro, **options)
+        self._tasks[task] = None
+        return task
+
+    def call_later(self, delay: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
+        timer = self.call_at(self.time() + delay, callback, *args, context=context)
+        timer.is_due = delay <= 0
+        timer.task = None
+        return timer
+
+    def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
+        self._check_closed()  # type: ignore[attr-defined]
+        timer = _Timer(when, callback, args, self, context)
+        timer.is_due = when <= self.time() + self._clock_resolution
+        task = asyncio.current_task(self)
+        timer.task = ref(task) if task else None
+        timer._scheduled = True
+        heapq.heappush(self._scheduled, timer)
+        return timer
+
+    def select(self, timeout: float | None) -> None:
+        # The host cannot name a place for this timeout, because no task is running.
+        if timeout and not self.has_requests() and timeout * 1000 >= context.remaining():
+            log.warn(f"the time limit ends while the handler waits at {self.describe_tasks()}")
+        super().select(timeout)
+
+    async def call(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        result = await coroutine
+        # In Sprag 0.5.0, the loop's last iteration also ran the timers that had expired meanwhile.
+        self._drops_timers = not self._is_2026
+        return result
+
+    def finish(self) -> None:
+        """Runs the remaining work, and warns of the tasks and timers that are left."""
+        earlier = len(self.errors)
+        if self._ready or self._scheduled or self._tasks:
+            self._run_remaining_work()
+        unread = [task for task in self._tasks if task._log_traceback]  # type: ignore[attr-defined]
+        self.errors += filter(None, [task.exception() for task in unread])
+        if self._is_2026:
+            for error in self.errors[earlier:]:
+                text = "a task that the handler did not await has failed. In edition 2027, that fails the run"
+                log.warn(f"{text}\n{''.join(traceback.format_exception(error)).rstrip()}")
+            del self.errors[earlier:]
+        self._warn_of_dropped_work()
+
+    def _run_remaining_work(self) -> None:
+        if self._is_2026:
+            self._deadline = self.call_later(context.remaining() / 1000 * _SHARE_OF_TIME_IN_2026, self.stop)
+        self._drops_timers = True
+        self._is_finishing = True
+        try:
+            self.run_forever()
+        finally:
+            # The tasks are cancelled next, and their clean-up may sleep.
+            self._drops_timers = False
+            self._is_finishing = False
+            if self._deadline:
+                self._deadline.cancel()
+
+    def _run_once(self) -> None:
+        if self._drops_timers:
+            self._drop_later_timers()
+        if self._is_finishing and not self._has_work():
+            self.stop()
+        else:
+            super()._run_once()  # type: ignore[misc]
+
+    def _drop_later_timers(self) -> None:
+        kept = []
+        for timer in self._scheduled:
+            if timer.cancelled() or timer.is_due or timer.is_timeout() or timer is self._deadline:
+                kept.append(timer)
+            else:
+                timer._scheduled = False
+                self._dropped_timers.append(timer)
+        heapq.heapify(kept)
+        self._scheduled = kept
+
+    def _has_work(self) -> bool:
+        if self.has_requests() and asyncio.all_tasks(self):
+            self._iterations = 0
+            return True
+        self._iterations += 1
+        if self._is_2026 and self._iterations > _ITERATIONS_IN_2026:
+            return False
+        return bool(self._ready) or any(timer.is_due and not timer.cancelled() for timer in self._scheduled)
+
+    def _warn_of_dropped_work(self) -> None:
+        tasks = [task for task in self._tasks if not task.done() and not task.cancelling()]
+        # A sleep is named with its task.
+        timers = [it for it in self._dropped_timers if not it.cancelled() and it._callback is not _end_sleep]
+        places = [*self._dropped_places, *map(_places.describe_task, tasks), *(it.describe() for it in timers)]
+        if places:
+            log.warn(
+                "the handler returned before these tasks or timers ended, so they were dropped: "
+                f"{', '.join(dict.fromkeys(places))}. Await them, cancel them, or use sprag.set_timer"
+            )
+
+
+def run(coroutine: Coroutine[Any, Any, Any]) -> Any:
+    """Raises the first exception of a task or a callback that no code has retrieved."""
+    loop = _HandlerLoop()
+    asyncio.set_event_loop(loop)
+    try:
+        with asyncio.Runner(loop_factory=lambda: loop) as runner:
+            result = runner.run(loop.call(coroutine))
+            loop.finish()
+    finally:
+        asyncio.set_event_loop(None)
+    if loop.errors:
+        raise loop.errors[0]
+    return result

@@ -1,0 +1,263 @@
+"""Refusals, unawaited work and wrapped errors in the test host. `run` copies this into a new project."""
+
+import asyncio
+import smtplib
+import socket
+import subprocess
+import threading
+import time
+import urllib.request
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any
+
+import pytest
+import sprag
+from sprag import http
+from sprag.testing import Limits, Response, RunResult, TestHost
+from sprag.workflow import workflow
+
+EDITIONS = [2026, 2027]
+STEP: list[Callable[[], object]] = []
+# Created outside a run, as a metrics client's socket is.
+METRICS = socket.socket(type=socket.SOCK_DGRAM)
+METRICS.bind(("127.0.0.1", 0))
+
+
+@workflow("RunStep")
+async def run_step(w: Any, _message: sprag.Message) -> object:
+    return await w.step("step", lambda _key: STEP[0](), max_attempts=2)
+
+
+def deliver(function: Callable[[], Any], edition: int = 2027, **options: Any) -> RunResult:
+    sprag.on("Run")(lambda _message: function())
+    return TestHost(sprag, edition=edition, **options).deliver("Run")
+
+
+def try_step(function: Callable[[], Any], edition: int = 2027, **options: Any) -> tuple[RunResult, Any]:
+    STEP[:] = [function]
+    host = TestHost(sprag, edition=edition, **options)
+    return host.deliver("RunStep", session_id="s"), host.workflow("RunStep", "s")
+
+
+def catching(function: Callable[[], object], error: type[Exception] = Exception) -> Callable[[], None]:
+    def call() -> None:
+        with suppress(error):
+            function()
+
+    return call
+
+
+def get_warnings(result: RunResult) -> str:
+    return "\n".join(line.text for line in result.logs if line.level == "warn")
+
+
+def get_types(result: RunResult) -> list[str]:
+    return [message.event_type for message in result.published]
+
+
+@pytest.mark.parametrize(
+    ("effect", "name"),
+    [
+        (lambda: smtplib.SMTP("mail.invalid", 25), "socket:mail.invalid:25"),
+        (lambda: socket.create_connection(("cache.invalid", 6379)).sendall(b"*1\r\n"), "socket:cache.invalid:6379"),
+        (lambda: socket.getaddrinfo("cache.invalid", 6379), "socket:cache.invalid:6379"),
+        (lambda: socket.socket(type=socket.SOCK_DGRAM).sendto(b"", ("stats.invalid", 1)), "socket:stats.invalid:1"),
+        (lambda: METRICS.sendto(b"", METRICS.getsockname()), f"socket:127.0.0.1:{METRICS.getsockname()[1]}"),
+        (lambda: subprocess.run(["true"]), "subprocess"),
+        (lambda: threading.Thread().start(), "thread"),
+    ],
+)
+def test_a_caught_refusal_fails_the_run_in_2027_unless_it_is_ignored(effect: Callable[[], object], name: str) -> None:
+    result = deliver(catching(effect))
+    assert result.kind == "refused"
+    assert f'ignore_refusals = ["{name}"]' in result.text
+    assert f"test_editions.py:{effect.__code__.co_firstlineno}" in result.text
+    assert deliver(catching(effect), ignore_refusals=[name]).result == "done"
+    assert deliver(catching(effect), 2026).result == "done"
+    assert try_step(catching(effect))[1].error.kind == "refused"
+
+
+def test_a_client_that_catches_os_errors_continues_only_if_the_refusal_is_ignored() -> None:
+    send = catching(lambda: smtplib.SMTP("mail.invalid", 25), OSError)
+    assert deliver(send, ignore_refusals=["socket:mail.*"]).result == "done"
+    assert deliver(send, 2026).kind == "http-unsupported"
+
+
+def test_probes_are_no_refusals() -> None:
+    def probe() -> None:
+        socket.getfqdn()
+        with socket.socket(socket.AF_INET6) as sock:
+            sock.bind(("::1", 0))
+        socket.socket(type=socket.SOCK_DGRAM).close()
+
+    assert deliver(probe).result == "done"
+
+
+@pytest.mark.parametrize("get", [http.get, lambda url: urllib.request.urlopen(url).read()])
+def test_a_missing_grant_and_a_limit_are_refusals(get: Callable[[str], object]) -> None:
+    send = catching(lambda: get("https://api.invalid/"))
+    assert deliver(send).kind == "http-denied"
+    assert deliver(send, ignore_refusals=["http:api.*"]).result == "done"
+    assert deliver(send, 2026).result == "done"
+
+    def wrap() -> None:
+        try:
+            get("https://api.invalid/")
+        except Exception:
+            raise KeyError("own") from None
+
+    for limits in (Limits(http_requests=0), Limits(http_bytes=1)):
+        options = {"limits": limits, "http": lambda _: Response(body="ab")}
+        assert deliver(send, **options).kind == "http-too-much"
+        assert deliver(send, 2026, **options).result == "done"
+        assert deliver(wrap, 2026, **options).kind == "http-too-much"
+
+
+class ProviderError(Exception):
+    def __init__(self, response: Response) -> None:
+        self.status_code = response.status
+        self.headers = response.headers
+
+
+def wrapping(function: Callable[[], object]) -> Callable[[], None]:
+    def call() -> None:
+        try:
+            function()
+        except Exception as error:
+            raise RuntimeError("wrapper") from error
+
+    return call
+
+
+def raising(error: Exception) -> Callable[[], None]:
+    def call() -> None:
+        raise error
+
+    return call
+
+
+@pytest.mark.parametrize(
+    ("response", "is_transient"),
+    [
+        (Response(401), True),
+        (Response(403), False),
+        (Response(403, {"Retry-After": "7"}), True),
+        (Response(400, {"X-Should-Retry": "true"}), True),
+        (Response(409), True),
+        (Response(422), False),
+        (Response(503), True),
+    ],
+)
+def test_every_path_agrees_on_what_is_transient(response: Response, is_transient: bool) -> None:
+    clients = [
+        lambda: http.get("https://api.invalid/").success(),
+        lambda: urllib.request.urlopen("https://api.invalid/"),
+        raising(ProviderError(response)),
+    ]
+    for call in [*clients, *map(wrapping, clients)]:
+        result = deliver(call, http=lambda _: response)
+        assert (result.result, result.kind) == (("transient", None) if is_transient else ("failed", "http-status"))
+        assert try_step(call, http=lambda _: response)[1].phase == ("running" if is_transient else "failed")
+
+
+def test_a_wrapper_hides_neither_a_transient_failure_nor_its_cause() -> None:
+    assert deliver(wrapping(raising(sprag.transient("later", 7000)))).retry_after == timedelta(seconds=7)
+    result = deliver(wrapping(raising(OSError("cannot reach postgres://app:secret@db/shop"))))
+    assert result.text == "RuntimeError: wrapper; caused by OSError: cannot reach postgres://db"
+
+
+def starting(work: Callable[[], Coroutine[Any, Any, object]]) -> Callable[[], Coroutine[Any, Any, None]]:
+    """A handler that returns without awaiting the work, and keeps its task as asyncio's manual advises."""
+    tasks = []
+
+    async def start() -> None:
+        tasks.append(asyncio.create_task(work()))
+
+    return start
+
+
+async def notify() -> None:
+    async with asyncio.timeout(3600):
+        reader, writer = await asyncio.open_connection("api.invalid", 80)
+        writer.write(b"GET / HTTP/1.0\r\n\r\n")
+        await reader.read()
+        writer.close()
+    for _ in range(10):
+        await asyncio.sleep(0)
+    asyncio.get_running_loop().call_later(0, sprag.publish, "out", "Notified")
+
+
+@pytest.mark.parametrize("edition", EDITIONS)
+def test_the_commit_waits_for_tasks_requests_and_due_timers(edition: int) -> None:
+    options = {"http": lambda _: Response()}
+    for result in (deliver(starting(notify), edition, **options), try_step(starting(notify), edition, **options)[0]):
+        assert (len(result.requests), get_types(result), get_warnings(result)) == (1, ["Notified"], "")
+
+
+@pytest.mark.parametrize("edition", EDITIONS)
+def test_later_timers_are_dropped_with_a_warning(edition: int) -> None:
+    def remind() -> None:
+        sprag.publish("out", "Reminded")
+
+    async def poll() -> None:
+        await asyncio.sleep(0)
+        asyncio.get_running_loop().call_later(1e-9, remind)
+        await asyncio.sleep(1e-9)
+        sprag.publish("out", "Polled")
+
+    result = deliver(starting(poll), edition)
+    assert (result.result, result.published) == ("done", [])
+    assert f":{poll.__code__.co_firstlineno + 3} in poll" in get_warnings(result)
+    assert f":{remind.__code__.co_firstlineno} in remind" in get_warnings(result)
+
+
+def test_only_2026_runs_a_timer_that_expired_while_the_handler_was_busy() -> None:
+    async def block() -> None:
+        asyncio.get_running_loop().call_later(0.001, sprag.publish, "out", "Expired")
+        time.sleep(0.002)
+
+    assert get_types(deliver(block, 2026)) == ["Expired"]
+    assert get_types(deliver(block)) == []
+
+
+def test_a_cancelled_task_gives_no_warning() -> None:
+    async def cancel() -> None:
+        task = asyncio.create_task(asyncio.sleep(3600))
+        await asyncio.sleep(0)
+        task.cancel()
+
+    assert deliver(cancel).logs == []
+
+
+@pytest.mark.parametrize("yields", [0, 3])
+def test_an_unretrieved_exception_fails_the_run_in_2027_and_is_logged_in_2026(yields: int) -> None:
+    async def fail() -> None:
+        for _ in range(yields):
+            await asyncio.sleep(0)
+        raise KeyError("lost")
+
+    assert deliver(starting(fail)).text == "KeyError: 'lost'"
+    assert try_step(starting(fail))[1].phase == "running"
+    result = deliver(starting(fail), 2026)
+    assert result.result == "done" and "KeyError: 'lost'" in get_warnings(result)
+
+
+def test_only_2026_cancels_a_task_that_keeps_yielding() -> None:
+    async def spin() -> None:
+        for _ in range(2000):
+            await asyncio.sleep(0)
+        sprag.publish("out", "Ended")
+
+    assert get_types(deliver(starting(spin))) == ["Ended"]
+    result = deliver(starting(spin), 2026)
+    assert (result.result, result.published) == ("done", []) and "in spin" in get_warnings(result)
+
+
+def test_a_hung_future_names_its_place() -> None:
+    async def hang() -> None:
+        await asyncio.Event().wait()
+
+    text = deliver(hang).text
+    assert "nothing can resolve" in text and f"test_editions.py:{hang.__code__.co_firstlineno + 1} in hang" in text

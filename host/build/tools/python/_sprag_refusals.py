@@ -1,0 +1,12 @@
+"""Passes a refused effect to the SDK, which decides whether it is a probe, and reports it to the host.
+
+It imports no module that could keep a reference to `open`, because `_sprag_files` needs it before replacing that.
+"""
+
+import sys
+
+
+def report(name: str, text: str) -> str:
+    """Returns the text for the error. An SDK before contract 0.1.6 cannot report refusals."""
+    refusals = sys.modules.get("sprag._refusals")
+    return refusals.report(name, text) if refusals else text
