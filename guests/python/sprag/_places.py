@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from types import CodeType, FrameType
 from typing import Any
 
-#: A build mounts the project at /0, and its packages at /1 and /2.
-IN_PACKAGE = r"^/[12]/|(site|dist)-packages"
+#: A build mounts the project at /0, and its packages at /1 and /2. SQLAlchemy also generates functions.
+IN_PACKAGE = r"^/[12]/|(site|dist)-packages|^<sqlalchemy "
 
 
 def _is_runtime(frame: FrameType) -> bool:

@@ -11,25 +11,23 @@ import re
 import shlex
 import sys
 from collections.abc import Generator
-from typing import Any, Self
-from urllib.parse import parse_qsl, unquote, urlsplit
+from typing import Any, NoReturn, Self
+from urllib.parse import parse_qsl, unquote
 
 try:
     from ._db import transactions
 except ImportError as error:
     error.add_note("Sprag's database drivers need the import sprag:handler/sql in the handler's wit/world.wit.")
     raise
-from ._db import other_drivers
+from ._db import date_styles, other_drivers
+from ._db.address import Address
 from ._db.backend import Backend
-from ._db.libpq import PGconn, psycopg
+from ._db.exclusive import ExclusiveCoordinator
+from ._db.libpq import PGconn, can_suspend, psycopg, refuse
 
 apilevel = "2.0"
 threadsafety = 1
 paramstyle = "pyformat"
-
-_OPTION = re.compile(r"(?:-c\s*|--)([\w.]+)=((?:\\.|\S)*)")
-#: The host has its own connections and time limits.
-_HOST_SETTINGS = ("application_name", "client_encoding", "jit")
 
 
 def __getattr__(name: str) -> Any:
@@ -47,17 +45,11 @@ class _RunConnection(psycopg.BaseConnection):
         context: Any = None,
         row_factory: Any = None,
         cursor_factory: Any = None,
-        dbname: str | None = None,
         options: str | None = None,
         server_settings: dict[str, str] | None = None,
-        **_address: object,
+        **parameters: object,
     ) -> Self:
-        given = {name: re.sub(r"\\(.)", r"\1", value) for name, value in _OPTION.findall(options or "")}
-        settings = {}
-        for name, value in (given | (server_settings or {})).items():
-            if "." in name or not (name in _HOST_SETTINGS or name.endswith("_timeout")):
-                settings[name.lower()] = str(value)
-        connection = cls(PGconn(Backend(dbname, settings)))
+        connection = cls(PGconn(Backend(Address.register(parameters), options, server_settings or {})))
         connection._autocommit = autocommit
         connection._adapters = psycopg.adapt.AdaptersMap((context or psycopg).adapters)
         connection._prepared.prepare_threshold = None
@@ -89,6 +81,15 @@ class _RunConnection(psycopg.BaseConnection):
             cursor = type("NamedCursor", (type(cursor),), attributes)(self, row_factory=cursor.row_factory)
         return cursor
 
+    def _commit_gen(self) -> Generator[Any, Any, None]:
+        """psycopg sends nothing if the transaction has had no statement, but an ORM may have opened its scope."""
+        yield from super()._commit_gen()
+        self.pgconn.backend.end_scope(commit=True)
+
+    def _rollback_gen(self) -> Generator[Any, Any, None]:
+        yield from super()._rollback_gen()
+        self.pgconn.backend.end_scope(commit=False)
+
     def _should_cancel(self) -> bool:
         return False
 
@@ -98,17 +99,39 @@ class _RunConnection(psycopg.BaseConnection):
 
 def _parse_conninfo(conninfo: str) -> dict[str, Any]:
     if re.match(r"[\w+]+://", conninfo):
-        url = urlsplit(conninfo)
-        return {"dbname": unquote(url.path[1:]) or None, **dict(parse_qsl(url.query))}
+        return _parse_url(conninfo)
     return dict(word.partition("=")[::2] for word in shlex.split(re.sub(r"\s*=\s*", "=", conninfo)))
 
 
-def _complete(operation: Generator[Any, Any, Any]) -> Any:
+def _parse_url(url: str) -> dict[str, Any]:
+    """Unlike other URLs, libpq's can have several hosts."""
+    rest = url.partition("://")[2]
+    found: Any = re.fullmatch(r"(?:([^:@/]*)[^@/]*@)?([^/?]*)/?([^?]*)\??(.*)", rest, re.DOTALL)
+    user, servers, database, query = found.groups("")
+    pairs = [re.findall(r"^(?:\[(.*)\]|([^:]*)):?(.*)", server)[0] for server in servers.split(",")]
+    parts = {
+        "user": user,
+        "host": ",".join(address or name for address, name, _ in pairs),
+        "port": ",".join(port for _, _, port in pairs),
+        "dbname": database,
+    }
+    return {name: unquote(part) for name, part in parts.items()} | dict(parse_qsl(query))
+
+
+def _combine(conninfo: str, options: dict[str, Any]) -> dict[str, Any]:
+    return _parse_conninfo(conninfo) | {name: value for name, value in options.items() if value is not None}
+
+
+def _complete(operation: Generator[Any, Any, Any], ready: object = None) -> Any:
     try:
-        next(operation)
+        operation.send(ready)
     except StopIteration as stop:
         return stop.value
-    raise psycopg.NotSupportedError("a handler cannot wait for notifications from the database; send it a message")
+    _refuse_notifications()
+
+
+def _refuse_notifications() -> NoReturn:
+    refuse("sql-statement", "a handler cannot wait for notifications from the database; send it a message")
 
 
 class Connection(_RunConnection, psycopg.Connection):
@@ -116,8 +139,8 @@ class Connection(_RunConnection, psycopg.Connection):
 
     @classmethod
     def connect(cls, conninfo: str = "", **options: Any) -> Self:
-        """Connects to the endpoint's store. Takes the arguments of `psycopg.connect`, and ignores the address."""
-        return cls._create(**_parse_conninfo(conninfo) | options)
+        """Takes the arguments of `psycopg.connect`. An address must be that of the endpoint's store, or an alias."""
+        return cls._create(**_combine(conninfo, options))
 
     def wait(self, gen: Generator[Any, Any, Any], *_: object, **__: object) -> Any:
         """Runs one of psycopg's operations."""
@@ -130,15 +153,31 @@ class AsyncConnection(_RunConnection, psycopg.AsyncConnection):
     @classmethod
     async def connect(cls, conninfo: str = "", **options: Any) -> Self:
         """Like `Connection.connect`."""
-        return cls._create(**_parse_conninfo(conninfo) | options)
+        return cls._create(**_combine(conninfo, options))
 
     async def wait(self, gen: Generator[Any, Any, Any], *_: object, **__: object) -> Any:
         """Runs one of psycopg's operations, after the open transactions of other tasks."""
-        await transactions.take_turn()
-        return _complete(gen)
+        coordinator = transactions.find()
+        if coordinator is None or not can_suspend.get():
+            return _complete(gen)
+        if not isinstance(coordinator, ExclusiveCoordinator):
+            await coordinator.wait_for_turn()
+            return _complete(gen)
+        self.pgconn.may_postpone = True
+        try:
+            next(gen)
+        except StopIteration as stop:
+            return stop.value
+        finally:
+            self.pgconn.may_postpone = False
+        if self.pgconn.unsent is None:
+            _refuse_notifications()
+        await coordinator.wait_for_turn()
+        return _complete(gen, psycopg.waiting.Ready.W)
 
 
 connect = Connection.connect
+date_styles.install()
 
 if sys.platform == "wasi":
     psycopg.connect = psycopg.Connection.connect = connect

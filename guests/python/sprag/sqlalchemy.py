@@ -5,14 +5,19 @@ variants and compilation rules. The SDK registers it, and applications need not 
 component, it also serves `postgresql://` and the URLs of psycopg, psycopg2 and asyncpg.
 """
 
-from functools import cache, partial
-from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
+import sqlalchemy
+
+if sqlalchemy.__version__.startswith(("0.", "1.")):
+    raise ImportError(f"Sprag needs SQLAlchemy 2.0 or later; upgrade it from {sqlalchemy.__version__}")
+
+# ruff: noqa: E402
 from . import dbapi
-from ._db import other_drivers, transactions
-from ._db.backend import ISOLATION_ADVICE, database_names
+from ._db import other_drivers, sessions
+from ._db.address import Address
+from ._db.backend import refuse_isolation
 from ._db.server import Server
 
 # isort: split
@@ -43,10 +48,25 @@ class Dialect(PGDialect_psycopg):
         """Removes the pool's limit. Connections cost the server nothing, and a checkout could not wait for one."""
         if isinstance(engine.pool, QueuePool):
             engine.pool._max_overflow = -1
-        if engine.url.database:
-            database_names.add(engine.url.database)
         if cls.is_async:
-            _make_tasks_take_turns()
+            sessions.make_tasks_take_turns()
+
+    def create_connect_args(self, url: Any) -> Any:
+        """Registers the address, because another engine may connect before this one."""
+        arguments, options = super().create_connect_args(url)
+        Address.register(options)
+        return arguments, options
+
+    def do_begin(self, dbapi_connection: Any) -> None:
+        """psycopg sends BEGIN only with the first statement."""
+        if not dbapi_connection.autocommit and (backend := sessions.get_backend(dbapi_connection)):
+            backend.open_scope()
+
+    def do_rollback(self, dbapi_connection: Any) -> None:
+        """SQLAlchemy also calls this when it closes a connection. An explicit rollback has already ended the scope."""
+        if backend := sessions.get_backend(dbapi_connection):
+            backend.close_scope()
+        super().do_rollback(dbapi_connection)
 
     def connect(self, *arguments: Any, **options: Any) -> Any:
         """Opens a connection on the run's transaction."""
@@ -64,16 +84,17 @@ class Dialect(PGDialect_psycopg):
     def _assert_and_set_isolation_level(self, dbapi_conn: Any, level: str) -> None:
         """SQLAlchemy's own error would blame PostgreSQL."""
         if level.replace("_", " ").upper() in ("REPEATABLE READ", "SERIALIZABLE"):
-            raise dbapi.NotSupportedError(f"{level} is not available: {ISOLATION_ADVICE}")
+            raise dbapi.NotSupportedError(refuse_isolation(level))
         super()._assert_and_set_isolation_level(dbapi_conn, level)
 
     def _get_server_version_info(self, connection: Any) -> tuple[int, int]:
         return divmod(_get_server(connection).version, 10000)
 
     def _get_default_schema_name(self, connection: Any) -> str:
+        server = _get_server(connection)
         if "search_path" in connection.connection.driver_connection.pgconn.backend.settings:
             return super()._get_default_schema_name(connection)
-        return _get_server(connection).default_schema
+        return server.default_schema
 
     def _set_backslash_escapes(self, connection: Any) -> None:
         self._backslash_escapes = False
@@ -111,7 +132,9 @@ class Psycopg2Dialect(Dialect):
 
     def connect(self, *arguments: Any, **options: Any) -> Any:
         """Opens a connection on the run's transaction."""
-        return super().connect(*arguments, **{"cursor_factory": dbapi.ClientCursor} | options)
+        connection = super().connect(*arguments, **{"cursor_factory": dbapi.ClientCursor} | options)
+        connection.pgconn.backend.prefers_iso_dates = True
+        return connection
 
 
 class AsyncpgDialect(AsyncDialect):
@@ -130,15 +153,4 @@ class AsyncpgDialect(AsyncDialect):
 #: The dialect of `postgresql://`, which means psycopg2 before SQLAlchemy 2.1.
 DefaultDialect = Psycopg2Dialect if postgresql.dialect.driver == "psycopg2" else Dialect
 
-
-@cache
-def _make_tasks_take_turns() -> None:
-    """A task cannot wait once it is inside SQLAlchemy's synchronous code, so it takes its turn before that."""
-    for name in ("engine", "result", "session"):
-        module: Any = import_module(f"sqlalchemy.ext.asyncio.{name}")
-        module.greenlet_spawn = partial(_spawn_in_turn, module.greenlet_spawn)
-
-
-async def _spawn_in_turn(spawn: Any, /, *arguments: Any, **options: Any) -> Any:
-    await transactions.take_turn()
-    return await spawn(*arguments, **options)
+sessions.install()

@@ -13,6 +13,7 @@ from wit_world.imports import state
 
 from . import Failure, _json, _session, _text, failed, transient
 from . import _arguments as _check
+from ._net.traffic import announce_effect as _announce_effect
 
 _MAX_KEY_BYTES = 1024
 
@@ -56,6 +57,7 @@ def get_json(key: str, default: Any = None) -> Any:
 def set(key: str, value: Union[str, bytes], *, ttl: timedelta | None = None) -> None:
     """With `ttl`, the key expires that long after the commit. Without it, the key is permanent."""
     key, value = _check.to_text("key", key), _check.to_bytes("value", value, "set_json")
+    _announce_effect()
     with _answered():
         if ttl is None:
             state.set(key, value)
@@ -70,12 +72,14 @@ def set_json(key: str, value: Any, *, ttl: timedelta | None = None) -> None:
 
 def delete(key: str) -> None:
     """Deleting a missing key is not an error."""
+    _announce_effect()
     with _answered():
         state.delete(_check.to_text("key", key))
 
 
 def compare_and_set(key: str, expected: Union[str, bytes, None], value: Union[str, bytes, None]) -> bool:
     """Sets `value` if the key holds `expected`, and returns whether it did. None means an absent key."""
+    _announce_effect()
     with _answered():
         return state.compare_and_set(_check.to_text("key", key), _bytes("expected", expected), _bytes("value", value))
 

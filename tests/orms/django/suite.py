@@ -107,6 +107,16 @@ def time_zones() -> object:
     return found
 
 
+def dates_and_decimals() -> object:
+    values = {"day": date(2030, 3, 4), "clock": time(5, 6, 7), "instant": INSTANT}
+    Sample.objects.create(**values)
+    row = Sample.objects.filter(**values).values_list(*values, TruncDay("instant")).get()
+    return [*map(str, row), str(Order.objects.aggregate(sum=Sum("total"))["sum"])]
+
+
+cases["dates_and_decimals"] = dates_and_decimals
+
+
 @case
 def bulk_statements() -> object:
     customers = Customer.objects.bulk_create(Customer(name=f"n{n}") for n in range(5))

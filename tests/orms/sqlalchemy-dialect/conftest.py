@@ -9,7 +9,7 @@ from sprag._db import transactions
 from sprag._net import traffic
 from sprag.dbapi import psycopg
 from sprag.testing import _database
-from wit_world.imports import sql
+from wit_world.imports import context, sql
 
 pytest.register_assert_rewrite("sqlalchemy.testing.assertions")
 
@@ -21,19 +21,22 @@ with psycopg.connect(os.environ["DATABASE_URL"]) as setup:
 database = _database.Database(os.environ["DATABASE_URL"])
 
 
-def query_text(_database: str, text: str, parameters: list[Any]) -> Any:
+def query_driver(text: str, parameters: list[Any], in_transaction: bool) -> Any:
     """Commits after the last savepoint, as the end of a run would. One transaction could not hold all the locks."""
     # The suite changes the schema, which the driver takes to be constant during a run.
     if text.lstrip().upper().startswith(("CREATE", "ALTER", "DROP")):
         vars(transactions.current()).pop("server", None)
-    result = database.query_text(text, parameters)
+    result = database.query_driver(text, parameters, in_transaction)
     if text == "RELEASE SAVEPOINT sprag_driver_0":
         database._connection.pgconn.exec_(b"COMMIT; BEGIN")
     return result
 
 
 if os.environ["DRIVER"] == "sprag":
-    sql.query_text = query_text
+    sql.query_driver = query_driver
+    sql.connect = lambda _address, _is_only: database.settings
+    # The suite uses several connections at a time.
+    context.edition = lambda: 2026
     _database.check_statement = lambda text: "SAVEPOINT sprag_driver_" in text
     dialect = import_module("sprag.sqlalchemy").Dialect
     dialect.load_provisioning = lambda: import_module("sqlalchemy.dialects.postgresql.provision")

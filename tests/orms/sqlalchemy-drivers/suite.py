@@ -2,7 +2,7 @@
 
 import os
 import sys
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from uuid import UUID
 
@@ -88,4 +88,19 @@ async def asyncpg_errors() -> object:
         return isinstance(cause, asyncpg.UniqueViolationError), str(cause), cause.constraint_name, error.orig.pgcode
 
 
-cases = {it.__name__: it for it in (write, psycopg2_values, psycopg2_errors, asyncpg_values, asyncpg_errors)}
+DATES = sa.select(*map(sa.literal, (date(2030, 3, 4), datetime(2030, 3, 4, 1, tzinfo=UTC), Decimal("1234.50"))))
+
+
+def psycopg2_dates() -> object:
+    with engine.connect() as connection:
+        return [*map(str, connection.execute(DATES).one()), connection.scalar(sa.text("SHOW DateStyle"))]
+
+
+async def asyncpg_dates() -> object:
+    async with async_engine.connect() as connection:
+        day, instant, amount = (await connection.execute(DATES)).one()
+        return [str(day), str(instant.astimezone(UTC)), str(amount)]
+
+
+cases = {it.__name__: it for it in (write, psycopg2_values, psycopg2_errors, psycopg2_dates)}
+cases |= {it.__name__: it for it in (asyncpg_values, asyncpg_errors, asyncpg_dates)}

@@ -17,6 +17,7 @@ CREATE FUNCTION set_tenant(name text) RETURNS text LANGUAGE sql AS $$SELECT set_
 CREATE FUNCTION tune() RETURNS void LANGUAGE plpgsql AS $$BEGIN SET backslash_quote = off; RESET backslash_quote; END$$;
 CREATE VIEW counting AS SELECT run('UPDATE counters SET value = value + 1')::text;
 CREATE TABLE events (amount int);
+CREATE FUNCTION add_event() RETURNS void LANGUAGE sql AS 'INSERT INTO events VALUES (1)';
 CREATE FUNCTION count_event() RETURNS trigger LANGUAGE plpgsql
   AS 'BEGIN UPDATE counters SET value = value + NEW.amount WHERE id = 0; RETURN NEW; END';
 CREATE TRIGGER count_event AFTER INSERT ON events FOR EACH ROW EXECUTE FUNCTION count_event();

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import sys
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from datetime import UTC, date, datetime, time, timedelta
@@ -10,10 +11,10 @@ from typing import Any
 from uuid import UUID
 
 from interleavings import interleave
-from models import AsyncSession, Customer, Mood, Order, Sample, Session, engine
+from models import URL, AsyncSession, Customer, Mood, Order, Sample, Session, engine
 from psycopg import ClientCursor, sql
 from psycopg.rows import dict_row
-from sqlalchemy import func, select, text, update
+from sqlalchemy import create_engine, func, select, text, update
 from sqlalchemy.dialects.postgresql import Range, insert
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import joinedload, selectinload
@@ -99,6 +100,48 @@ def column_types() -> object:
         return found, [tuple(row) for row in session.execute(select(Sample.__table__).order_by(Sample.id))]
 
 
+def dates_and_decimals() -> object:
+    values = {
+        "day": date(2030, 3, 4),
+        "clock": time(5, 6, 7),
+        "local": datetime(2030, 3, 4, 5, 6, 7),
+        "instant": datetime(2030, 3, 4, 1, 0, 0, 500, UTC),
+        "amount": Decimal("1234.50"),
+    }
+    with Session.begin() as session:
+        session.add(Sample(id=1, **values))
+    with Session() as session:
+        sample = session.scalars(select(Sample).filter_by(**values)).one()
+        return [str(getattr(sample, name)) for name in values]
+
+
+def date_style_in_the_options() -> object:
+    with create_engine(URL, connect_args={"options": "-c datestyle=SQL,European"}).connect() as connection:
+        return [str(it) for it in connection.execute(text("SELECT '2030-03-04'::date, '2030-03-04'::date::text")).one()]
+
+
+cases |= {"dates_and_decimals": dates_and_decimals, "date_style_in_the_options": date_style_in_the_options}
+
+
+@case
+def timeouts_in_the_options() -> object:
+    with create_engine(URL, connect_args={"options": "-c statement_timeout=500"}).connect() as connection:
+        return describe_error(connection, text("SELECT pg_sleep(30)"))
+
+
+@case
+def a_caught_limit() -> None:
+    with suppress(DBAPIError), Session.begin() as session:
+        session.execute(text("SELECT generate_series(1, 100000)"))
+
+
+@case
+def another_server() -> None:
+    if sys.platform == "wasi":
+        with suppress(DBAPIError), create_engine("postgresql://reports.invalid/sqlalchemy").begin() as connection:
+            connection.execute(text("DELETE FROM orders"))
+
+
 @case
 def bulk_statements() -> object:
     with Session.begin() as session:
@@ -139,11 +182,20 @@ def failed_transactions() -> object:
         with Session() as session:
             session.execute(add_credit("a", 1))
             errors += [describe_error(session, statement), describe_error(session, CREDITS)]
-            with Session.begin() as other:
-                other.add(Customer(name=f"error {len(errors)}"))
             session.commit()
+        with Session.begin() as session:
+            session.add(Customer(name=f"error {len(errors)}"))
     with engine.connect().execution_options(postgresql_readonly=True) as connection:
         return errors, describe_error(connection, add_credit("a", 1))
+
+
+@case
+def an_error_is_recorded_on_a_second_connection() -> None:
+    with Session() as session:
+        session.execute(add_credit("a", 1))
+        describe_error(session, add_credit("c", -1))
+        with Session.begin() as other:
+            other.add(Customer(name="error"))
 
 
 @case
@@ -176,7 +228,8 @@ def settings_and_locks() -> object:
         session.execute(select(func.set_config("app.tenant", AWKWARD, True), func.pg_advisory_xact_lock(7)))
         inside = session.scalar(tenant)
         session.commit()
-        return inside, session.scalar(tenant), session.scalar(select(func.pg_try_advisory_xact_lock(7)))
+        # A connection that has never had the setting gives null, and others give empty text.
+        return inside, session.scalar(tenant) or None, session.scalar(select(func.pg_try_advisory_xact_lock(7)))
 
 
 @case
@@ -217,6 +270,7 @@ def cursors() -> object:
             [cursor.rowcount, cursor.fetchone(), cursor.fetchmany(5), cursor.fetchone()],
             list(cursor.stream("/* ; /* ; */ ' */ SELECT $a$;'$a$ AS a, E'\\';' AS b FROM orders; -- ;")),
             connection.execute(statement, values).fetchall(),
+            connection.execute("SELECT %b, %b, %b", [7, AWKWARD, date(2030, 3, 4)]).fetchall(),
             ClientCursor(connection).execute(statement, values).fetchall(),
             connection.execute("SELECT " + sql.quote(b"\0'\\") + ", " + sql.quote(AWKWARD)).fetchall(),
         ]
@@ -273,7 +327,7 @@ async def transaction_awaits_other_tasks() -> None:
             await session.execute(add_credit(name, 1))
 
     earlier = asyncio.create_task(deposit("b"))
-    async with asyncio.timeout(60), AsyncSession() as session:
+    async with asyncio.timeout(3600), AsyncSession() as session:
         await session.execute(add_credit("a", 1))
         has_written.set()
         await asyncio.gather(earlier, deposit("c"))

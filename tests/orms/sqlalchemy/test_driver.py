@@ -1,65 +1,24 @@
 """The rules that only Sprag's connections have, on the test host with a real database."""
 
-import asyncio
 import os
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
-from datetime import timedelta
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from itertools import cycle, product
 from typing import Any
+from urllib.parse import quote, urlsplit
 
 import psycopg
 import pytest
+import runs
 import sprag
-from interleavings import interleave
-from sprag import dbapi, sql
-from sprag.testing import RunResult, TestHost
+from runs import READ, URL, db, deliver, increment, read_counters, succeed
+from sprag import dbapi, http, sql
+from sprag.testing import Response, TestHost
 from sprag.workflow import Workflow, workflow
 from sqlalchemy import create_engine, text
 
-URL = os.environ["DATABASE_URL"]
-SEED = int(os.environ.get("SPRAG_SEED", "1"))
-IS_SOAK = bool(os.environ.get("SPRAG_SOAK"))
-RESET = "DELETE FROM counters; INSERT INTO counters VALUES (0, 0), (1, 0), (2, 0)"
-db = sql.database("embedded")
-
-
-@pytest.fixture(autouse=True)
-def server() -> Iterator[Any]:
-    with psycopg.connect(URL, autocommit=True) as connection:
-        connection.execute(RESET)
-        yield connection
-
-
-def read_counters(server: Any) -> list[int]:
-    return [value for (value,) in server.execute("SELECT value FROM counters ORDER BY id")]
-
-
-def increment(row: int) -> str:
-    return f"UPDATE counters SET value = value + 1 WHERE id = {row}"
-
-
-def deliver(code: Callable[[], Any], **options: Any) -> RunResult:
-    sprag.on("Event")(lambda _: code())
-    return TestHost(sprag, **{"database": URL, **options}).deliver("Event")
-
-
-def succeed(code: Callable[[], Any], **options: Any) -> RunResult:
-    run = deliver(code, **options)
-    assert run.result == "done", run.logs or run.text
-    return run
-
-
-@pytest.mark.parametrize("seed", range(SEED, SEED + (200 if IS_SOAK else 2)))
-def test_interleavings_match_real_connections(server: Any, seed: int) -> None:
-    with ExitStack() as stack:
-        expected = interleave([stack.enter_context(psycopg.connect(URL, autocommit=True)) for _ in range(3)], seed, 150)
-    counters = read_counters(server)
-    server.execute(RESET)
-    trace: list[Any] = []
-    succeed(lambda: trace.extend(interleave([dbapi.connect(autocommit=True) for _ in range(3)], seed, 150)))
-    assert (trace, read_counters(server)) == (expected, counters)
+server = runs.server
 
 
 def test_a_failed_run_undoes_a_commit(server: Any) -> None:
@@ -85,131 +44,6 @@ def test_connect_hooks_and_database_functions_can_set_what_handlers_cannot() -> 
     assert [name for name in ("client_encoding", "idle_in", "backslash_quote") if name in sent] == []
 
 
-def test_a_readers_rollback_repeats_no_insert() -> None:
-    def code() -> None:
-        reader = dbapi.connect()
-        reader.execute("SELECT date(now()), md5('a') FROM counters")
-        dbapi.connect(autocommit=True).execute("INSERT INTO counters (value) VALUES (1) RETURNING id")
-        reader.rollback()
-
-    succeed(code)
-
-
-def test_an_open_transaction_ends_with_its_run_and_spares_the_sdks_writes(server: Any) -> None:
-    connection = dbapi.connect()
-
-    def code() -> None:
-        connection.execute("SET LOCAL app.tenant = 'a'")
-        connection.execute(increment(0))
-        assert db.tuples("SELECT current_setting('app.tenant')") == [("",)]
-        db.execute(increment(1))
-        sql.execute("embedded", increment(2))
-        with pytest.raises(sql.SqlFailed, match="cannot use savepoints"):
-            db.execute("SAVEPOINT a")
-
-    for _ in range(2):
-        assert "was rolled back" in succeed(code).logs[0].text
-    assert succeed(lambda: connection.execute("SELECT count(*) FROM counters").close()).logs == []
-    assert read_counters(server) == [0, 2, 2]
-
-
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "SELECT sum(value) FROM counters",
-        "INSERT INTO counters (value) VALUES (1) RETURNING id",
-        "SELECT id FROM public.counters FOR UPDATE SKIP LOCKED",
-    ],
-)
-def test_a_result_that_an_overlap_changes_fails_the_run_even_if_caught(server: Any, statement: str) -> None:
-    def code() -> None:
-        first = dbapi.connect()
-        first.execute("SELECT id FROM counters WHERE id = 0 FOR UPDATE")
-        first.execute(increment(0))
-        with suppress(BaseException):
-            dbapi.connect(autocommit=True).execute(statement)
-            first.rollback()
-
-    assert deliver(code).kind == "sql-overlap"
-    assert read_counters(server) == [0, 0, 0]
-
-
-LOCKS = [
-    "SELECT FROM counters WHERE id = 0 FOR UPDATE",
-    "UPDATE counters SET value = value WHERE id = 0",
-    "SELECT FROM counters_view WHERE id = 0 FOR UPDATE",
-    "SELECT FROM locked_counters WHERE id = 0",
-    "SELECT lock_counter(0)",
-    "SELECT run('SELECT FROM counters FOR UPDATE')",
-    "INSERT INTO events VALUES (0)",
-    "SELECT pg_advisory_xact_lock(1)",
-]
-WRITES = [
-    increment(0).replace("counters", "counters_view"),
-    "INSERT INTO events VALUES (1)",
-    f"SELECT run('{increment(0)}')",
-]
-READ = "SELECT value FROM counters WHERE id = 0"
-OVERWRITE = "UPDATE counters SET value = %s + 1 WHERE id = 0"
-
-
-async def increment_under(lock: str, pause: Callable[[], Any]) -> None:
-    async with await dbapi.AsyncConnection.connect() as connection:
-        await connection.execute(lock)
-        row = await (await connection.execute(READ)).fetchone()
-        await pause()
-        await connection.execute(OVERWRITE, row)
-
-
-@pytest.mark.parametrize("lock", LOCKS)
-def test_tasks_wait_for_a_sleeping_transaction(server: Any, lock: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    slept: list[float] = []
-    monkeypatch.setattr("time.sleep", slept.append)
-
-    async def code() -> None:
-        asyncio.get_running_loop().time = lambda: sum(slept)
-        await asyncio.gather(*(increment_under(lock, lambda: asyncio.sleep(3600)) for _ in range(3)))
-
-    succeed(code)
-    assert read_counters(server) == [3, 0, 0]
-
-
-@pytest.mark.parametrize(("lock", "write"), list(product(LOCKS, WRITES) if IS_SOAK else zip(LOCKS, cycle(WRITES))))
-@pytest.mark.parametrize("is_same_task", [False, True])
-def test_a_write_that_cannot_wait_for_a_lock_is_not_overwritten(lock: str, write: str, is_same_task: bool) -> None:
-    async def write_synchronously() -> None:
-        with dbapi.connect() as connection:
-            connection.execute(f"{lock}; {write}" if "advisory" in lock else write)
-
-    async def code() -> None:
-        if is_same_task:
-            await increment_under(lock, write_synchronously)
-        else:
-            await asyncio.gather(increment_under(lock, lambda: asyncio.sleep(0)), write_synchronously())
-
-    assert deliver(code).kind == "sql-overlap"
-
-
-@pytest.mark.parametrize("polls", [False, True])
-def test_a_transaction_can_depend_on_a_waiting_task(server: Any, polls: bool) -> None:
-    is_done = asyncio.Event()
-
-    async def write_elsewhere() -> None:
-        async with await dbapi.AsyncConnection.connect() as connection:
-            await connection.execute("UPDATE customers SET credit = credit")
-        is_done.set()
-
-    async def pause() -> None:
-        while not is_done.is_set():
-            await (asyncio.sleep(0) if polls else asyncio.wait_for(is_done.wait(), 3600))
-
-    async def code() -> None:
-        await asyncio.gather(increment_under(LOCKS[0], pause), write_elsewhere())
-
-    succeed(code)
-    assert read_counters(server) == [1, 0, 0]
-
-
 def test_the_sdks_settings_last_for_the_run_and_reach_connections() -> None:
     read = "SELECT current_setting('app.tenant'), current_setting('app.user')"
 
@@ -223,13 +57,6 @@ def test_the_sdks_settings_last_for_the_run_and_reach_connections() -> None:
     succeed(code)
 
 
-def test_a_second_database_does_not_reach_the_store(server: Any) -> None:
-    other = dbapi.connect("dbname = analytics")
-    store = dbapi.connect(URL)
-    succeed(lambda: store.execute(READ).close())
-    assert "names several databases" in deliver(lambda: other.execute(READ)).text
-
-
 def test_each_step_commits_once(server: Any) -> None:
     connection = dbapi.connect()
     failures = [sprag.transient("once after the crash")] * 2
@@ -237,8 +64,8 @@ def test_each_step_commits_once(server: Any) -> None:
     def write(_key: str) -> None:
         connection.execute(increment(0))
         connection.commit()
-        connection.execute(increment(1))
         if failures:
+            connection.execute(increment(1))
             raise failures.pop()
 
     @workflow("Count")
@@ -261,13 +88,139 @@ def test_each_step_commits_once(server: Any) -> None:
             "READ C",
         ),
         (lambda: dbapi.connect().execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"), "READ COMMITTED"),
-        (lambda: dbapi.connect().execute("DROP TABLE counters"), "FeatureNotSupported"),
-        (lambda: dbapi.connect().execute("SELECT %b", [1]), "no binary format"),
+        (lambda: dbapi.connect().execute("DROP TABLE counters"), "only one statement that reads or changes rows"),
+        (lambda: dbapi.connect().execute("SELECT 1", binary=True), "no binary results"),
         (lambda: psycopg.connect(URL), "Use sprag.dbapi.connect()"),
     ],
 )
 def test_unsupported_features_fail(code: Callable[[], Any], message: str) -> None:
     assert message in deliver(code).text
+
+
+@pytest.mark.parametrize(
+    ("statement", "kind"), [("DROP TABLE counters", "sql-refused"), ("BEGIN ISOLATION LEVEL SERIALIZABLE", "refused")]
+)
+def test_a_refused_statement_fails_the_run_even_if_caught(statement: str, kind: str) -> None:
+    def code() -> None:
+        with suppress(Exception), create_engine("sprag://").connect() as connection:
+            connection.execute(text(statement))
+
+    assert deliver(code).kind == kind
+    succeed(code, ignore_refusals=["sql-statement"])
+    succeed(code, edition=2026)
+
+
+STORE = urlsplit(URL)
+NAME = STORE.path[1:]
+
+
+@pytest.mark.parametrize("edition", [2026, 2027])
+@pytest.mark.parametrize(
+    ("conninfo", "env", "address"),
+    [
+        (f"postgresql://user:secret@reports.invalid:{STORE.port}/{NAME}", {}, f"reports.invalid:{STORE.port}/{NAME}"),
+        (f"host={STORE.hostname} port=1 dbname={NAME}", {}, f"{STORE.hostname}:1/{NAME}"),
+        (f"host={STORE.hostname} port={STORE.port} user=ada", {}, f"{STORE.hostname}:{STORE.port}/ada"),
+        (f"{URL}?hostaddr=::1", {}, f"[::1]:{STORE.port}/{NAME}"),
+        (f"postgresql://{STORE.hostname}:{STORE.port},b.invalid/{NAME}", {}, f"b.invalid:5432/{NAME}"),
+        ("dbname = analytics", {"PGHOST": "reports.invalid", "PGPORT": "6432"}, "reports.invalid:6432/analytics"),
+    ],
+)
+def test_another_address_needs_an_alias(server: Any, edition: int, conninfo: str, env: Any, address: str) -> None:
+    def code() -> None:
+        dbapi.connect(URL)
+        with dbapi.connect(conninfo) as other:
+            other.execute(increment(0))
+
+    run = deliver(code, edition=edition, env=env)
+    assert (f'sql_aliases = ["{address}"]' in run.text, "secret" in run.text) == (True, False)
+    assert read_counters(server) == [0, 0, 0]
+    succeed(code, edition=edition, env=env, sql_aliases=[address])
+    assert read_counters(server) == [1, 0, 0]
+
+
+def test_edition_2026_only_warns_about_a_programs_one_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sprag._db.address._registered", set())
+    engine = create_engine("postgresql+sprag://reports.invalid/shop")
+
+    def code() -> None:
+        with engine.connect() as connection:
+            connection.execute(text(READ))
+
+    assert ["edition 2027 refuses" in line.text for line in succeed(code, edition=2026).logs] == [True]
+    assert deliver(code).kind == "sql-refused"
+    create_engine("postgresql+sprag://unused.invalid/shop")
+    assert deliver(code, edition=2026).result == "failed"
+
+
+@pytest.mark.parametrize("edition", [2026, 2027])
+def test_a_transaction_with_many_inserts_takes_two_transaction_ids(server: Any, edition: int) -> None:
+    def code() -> None:
+        with dbapi.connect() as connection:
+            for _ in range(100):
+                connection.execute("INSERT INTO counters (value) VALUES (1)")
+
+    succeed(code, edition=edition)
+    assert server.execute("SELECT count(DISTINCT xmin::text) FROM counters WHERE value = 1").fetchone() == (1,)
+
+
+@pytest.mark.parametrize("style", ["SQL,European", "sql,us", "german", "Postgres,DMY", "iso"])
+@pytest.mark.parametrize("source", ["options", "variable", "statement", "server"])
+def test_dates_follow_the_servers_settings(style: str, source: str) -> None:
+    options = f"-c datestyle={style} -c timezone=america/st_johns"
+    # The same local time, before and after the clocks go back.
+    instants = [datetime(2030, 11, 3, hour, 0, 0, 500, UTC) for hour in (4, 5)]
+
+    def code() -> None:
+        with dbapi.connect(options=options if source == "options" else None) as connection:
+            if source == "statement":
+                connection.execute(f"SET datestyle = '{style}'; SET TIME ZONE 'america/st_johns'")
+            for name in ("DateStyle", "TimeZone"):
+                assert (connection.info.parameter_status(name),) == connection.execute(f"SHOW {name}").fetchone()
+            values = (date(2030, 3, 4), datetime(2030, 3, 4, 5, 6), Decimal("1234.50"), instants)
+            *plain, found = connection.execute("SELECT %s, %s, %s, %s", values).fetchone()
+        assert repr(plain) == repr(list(values[:3]))
+        assert list(map(str, found)) == ["2030-11-03 01:30:00.000500-02:30", "2030-11-03 01:30:00.000500-03:30"]
+
+    database = f"{URL}?options={quote(options)}" if source == "server" else URL
+    succeed(code, database=database, env={"PGOPTIONS": options} if source == "variable" else {})
+
+
+@pytest.mark.parametrize(
+    ("setting", "error"),
+    [("statement_timeout", psycopg.errors.QueryCanceled), ("lock_timeout", psycopg.errors.LockNotAvailable)],
+)
+def test_timeouts_in_the_options_apply(server: Any, setting: str, error: type[Exception]) -> None:
+    def code() -> None:
+        with pytest.raises(error), dbapi.connect(options=f"-c {setting}=300") as connection:
+            connection.execute(increment(0))
+        assert db.tuples(f"SHOW {setting}") == [("0",)]
+
+    with server.transaction():
+        server.execute(f"{READ} FOR UPDATE")
+        succeed(code)
+
+
+@pytest.mark.parametrize("write", [increment(0), f"SELECT run('{increment(0)}')"])
+def test_a_post_after_a_write_is_not_sent(write: str) -> None:
+    def code() -> None:
+        with dbapi.connect() as connection:
+            connection.execute(f"{READ} FOR UPDATE")
+            http.post("https://api.example/first")
+            connection.execute(write)
+        http.get("https://api.example/read")
+        with suppress(Exception):
+            http.post("https://api.example/last")
+
+    sent = []
+
+    def respond(request: Any) -> Response:
+        sent.append(request.url.rpartition("/")[2])
+        return Response()
+
+    assert (deliver(code, http=respond).kind, sent) == ("request-after-write", ["first", "read"])
+    assert succeed(code, http=respond, allow_requests_after_writes=True).logs == []
+    assert "Edition 2027 refuses" in succeed(code, http=respond, edition=2026).logs[0].text
 
 
 def test_a_run_cannot_use_the_tests_connection(server: Any) -> None:

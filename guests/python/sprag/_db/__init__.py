@@ -1,5 +1,6 @@
 """Runs psycopg on the host's SQL. Each module uses only those before it:
 
-statements, server, overlap, turns, transactions (the run's savepoints), backend (one connection's session), and libpq
-(psycopg's view of it). imports connects them to the application's packages.
+statements, server, address, options, effect_scopes (messages and state in transactions), coordinator, waiting,
+exclusive or edition2026 (the run's savepoints), transactions, backend (one connection's session), libpq (psycopg's view
+of it) and sessions (SQLAlchemy's transactions). imports connects them to the application's packages.
 """

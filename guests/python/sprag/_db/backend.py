@@ -8,23 +8,30 @@ from functools import partial
 from componentize_py_types import Err
 from wit_world.imports import sql
 
+from .. import _refusals
 from .._net import traffic
 from . import transactions
+from .address import Address
+from .coordinator import Coordinator, Level, Settings, Transaction
+from .effect_scopes import EffectScope
+from .exclusive import ExclusiveCoordinator
+from .options import resolve_settings
+from .server import query
 from .statements import Statement, parse_setting_name, split, unquote
-from .transactions import Level, Settings, Transaction
 
 #: The host refuses the writes of a statement that ends with this, also those inside functions.
 READ_ONLY_MARKER = "\n--sprag:read-only"
-ISOLATION_ADVICE = "a run's transaction is READ COMMITTED. Lock rows with FOR UPDATE, or order messages by session"
+_ISOLATION_ADVICE = "a run's transaction is READ COMMITTED. Lock rows with FOR UPDATE, or order messages by session"
 #: Connect hooks often make these settings. The host manages the real connection, which has these values.
 _NO_EFFECT = re.compile(
     r"(session |local )?((idle_\w+_timeout|transaction_timeout|tcp_\w+) (=|to) .+"
     r"|(client_encoding (=|to)|names) '?utf-?8'?|standard_conforming_strings (=|to) '?on'?)"
 )
 _MODE = re.compile(r"isolation level read (?:un)?committed|read only|read write|(?:not )?deferrable|,")
-
-#: The names in the application's connection settings.
-database_names: set[str] = set()
+#: psycopg reads these to parse values, so it must get them in the server's spelling.
+_REPORTED = ("datestyle", "intervalstyle", "timezone")
+_ENDING_COMMANDS = ("commit", "end", "rollback", "abort")
+_SET_CONFIG = "SELECT set_config($1, $2, true)"
 
 
 @dataclass
@@ -41,7 +48,12 @@ def _error(code: str, message: str) -> Result:
     return Result(error={"severity": "ERROR", "code": code, "message": message})
 
 
-def _from_host_error(error: sql.TextError) -> Result:
+def refuse_isolation(level: str) -> str:
+    """Returns the error's text."""
+    return _refusals.report("sql-statement", f"{level} is not available: {_ISOLATION_ADVICE}")
+
+
+def from_host_error(error: sql.TextError) -> Result:
     match error.error:
         case sql.SqlError_Failed(failure):
             return Result(error=_error(failure.code, failure.text).error | dict(error.fields))
@@ -53,21 +65,31 @@ def _from_host_error(error: sql.TextError) -> Result:
 
 
 def _needs_transaction(statement: Statement) -> bool:
-    if statement.command in ("commit", "end", "rollback", "abort", "savepoint", "release"):
+    if statement.command in (*_ENDING_COMMANDS, "savepoint", "release"):
         return False
     return statement.effects.may_write or bool(statement.settings)
 
 
-class Backend:
-    _coordinator: transactions.Coordinator
+def _release_scopes(levels: list[Level]) -> None:
+    for level in levels:
+        if level.scope:
+            level.scope.release()
 
-    def __init__(self, database: str | None, settings: dict[str, str]) -> None:
-        self.settings = settings
-        self._initial_settings = settings
-        self._database = database
-        if database:
-            database_names.add(database)
+
+class Backend:
+    _coordinator: Coordinator
+
+    def __init__(self, address: Address, options: str | None, server_settings: dict[str, str]) -> None:
+        #: Empty until the connection's first use.
+        self.settings: dict[str, str] = {}
+        self._initial_settings = self.settings
+        self._resolve_settings = partial(resolve_settings, options, server_settings)
+        self._address = address
+        #: As psycopg2 does, it then replaces any other date style.
+        self.prefers_iso_dates = False
+        self._has_started = False
         self._transaction: Transaction | None = None
+        self._scope: EffectScope | None = None
 
     @property
     def transaction(self) -> Transaction | None:
@@ -77,9 +99,56 @@ class Backend:
         scope = traffic.current()
         return self._transaction if scope is None or scope.transactions is self._coordinator else None
 
-    def execute(self, text: str, parameters: list[sql.TextParameter]) -> list[Result]:
+    def connect(self) -> dict[str, str]:
+        """Returns the connection's settings as the server reports them, or raises the host's `TextError`."""
+        coordinator = transactions.current()
+        try:
+            defaults = coordinator.connect(self._address)
+        except Err as error:
+            raise Err(sql.TextError(error.value, [])) from error
+        has_settings = coordinator.server.has_catalogs
+        if not self._has_started:
+            self._start(coordinator, defaults, has_settings)
+        return defaults | (self.transaction.settings.current if self.transaction else self.settings)
+
+    def must_wait(self, text: str) -> bool:
+        """Whether these statements need the end of another connection's transaction."""
+        coordinator = transactions.find()
+        if not isinstance(coordinator, ExclusiveCoordinator) or coordinator.holder in (None, self.transaction):
+            return False
+        return any(statement.command not in _ENDING_COMMANDS for statement in split(text))
+
+    def open_scope(self) -> None:
+        """From now on, the run's effects belong to this connection's transaction."""
+        if traffic.current() and not (self._scope and self._scope.is_open):
+            self.use_scope(EffectScope(transactions.current()))
+
+    def use_scope(self, scope: EffectScope) -> None:
+        self.end_scope(commit=True)
+        self._scope = scope
+        scope.change_checks.append(self._has_changes)
+
+    def end_scope(self, *, commit: bool) -> None:
+        if self._scope:
+            if not commit:
+                self._scope.roll_back()
+            self._scope.release()
+
+    def close_scope(self) -> None:
+        """Precedes a rollback that the program has not asked for."""
+        if self._scope:
+            self._scope.close()
+
+    def execute(self, text: str, parameters: list[sql.DriverParameter]) -> list[Result]:
         """Outside a transaction, the statements get one of their own. A single read needs none."""
-        statements = split(text, [parameter.value for parameter in parameters])
+        texts = [it.value.value if isinstance(it.value, sql.DriverValue_Text) else None for it in parameters]
+        statements = split(text, texts)
+        if any(statement.command not in _ENDING_COMMANDS for statement in statements):
+            try:
+                self.connect()
+            except Err as error:
+                self._abort()
+                return [from_host_error(error.value)]
         if parameters and len(statements) > 1:
             self._abort()
             return [_error("42601", "cannot insert multiple commands into a prepared statement")]
@@ -95,11 +164,39 @@ class Backend:
             if results[-1].error:
                 self._abort()
                 break
-        if is_implicit and (end := self.end(commit=True)).error:
+        if is_implicit and (end := self._end_transaction(commit=True)).error:
             results[-1] = end
         return results or [Result()]
 
     def end(self, *, commit: bool) -> Result:
+        savepoints = self.transaction.levels[1:] if self.transaction else []
+        result = self._end_transaction(commit=commit)
+        _release_scopes(savepoints)
+        self.end_scope(commit=result.tag == "COMMIT")
+        return result
+
+    def _start(self, coordinator: Coordinator, defaults: dict[str, str], has_settings: bool) -> None:
+        """Takes the first settings from the connection's options."""
+        settings = self._resolve_settings()
+        if not has_settings:
+            # The embedded engine would refuse them. `limits.sql_time` still applies.
+            settings = {name: value for name, value in settings.items() if not name.endswith("_timeout")}
+        if self.prefers_iso_dates and not settings.get("datestyle", defaults["datestyle"]).startswith("ISO"):
+            parts = settings.get("datestyle", "").split(",")
+            orders = [part for part in parts if part.strip().lower() not in ("", "iso", "sql", "postgres", "german")]
+            settings["datestyle"] = ",".join(["ISO", *orders])
+        for name in _REPORTED:
+            if name in settings and settings[name] != defaults[name]:
+                statement = split(_SET_CONFIG, [name])[0]
+                send = partial(query, _SET_CONFIG, name, settings[name])
+                settings[name] = coordinator.execute(coordinator.transaction_type({}), statement, send).rows[0][0]
+        self.settings = self._initial_settings = settings
+        self._has_started = True
+
+    def _has_changes(self) -> bool:
+        return self.transaction is not None and self._coordinator.has_changes(self.transaction)
+
+    def _end_transaction(self, *, commit: bool) -> Result:
         transaction = self.transaction
         if transaction is None:
             return Result("COMMIT" if commit else "ROLLBACK")
@@ -108,7 +205,7 @@ class Backend:
             try:
                 self._coordinator.commit(transaction)
             except Err as error:
-                result = _from_host_error(error.value)
+                result = from_host_error(error.value)
             else:
                 self.settings = transaction.settings.lasting
                 return Result("COMMIT")
@@ -127,7 +224,7 @@ class Backend:
             transaction.has_failed = True
             self._coordinator.roll_back(transaction, len(transaction.levels) - 1)
 
-    def _execute_statement(self, statement: Statement, parameters: list[sql.TextParameter]) -> Result:
+    def _execute_statement(self, statement: Statement, parameters: list[sql.DriverParameter]) -> Result:
         transaction = self.transaction
         words = statement.tokens
         if words[0] in ("begin", "commit", "end", "rollback", "abort") and words[1:2] in (["work"], ["transaction"]):
@@ -145,6 +242,7 @@ class Backend:
                 )
             case ["begin", *modes] | ["start", "transaction", *modes]:
                 self._begin()
+                self.open_scope()
                 return self._set_modes("BEGIN", " ".join(modes))
             case ["set", "transaction", *modes]:
                 return self._set_modes("SET", " ".join(modes))
@@ -163,7 +261,7 @@ class Backend:
 
     def _set_modes(self, tag: str, modes: str) -> Result:
         if unsupported := _MODE.sub("", modes).strip():
-            return _error("0A000", f"{unsupported.upper()} is not available: {ISOLATION_ADVICE}")
+            return _error("0A000", refuse_isolation(unsupported.upper()))
         if self.transaction and ("read only" in modes or "read write" in modes):
             self.transaction.is_read_only = "read only" in modes
         return Result(tag)
@@ -183,28 +281,32 @@ class Backend:
         depths = [depth for depth, level in enumerate(transaction.levels) if level.name == name]
         if command == "SAVEPOINT":
             self._coordinator.save_function_settings()
-            transaction.levels.append(Level(name, transaction.settings))
+            transaction.levels.append(Level(name, transaction.settings, scope=EffectScope(self._coordinator)))
         elif not depths:
             return _error("3B001", f'savepoint "{name}" does not exist')
         elif command == "RELEASE SAVEPOINT":
+            _release_scopes(transaction.levels[depths[-1] :])
             self._coordinator.release(transaction, depths[-1])
         else:
+            _release_scopes(transaction.levels[depths[-1] + 1 :])
+            if scope := transaction.levels[depths[-1]].scope:
+                scope.roll_back()
             self._coordinator.roll_back(transaction, depths[-1])
             transaction.has_failed = False
         return Result(command.split()[0])
 
-    def _send(self, statement: Statement, parameters: list[sql.TextParameter]) -> Result:
+    def _send(self, statement: Statement, parameters: list[sql.DriverParameter]) -> Result:
         coordinator = transactions.current()
-        # One name is taken for the store's, which differs between development, tests and production.
-        if self._database not in (None, coordinator.server.database) and len(database_names) > 1:
-            problem = f'the application names several databases, and "{self._database}" is not the endpoint\'s store'
-            return _error("3D000", f"{problem}. A handler can reach no other database")
-        owner = self.transaction or Transaction(self.settings)
+        owner = self.transaction or coordinator.transaction_type(self.settings)
         text = statement.text + READ_ONLY_MARKER if owner.is_read_only else statement.text
+
+        def send(*, in_transaction: bool = False) -> sql.TextRows:
+            return sql.query_driver(text, parameters, in_transaction)
+
         try:
-            found = coordinator.execute(owner, statement, partial(sql.query_text, "embedded", text, parameters))
+            found = coordinator.execute(owner, statement, send)
         except Err as error:
-            return _from_host_error(error.value)
+            return from_host_error(error.value)
         tag = {"insert": "INSERT 0", "values": "SELECT", "table": "SELECT"}.get(statement.command)
         if tag or statement.command in ("select", "update", "delete", "merge"):
             tag = f"{tag or statement.command.upper()} {found.affected}"

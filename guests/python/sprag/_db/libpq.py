@@ -1,16 +1,18 @@
-"""The connection and result objects that psycopg expects from libpq. Every statement has ended when it is sent."""
+"""The connection and result objects that psycopg expects from libpq. A statement has ended when it is flushed."""
 
 import sys
 from collections.abc import Sequence
+from contextvars import ContextVar
 from dataclasses import replace
-from functools import cached_property
 from typing import Any, NoReturn
 
+from componentize_py_types import Err
 from wit_world.imports import sql
 
+from .. import _refusals
 from .._net import traffic
 from . import transactions
-from .backend import Backend, Result
+from .backend import Backend, Result, from_host_error
 from .imports import disable_psycopg_speedups
 from .libpq_functions import Escaping
 from .server import Server
@@ -45,12 +47,22 @@ ERROR_FIELDS = {
     "R": "routine",
 }
 _MESSAGE_LINES = {"message": "", "detail": "DETAIL:  ", "hint": "HINT:  ", "where": "CONTEXT:  "}
-_PARAMETERS = {
-    b"client_encoding": b"UTF8",
-    b"DateStyle": b"ISO, MDY",
-    b"IntervalStyle": b"postgres",
-    b"standard_conforming_strings": b"on",
-}
+#: These hold for all of the host's connections, so top-level code can quote values.
+_CONSTANT_SETTINGS = {b"client_encoding": b"UTF8", b"standard_conforming_strings": b"on"}
+
+#: False inside SQLAlchemy's synchronous code, which cannot wait for another task without greenlet.
+can_suspend = ContextVar("can suspend", default=True)
+
+
+def refuse(name: str, text: str) -> NoReturn:
+    raise psycopg.NotSupportedError(_refusals.report(name, text))
+
+
+def _to_parameter(data: bytes | None, type_oid: int, is_binary: int) -> sql.DriverParameter:
+    if data is None:
+        return sql.DriverParameter(sql.DriverValue_Null(), type_oid)
+    value = sql.DriverValue_Binary(bytes(data)) if is_binary else sql.DriverValue_Text(str(data, "utf-8"))
+    return sql.DriverParameter(value, type_oid)
 
 
 class PGresult:
@@ -104,10 +116,15 @@ class PGconn:
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
         self.status = pq.ConnStatus.OK
+        #: Whether `flush` may postpone a statement until another connection's transaction has ended.
+        self.may_postpone = False
+        self.unsent: tuple[str, list[sql.DriverParameter]] | None = None
+        self._is_single_row_mode = False
         self._results: list[PGresult] = []
 
-    @cached_property
+    @property
     def server(self) -> Server:
+        self._connect()
         return transactions.current().server
 
     @property
@@ -123,11 +140,16 @@ class PGconn:
         return pq.TransactionStatus.IDLE
 
     def parameter_status(self, name: bytes) -> bytes | None:
-        transaction = self.backend.transaction
-        settings = transaction.settings.current if transaction else self.backend.settings
-        if value := settings.get(name.decode().lower()):
-            return value.encode()
-        return self.server.time_zone.encode() if name == b"TimeZone" else _PARAMETERS.get(name)
+        if name in _CONSTANT_SETTINGS:
+            return _CONSTANT_SETTINGS[name]
+        value = self._connect().get(name.decode().lower())
+        return None if value is None else value.encode()
+
+    def _connect(self) -> dict[str, str]:
+        try:
+            return self.backend.connect()
+        except Err as error:
+            raise psycopg.errors.error_from_result(PGresult(from_host_error(error.value))) from None
 
     def send_query(self, command: bytes) -> None:
         self.send_query_params(command, None)
@@ -142,15 +164,30 @@ class PGconn:
     ) -> None:
         if self.status != pq.ConnStatus.OK:
             raise psycopg.OperationalError("the connection is closed")
-        if result_format or any(param_formats or ()):
-            raise psycopg.NotSupportedError("a handler's SQL has no binary format; use %s, and remove binary=True")
-        parameters = [
-            sql.TextParameter(None if value is None else str(value, "utf-8"), type_oid)
-            for value, type_oid in zip(param_values or (), param_types or (), strict=True)
-        ]
-        self._results = [PGresult(result) for result in reversed(self.backend.execute(command.decode(), parameters))]
+        if result_format:
+            refuse("sql-statement", "a handler's SQL has no binary results; remove binary=True")
+        values = param_values or ()
+        parameters = list(map(_to_parameter, values, param_types or (), param_formats or [0] * len(values)))
+        self.unsent = (command.decode(), parameters)
+        self._is_single_row_mode = False
 
     def set_single_row_mode(self) -> None:
+        self._is_single_row_mode = True
+
+    def flush(self) -> int:
+        """Returns 1 if it has postponed the statement."""
+        if self.unsent is None:
+            return 0
+        text, parameters = self.unsent
+        if self.may_postpone and self.backend.must_wait(text):
+            return 1
+        self.unsent = None
+        self._results = [PGresult(result) for result in reversed(self.backend.execute(text, parameters))]
+        if self._is_single_row_mode:
+            self._split_rows()
+        return 0
+
+    def _split_rows(self) -> None:
         """`Cursor.stream` expects a result for each row, and then an empty one."""
         whole = self._results[-1].result
         self._results = [PGresult(replace(whole, rows=[]))]
@@ -161,9 +198,6 @@ class PGconn:
     def get_result(self) -> PGresult | None:
         return self._results.pop() if self._results else None
 
-    def flush(self) -> int:
-        return 0
-
     def is_busy(self) -> int:
         return 0
 
@@ -171,10 +205,11 @@ class PGconn:
         return None
 
     def enter_pipeline_mode(self) -> NoReturn:
-        raise psycopg.NotSupportedError("a handler's SQL has no pipeline mode; execute the statements directly")
+        refuse("sql-statement", "a handler's SQL has no pipeline mode; execute the statements directly")
 
     def finish(self) -> None:
         self.status = pq.ConnStatus.BAD
+        self.backend.close_scope()
         self.backend.end(commit=False)
 
 

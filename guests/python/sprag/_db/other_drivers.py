@@ -6,7 +6,7 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any, NoReturn
 
-from .libpq import ERROR_FIELDS, psycopg
+from .libpq import ERROR_FIELDS, psycopg, refuse
 
 _PEP_249_NAMES = """Warning Error InterfaceError DatabaseError DataError OperationalError IntegrityError InternalError
     ProgrammingError NotSupportedError Binary Date Time Timestamp apilevel paramstyle threadsafety"""
@@ -38,14 +38,15 @@ def _create_unavailable(module: str, name: str) -> type:
     if name.startswith("__"):
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
-    def refuse(*_: object, **__: object) -> NoReturn:
+    def fail(*_: object, **__: object) -> NoReturn:
         connect = "AsyncConnection.connect" if module.startswith("asyncpg") else "connect"
-        raise psycopg.NotSupportedError(
+        refuse(
+            f"package:{module.partition('.')[0]}",
             f"{module}.{name} is not available in a Sprag handler, whose connections are those of psycopg 3. "
-            f"Use your ORM, or sprag.dbapi.{connect}() and psycopg's API"
+            f"Use your ORM, or sprag.dbapi.{connect}() and psycopg's API",
         )
 
-    return type(name, (), {"__new__": refuse, "__class_getitem__": lambda cls, _: cls})
+    return type(name, (), {"__new__": fail, "__class_getitem__": lambda cls, _: cls})
 
 
 def _add_module(package: ModuleType, name: str, **members: Any) -> None:

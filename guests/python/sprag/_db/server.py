@@ -10,6 +10,7 @@ from ..sql import SqlFailed
 from .statements import ANY_TABLE, Effects, Statement, split
 
 # The ids of the application's own objects start at 16384. The last line lets the host reuse a recent result.
+# Replays find it by its text, so the entries that no code reads must stay.
 _DESCRIBE = r"""WITH functions AS (SELECT prosrc FROM pg_proc WHERE oid >= 16384 AND proname !~ '^sprag_')
 SELECT json_build_object(
     'version', current_setting('server_version_num')::int,
@@ -37,16 +38,10 @@ _DEFINITIONS = """WITH wanted AS (SELECT json_array_elements_text($1::json)::nam
         JOIN pg_class c ON relname = name JOIN pg_trigger ON tgrelid = c.oid WHERE NOT tgisinternal
     UNION ALL SELECT name, 'function', coalesce(nullif(prosrc, ''), 'EXECUTE') FROM wanted
         JOIN pg_proc ON proname = name WHERE pronamespace <> 'pg_catalog'::regnamespace"""
-_COUNTERS = """SELECT relid, relname, seq_scan + coalesce(idx_scan, 0), n_tup_ins, n_tup_upd + n_tup_del
-    FROM pg_stat_xact_user_tables WHERE seq_scan + coalesce(idx_scan, 0) + n_tup_ins + n_tup_upd + n_tup_del > 0
-    UNION ALL SELECT 0, '', 0, 0, 0 WHERE current_setting('track_counts')::boolean"""
-
-#: Scans, inserted rows, and updated or deleted rows, by a table's id and name.
-Counters = dict[tuple[str, str], tuple[str, ...]]
 
 
-def query(text: str, *values: str) -> sql.TextRows:
-    return sql.query_text("embedded", text, [sql.TextParameter(value, 0) for value in values])
+def query(text: str, *values: str, in_transaction: bool = False) -> sql.TextRows:
+    return sql.query_driver(text, [sql.DriverParameter(sql.DriverValue_Text(it), 0) for it in values], in_transaction)
 
 
 @dataclass
@@ -82,12 +77,6 @@ class Server:
                     _add_definition(effects, name, kind, statement)
         return effects
 
-    def read_counters(self) -> Counters | None:
-        """What the run has done to each table so far. None if the database does not count."""
-        if not self.has_catalogs:
-            return None
-        return {(oid, name): tuple(counts) for oid, name, *counts in query(_COUNTERS).rows} or None
-
     def _load_definitions(self, names: set[str]) -> None:
         if names:
             rows = query(_DEFINITIONS, json.dumps(sorted(names))).rows
@@ -119,7 +108,7 @@ def describe_server() -> Server:
         return Server(has_catalogs=True, **json.loads(query(_DESCRIBE).rows[0][0]))
     except Err as error:
         failure = SqlFailed(error.value.error)
-        # The embedded engine lacks the catalogs. A missing grant is reported again by the next statement.
+        # The embedded engine lacks the catalogs.
         if failure.error == "refused" or failure.code in ("0A000", "42601", "42883", "42P01"):
             return Server()
         raise failure from error

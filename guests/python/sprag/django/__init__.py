@@ -1,6 +1,6 @@
 """The Django database backend: `DATABASES = {"default": {"ENGINE": "sprag.django"}}`.
 
-It is Django's PostgreSQL backend on `sprag.dbapi`, and ignores the settings that name a server, a user or a pool.
+It is Django's PostgreSQL backend on `sprag.dbapi`, and ignores the settings for credentials and pools.
 """
 
 # Prepares psycopg before Django imports it.

@@ -9,7 +9,15 @@ from django.conf import settings
 from django.db.backends.postgresql import base
 
 from .. import dbapi
-from .._db.backend import database_names
+from .._db.address import Address
+
+_ENGINES = ("sprag.django", "django.db.backends.postgresql")
+_PARAMETERS = {"NAME": "dbname", "USER": "user", "HOST": "host", "PORT": "port"}
+
+
+def _get_address(database: dict[str, Any]) -> dict[str, Any]:
+    given = {parameter: database[key] for key, parameter in _PARAMETERS.items() if database.get(key)}
+    return database.get("OPTIONS", {}) | given
 
 
 class DatabaseWrapper(base.DatabaseWrapper):
@@ -19,18 +27,19 @@ class DatabaseWrapper(base.DatabaseWrapper):
     pool = None
 
     def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **options: Any) -> None:
-        # Django accepts None, but no empty name.
-        settings_dict["NAME"] = settings_dict["NAME"] or None
+        # Django accepts an empty name only with a service, which it drops if the name is None.
+        if not settings_dict["NAME"]:
+            settings_dict["NAME"] = "" if settings_dict.get("OPTIONS", {}).get("service") else None
         super().__init__(settings_dict, *arguments, **options)
         for database in settings.DATABASES.values():
-            if database.get("ENGINE") == settings_dict["ENGINE"] and database.get("NAME"):
-                database_names.add(database["NAME"])
+            if database.get("ENGINE") in (settings_dict["ENGINE"], *_ENGINES):
+                Address.register(_get_address(database))
         # Django would import it in every message.
         import_module(self.ops.compiler_module)
 
     def get_connection_params(self) -> dict[str, Any]:
         """Leaves out the database that Django chooses when there is no `NAME`."""
-        return super().get_connection_params() | {"dbname": self.settings_dict["NAME"]}
+        return super().get_connection_params() | {"dbname": None} | _get_address(self.settings_dict)
 
     def connect(self) -> None:
         """Connects, and runs the receivers of `connection_created`."""
@@ -50,8 +59,18 @@ class DatabaseWrapper(base.DatabaseWrapper):
         """Gives the connection's statements Django's time zone. Returns False, because that needs no commit."""
         return self.connection is not None and self._configure_timezone(self.connection)
 
+    def _set_autocommit(self, autocommit: bool) -> None:
+        """`atomic` begins with this call, but psycopg sends BEGIN only with the first statement."""
+        super()._set_autocommit(autocommit)
+        if autocommit:
+            self.connection.pgconn.backend.end_scope(commit=True)
+        else:
+            self.connection.pgconn.backend.open_scope()
+
     def _configure_timezone(self, connection: Any) -> bool:
-        if self.timezone_name not in (None, connection.info.parameter_status("TimeZone").removeprefix("Etc/")):
+        with self.wrap_database_errors:
+            current = connection.info.parameter_status("TimeZone")
+        if self.timezone_name not in (None, current.removeprefix("Etc/")):
             backend = connection.pgconn.backend
             backend.settings = backend.settings | {"timezone": self.timezone_name}
         return False

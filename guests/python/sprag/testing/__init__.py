@@ -107,6 +107,10 @@ class TestHost:
     """Default: the edition in the pyproject.toml that is nearest to the handler."""
     ignore_refusals: list[str] = field(default_factory=list)
     """As in sprag.toml."""
+    sql_aliases: list[str] = field(default_factory=list)
+    """Further addresses that mean `database`, as URLs or in the form `HOST:PORT/DATABASE`."""
+    allow_requests_after_writes: bool = False
+    """As in sprag.toml."""
     state: State = field(default_factory=State, init=False)
     """Committed state."""
     timers: list[Timer] = field(default_factory=list, init=False)

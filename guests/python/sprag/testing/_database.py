@@ -17,6 +17,10 @@ from .._sql_values import from_typed, to_typed
 from ..sql import _from_value, _to_value
 
 _COMMANDS = "select insert update delete merge values table show set reset call lock truncate notify explain refresh"
+_SETTINGS = """server_version server_encoding client_encoding DateStyle IntervalStyle TimeZone integer_datetimes
+    standard_conforming_strings"""
+_FIND_WRITE = b"""SELECT FROM pg_locks JOIN pg_class ON pg_class.oid = relation
+    WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock' AND relkind <> 'S'"""
 _JSON_TYPES = (114, 3802)
 
 
@@ -25,6 +29,12 @@ class Database:
         self._connection = psycopg.connect(url, autocommit=True, client_encoding="UTF8")
         self._connection.execute("BEGIN")
         self._transformer = psycopg.adapt.Transformer(self._connection)
+        info = self._connection.info
+        self.address = (info.host, info.port, info.dbname)
+        self.settings = [(name, info.parameter_status(name)) for name in _SETTINGS.split()]
+
+    def has_write_locks(self) -> bool:
+        return bool(self._connection.pgconn.exec_(_FIND_WRITE).ntuples)
 
     def close(self, *, commit: bool) -> None:
         with self._connection:
@@ -32,17 +42,33 @@ class Database:
 
     def query_text(self, text: str, parameters: list[sql.TextParameter]) -> sql.TextRows:
         """As in the host, a failed statement leaves the transaction usable."""
+        values = [sql.DriverValue_Null() if it.value is None else sql.DriverValue_Text(it.value) for it in parameters]
+        types = [it.type_oid for it in parameters]
+        return self._execute(text, list(map(sql.DriverParameter, values, types)), check_statement(text), True)
+
+    def query_driver(self, text: str, parameters: list[sql.DriverParameter], in_transaction: bool) -> sql.TextRows:
+        """A driver's savepoint commands cannot fail, and in a transaction it recovers from an error itself."""
         is_savepoint_command = check_statement(text)
+        needs_savepoint = text.endswith(READ_ONLY_MARKER) or not (in_transaction or is_savepoint_command)
+        return self._execute(text, parameters, is_savepoint_command, needs_savepoint)
+
+    def _execute(
+        self, text: str, parameters: list[sql.DriverParameter], is_savepoint_command: bool, needs_savepoint: bool
+    ) -> sql.TextRows:
         pgconn = self._connection.pgconn
-        pgconn.exec_(b"SAVEPOINT sprag_statement")
+        if needs_savepoint:
+            pgconn.exec_(b"SAVEPOINT sprag_statement")
         if text.endswith(READ_ONLY_MARKER):
             pgconn.exec_(b"SET LOCAL transaction_read_only = on")
-        values = [None if it.value is None else it.value.encode() for it in parameters]
-        result = pgconn.exec_params(text.encode(), values, [it.type_oid for it in parameters])
+        values = [getattr(it.value, "value", None) for it in parameters]
+        formats = [int(isinstance(value, bytes)) for value in values]
+        encoded = [value.encode() if isinstance(value, str) else value for value in values]
+        result = pgconn.exec_params(text.encode(), encoded, [it.type_oid for it in parameters], formats)
         if result.status == pq.ExecStatus.FATAL_ERROR:
-            pgconn.exec_(b"ROLLBACK TO sprag_statement; RELEASE sprag_statement")
+            if needs_savepoint:
+                pgconn.exec_(b"ROLLBACK TO sprag_statement; RELEASE sprag_statement")
             raise Err(_to_error(result))
-        if not is_savepoint_command:
+        if needs_savepoint and not is_savepoint_command:
             pgconn.exec_(b"RELEASE sprag_statement")
         indexes = range(result.nfields)
         columns = [sql.Column(_decode(result.fname(it)), result.ftype(it), result.fmod(it)) for it in indexes]

@@ -13,9 +13,16 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import NoReturn
 
-from .. import failed
-from .server import Counters, Server
-from .statements import ADVISORY_LOCKS, ANY_TABLE, Effects, Statement
+from ... import failed
+from ..server import Server, query
+from ..statements import ADVISORY_LOCKS, ANY_TABLE, Effects, Statement
+
+_COUNTERS = """SELECT relid, relname, seq_scan + coalesce(idx_scan, 0), n_tup_ins, n_tup_upd + n_tup_del
+    FROM pg_stat_xact_user_tables WHERE seq_scan + coalesce(idx_scan, 0) + n_tup_ins + n_tup_upd + n_tup_del > 0
+    UNION ALL SELECT 0, '', 0, 0, 0 WHERE current_setting('track_counts')::boolean"""
+
+#: Scans, inserted rows, and updated or deleted rows, by a table's id and name.
+Counters = dict[tuple[str, str], tuple[str, ...]]
 
 
 @dataclass
@@ -57,9 +64,9 @@ def checking(
     earlier = [history.overtakers for history in (own, *awaiting) if history.overtakers]
     runs_dynamic_sql = ANY_TABLE in effects.locked
     is_measured = overtaken or earlier or runs_dynamic_sql
-    before = server.read_counters() if is_measured else None
+    before = _read_counters(server) if is_measured else None
     yield
-    used = _measure(statement, effects, before, server.read_counters()) if is_measured else Footprint()
+    used = _measure(statement, effects, before, _read_counters(server)) if is_measured else Footprint()
     if runs_dynamic_sql:
         effects.updated |= used.changed & used.scanned
     _check_awaited_changes(statement, effects, own, awaiting)
@@ -70,6 +77,13 @@ def checking(
         other.overtakers = other.overtakers or Footprint()
         other.overtakers.scanned |= used.scanned
         other.overtakers.changed |= used.changed
+
+
+def _read_counters(server: Server) -> Counters | None:
+    """What the run has done to each table so far. None if the database does not count."""
+    if not server.has_catalogs:
+        return None
+    return {(oid, name): tuple(counts) for oid, name, *counts in query(_COUNTERS).rows} or None
 
 
 def _check_awaited_changes(statement: Statement, effects: Effects, own: History, awaiting: list[History]) -> None:

@@ -1,0 +1,59 @@
+"""The servers and databases that a program has given its connections."""
+
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Self
+
+from wit_world.imports import sql
+
+_VARIABLES = {
+    "host": "PGHOST",
+    "hostaddr": "PGHOSTADDR",
+    "port": "PGPORT",
+    "dbname": "PGDATABASE",
+    "user": "PGUSER",
+    "service": "PGSERVICE",
+}
+_DEFAULT_PORT = 5432
+#: A host, a port and a database.
+_Server = tuple[str | None, int | None, str | None]
+
+_registered: set["Address"] = set()
+
+
+@dataclass(frozen=True)
+class Address:
+    """A connection's parameters. Variables complete them only in a run, so that top-level code reads none."""
+
+    parameters: frozenset[tuple[str, str]]
+
+    @classmethod
+    def register(cls, parameters: Mapping[str, Any]) -> Self:
+        """Takes libpq's connection parameters."""
+        address = cls(frozenset((name, str(parameters[name])) for name in _VARIABLES if parameters.get(name)))
+        _registered.add(address)
+        return address
+
+    def connect(self) -> dict[str, str]:
+        """Returns the server's settings by lower-case name, or raises the host's error."""
+        resolved = {address._resolve() for address in _registered}
+        named = {tuple((host, port or _DEFAULT_PORT, name) for host, port, name in servers) for servers in resolved}
+        settings = {}
+        # libpq could choose any of several hosts.
+        for server in self._resolve():
+            settings.update(sql.connect(sql.Address(*server), len(named) <= 1))
+        return {name.lower(): value for name, value in settings.items()}
+
+    def _resolve(self) -> tuple[_Server, ...]:
+        given = {name: os.environ.get(variable, "") for name, variable in _VARIABLES.items()} | dict(self.parameters)
+        # A handler has no service file, so only an alias can say that a service is the store.
+        hosts = (given["hostaddr"] or given["host"] or given["service"]).split(",")
+        ports = given["port"].split(",")
+        if len(ports) == 1:
+            ports *= len(hosts)
+        if len(ports) != len(hosts) or not all(not it or (it.isdecimal() and int(it) < 2**16) for it in ports):
+            raise ValueError(f"the port {given['port']!r} is invalid; give one number, or one for each host")
+        database = given["dbname"] or given["user"] or None
+        pairs = zip(hosts, ports, strict=True)
+        return tuple((host or None, int(port) if port else None, database) for host, port in pairs)

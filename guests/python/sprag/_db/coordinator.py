@@ -1,0 +1,254 @@
+"""What both editions do for the connections of a run: check addresses, apply settings and check constraints."""
+
+import gc
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from typing import Any
+
+from componentize_py_types import Err
+
+from .. import failed, log
+from ..sql import SqlFailed
+from .address import Address
+from .effect_scopes import EffectScope
+from .server import Server, describe_server, query
+from .statements import Effects, Statement, split
+
+#: The built-in settings that a function can change for its connection. The host refuses to set most others.
+_RESTORED = "search_path timezone datestyle intervalstyle statement_timeout lock_timeout application_name".split()
+_CHECK_CONSTRAINTS = split("SET CONSTRAINTS ALL IMMEDIATE")[0]
+
+
+@dataclass(frozen=True)
+class Settings:
+    current: dict[str, str] = field(default_factory=dict)
+    #: The connection's settings after a commit.
+    lasting: dict[str, str] = field(default_factory=dict)
+
+    def update(self, names: dict[str, bool], values: dict[str, str]) -> "Settings":
+        """`names` has the form of `Statement.settings`."""
+        lasting = {name: values[name] for name, is_lasting in names.items() if is_lasting}
+        return Settings(self.current | {name: values[name] for name in names}, self.lasting | lasting)
+
+
+@dataclass(eq=False)
+class Level:
+    """The start of a transaction, or one of its savepoints."""
+
+    name: str | None
+    settings: Settings
+    #: For edition 2026: the first statement that a rollback must undo.
+    start: Any = None
+    #: A savepoint's effects. Those of the whole transaction belong to its connection.
+    scope: EffectScope | None = None
+
+
+class Transaction:
+    def __init__(self, settings: dict[str, str]) -> None:
+        self.settings = Settings(settings, settings)
+        #: Empty once the transaction has ended, and for a read in autocommit mode.
+        self.levels: list[Level] = []
+        #: Those of its successful statements.
+        self.effects = Effects()
+        self.has_failed = False
+        self.is_read_only = False
+
+
+class Coordinator(ABC):
+    """The transactions of one run or step."""
+
+    transaction_type = Transaction
+
+    def __init__(self) -> None:
+        self.scopes: list[EffectScope] = []
+        #: The server's own settings, by the addresses that the host has accepted.
+        self._connected: dict[Address, dict[str, str]] = {}
+        #: Owns the statements of `sprag.sql`. Its settings apply to all connections.
+        self._sdk = self.transaction_type({})
+        #: The known settings on the server, and the transaction whose functions may have made others.
+        self._applied: dict[str, str] = {}
+        self._unsaved: Transaction | None = None
+        self._last_owner: Transaction | None = None
+        self._failure: BaseException | None = None
+
+    @abstractmethod
+    async def wait_for_turn(self) -> None:
+        """Waits for the transactions of other tasks."""
+
+    @abstractmethod
+    def wake_next(self) -> None:
+        """Called when an effect scope has ended."""
+
+    @abstractmethod
+    def begin(self, settings: dict[str, str]) -> Transaction: ...
+
+    @abstractmethod
+    def execute(self, owner: Any, statement: Statement, send: Callable[..., Any]) -> Any:
+        """Returns the host's result, or raises its error. A connection's `send` takes the option `in_transaction`."""
+
+    @abstractmethod
+    def commit(self, transaction: Any) -> None:
+        """Ends a transaction. If a deferred constraint fails, this raises the host's error and leaves it open."""
+
+    @abstractmethod
+    def roll_back(self, transaction: Any, depth: int) -> None:
+        """Returns to the start of a level, which stays open."""
+
+    @abstractmethod
+    def release(self, transaction: Any, depth: int) -> None:
+        """Closes a level and keeps its writes. Depth 0 ends the transaction."""
+
+    @abstractmethod
+    def _list_open_transactions(self) -> list[Any]: ...
+
+    @abstractmethod
+    def _expand(self, transaction: Any) -> Effects:
+        """Its effects, with those of the database's own code."""
+
+    @abstractmethod
+    def _switch_to(self, owner: Any) -> None:
+        """Separates the previous statement's transaction from the next one's."""
+
+    @cached_property
+    def server(self) -> Server:
+        """Each connection reads this before its first statement, so that no connection's settings are in it."""
+        return describe_server()
+
+    def connect(self, address: Address) -> dict[str, str]:
+        """Returns the server's own settings, or raises the host's error."""
+        if address not in self._connected:
+            self._connected[address] = address.connect()
+        return self._connected[address]
+
+    def prepare_for_effect(self) -> None:
+        """Called before each message, change of a timer and write to state."""
+        for scope in list(self.scopes):
+            scope.prepare_for_effect()
+
+    def record_overlap(self, problem: str) -> BaseException:
+        """Returns the error that fails the run, even if it is caught."""
+        self._failure = self._failure or failed("sql-overlap", problem)
+        return self._failure
+
+    def has_changes(self, transaction: Transaction) -> bool:
+        """Whether it has failed, or has sent a statement that writes, directly or through a database function."""
+        effects = transaction.effects
+        if transaction.has_failed or effects.written or self._failure:
+            return True
+        with self._exclusively():
+            return bool(effects.calls and self.server.expand(effects).written)
+
+    def execute_for_sdk(self, text: str, parameters: Sequence[str | None], send: Callable[[], Any]) -> Any:
+        """Executes a statement of `sprag.sql`, which belongs to no connection."""
+        statements = split(text, parameters)
+        if not statements:
+            return send()
+        result = self.execute(self._sdk, statements[0], send)
+        if statements[0].command in ("rollback", "reset"):
+            self._sdk.settings = Settings(self._read_settings(self._sdk.settings.current))
+        return result
+
+    def save_function_settings(self) -> None:
+        """Adds the settings that database functions have made to those of their transaction."""
+        owner = self._unsaved
+        self._unsaved = None
+        with self._exclusively():
+            if owner and self.server.functions_change_settings:
+                effects = self._expand(owner)
+                # A function can also compute the name.
+                if effects.calls and not effects.names.isdisjoint(("set_config", "execute")):
+                    effects.settings = dict.fromkeys(self.server.setting_names, False) | effects.settings
+                names = {name: lasts for name, lasts in effects.settings.items() if "." in name or name in _RESTORED}
+                owner.settings = owner.settings.update(names, self._read_settings(names))
+
+    def finish(self, has_failed: bool) -> None:
+        """Ends the open transactions. After a failure, the host rolls everything back."""
+        try:
+            if not has_failed:
+                self._close_transactions()
+        finally:
+            while self.scopes:
+                self.scopes[-1].abandon()
+            for transaction in self._list_open_transactions():
+                transaction.levels.clear()
+        if self._failure:
+            raise self._failure
+
+    def _close_transactions(self) -> None:
+        while self.scopes:
+            self.scopes[-1].close()
+        while transactions := self._list_open_transactions():
+            transaction = transactions[-1]
+            if transaction.effects.may_write:
+                log.warn("a transaction was still open when the run or step ended, and was rolled back; commit it")
+            self.roll_back(transaction, 0)
+            self.release(transaction, 0)
+
+    def _record_outcome(self, owner: Transaction, statement: Statement, outcome: Any) -> Any:
+        if isinstance(outcome, Err):
+            raise outcome
+        owner.settings = owner.settings.update(statement.settings, self._applied)
+        owner.effects.add(statement.effects)
+        if statement.effects.may_write:
+            self._unsaved = owner
+        return outcome
+
+    def _complete_writes(self, transaction: Transaction) -> None:
+        """Checks deferred constraints and resets local settings, as a commit would. Both cover the whole run."""
+        if self.server.has_deferrable_constraints:
+            self.execute(transaction, _CHECK_CONSTRAINTS, partial(query, _CHECK_CONSTRAINTS.text))
+        self.save_function_settings()
+        self._restore_defaults()
+
+    @contextmanager
+    def _exclusively(self) -> Iterator[None]:
+        """Pauses the collector, whose finalizers roll connections back. Even a caught error fails the run."""
+        if self._failure:
+            raise self._failure
+        was_enabled = gc.isenabled()
+        gc.disable()
+        try:
+            yield
+        except Err as error:
+            self._failure = SqlFailed(error.value.error)
+            raise self._failure from error
+        except BaseException as error:
+            self._failure = error
+            raise
+        finally:
+            if was_enabled:
+                gc.enable()
+
+    def _restore_defaults(self) -> None:
+        with self._exclusively():
+            if self.server.has_deferrable_constraints:
+                query("SET CONSTRAINTS ALL DEFERRED")
+            if self.server.immediate_constraints:
+                query(f"SET CONSTRAINTS {self.server.immediate_constraints} IMMEDIATE")
+            if self.server.functions_change_settings:
+                query("RESET ALL")
+                self._applied = {}
+
+    def _apply_settings(self, settings: dict[str, str]) -> None:
+        if self._applied.keys() - settings.keys():
+            query("RESET ALL")
+            self._applied = {}
+        for name, value in settings.items():
+            if self._applied.get(name) != value:
+                query("SELECT set_config($1, $2, true)", name, value)
+                self._applied = self._applied | {name: value}
+
+    def _read_settings(self, names: Iterable[str]) -> dict[str, str]:
+        found = {name: query("SELECT current_setting($1, true)", name).rows[0][0] or "" for name in names}
+        self._applied = self._applied | found
+        return found
+
+
+def attempt(send: Callable[[], Any]) -> Any:
+    try:
+        return send()
+    except Err as error:
+        return error

@@ -1,0 +1,1 @@
+"""Interleaves the transactions of several connections, which only edition 2026 allows."""
