@@ -218,6 +218,7 @@ soak_orms() {
   compile_sprag
   start_step "SQLAlchemy's dialect suite" tests/orms/sqlalchemy-dialect/run
   try_step 'ORMs' env SPRAG_SOAK="$soak_factor" tests/orms/run "$sprag"
+  try_step 'ORMs in edition 2026' env SPRAG_SOAK="$soak_factor" tests/orms/run "$sprag" --edition 2026
   finish_steps
 }
 

@@ -42,7 +42,7 @@ CONFIG = """
     host.engine = "db"
     store.db = { kind = "postgres", url = "env:DATABASE", sql_role = "handlers" }
     endpoint = [{ name = "q", inbox = { mode = "transaction" } }]
-    handler.h = { grant = ["sql:db"], config = {}, env = { DATABASE_URL = "postgres://app@localhost/app" } }
+    handler.h = { grant = ["sql:db"], config = {}, env = { DATABASE_URL = "env:DATABASE" } }
 """
 
 

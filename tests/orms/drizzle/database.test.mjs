@@ -6,19 +6,22 @@ import { beforeEach, test } from "node:test";
 import { Client, Pool } from "pg";
 
 import { pool } from "./driver-cases.mjs";
-import { failed, handler } from "./sprag/index.js";
+import { failed, handler, publish } from "./sprag/index.js";
 import * as sql from "./sprag/sql.js";
 import { TestHost } from "./sprag/testing/index.js";
 import { workflow } from "./sprag/workflow.js";
-import { db, notes } from "./suite.mjs";
+import { cases, db, notes } from "./suite.mjs";
 
 const database = process.env.DATABASE_URL;
 const store = sql.database("embedded");
 
 const deliver = (Job, options) =>
-  new TestHost(handler({ Job }), { database, ...options }).deliver("Job", { sessionId: "s" });
+  new TestHost(handler({ Job }), { database, edition: 2027, ...options }).deliver("Job", { sessionId: "s" });
 const note = async (body, connection = db) => void (await connection.insert(notes).values({ body }));
 const readNotes = async () => (await db.select().from(notes).orderBy(notes.body)).map(({ body }) => body);
+const announce = (eventType) => void publish({ entity: "jobs", eventType: String(eventType), json: {} });
+const listPublished = (run) => run.published.map(({ eventType }) => eventType);
+const ignoreRollback = (promise) => assert.rejects(promise, { message: "Rollback" });
 
 async function succeed(job, options) {
   const run = await deliver(job, options);
@@ -47,7 +50,7 @@ test("a transaction cannot span steps", async () => {
   assert.equal(run.kind, "needs-step");
 });
 
-test("a rollback keeps the writes of the SDK's sql", async () => {
+test("in 2026, a rollback keeps the writes of the SDK's sql", async () => {
   const transaction = async (tx) => {
     await note("undone", tx);
     store.execute("INSERT INTO notes VALUES ($1)", ["typed"]);
@@ -55,14 +58,89 @@ test("a rollback keeps the writes of the SDK's sql", async () => {
     assert.throws(() => store.execute("SAVEPOINT a"), { kind: "sql-refused" });
     tx.rollback();
   };
-  await succeed(() => assert.rejects(db.transaction(transaction), { message: "Rollback" }));
+  const run = await succeed(() => ignoreRollback(db.transaction(transaction)), { edition: 2026 });
+  assert.match(run.logs[0].text, /INSERT notes.*edition 2027/);
   assert.deepEqual(await readNotes(), ["typed", "untyped"]);
 });
 
-test("an open transaction is rolled back with a warning", async () => {
-  const run = await succeed(async () => void (await pool.query("BEGIN; INSERT INTO notes VALUES ('undone')")));
-  assert.match(run.logs[0].text, /still open/);
+test("in 2026, a transaction can await other connections", async () => {
+  const job = async () => void (await cases.poolInsideTransaction());
+  await succeed(job, { edition: 2026 });
+  assert.deepEqual(await readNotes(), ["kept"]);
+});
+
+test("the SDK's sql cannot wait for a transaction", async () => {
+  const run = await deliver(() => db.transaction(async () => assert.throws(() => store.execute("DELETE FROM notes"))));
+  assert.equal(run.kind, "sql-overlap");
+});
+
+for (const isConcurrent of [false, true]) {
+  test(`a rollback drops only its own messages (concurrent: ${isConcurrent})`, async () => {
+    async function importLine(line) {
+      const transaction = db.transaction(async (tx) => {
+        announce(line);
+        await note(line, tx);
+        if (line === "1") tx.rollback();
+      });
+      await (line === "1" ? ignoreRollback(transaction) : transaction);
+      announce(`after ${line}`);
+    }
+    const run = await succeed(async () => {
+      const lines = ["0", "1", "2"];
+      if (isConcurrent) await Promise.all(lines.map(importLine));
+      else for (const line of lines) await importLine(line);
+    });
+    assert.deepEqual(listPublished(run), ["0", "after 0", "after 1", "2", "after 2"]);
+    assert.deepEqual(await readNotes(), ["0", "2"]);
+  });
+}
+
+test("savepoints, aborted commits and disconnections drop messages", async () => {
+  const run = await succeed(async () => {
+    await db.transaction(async (tx) => {
+      announce("outer");
+      await ignoreRollback(tx.transaction(async (inner) => [announce("undone"), inner.rollback()]));
+      await tx.transaction(async () => announce("inner"));
+    });
+    await db.transaction(async (tx) => [announce("aborted"), await assert.rejects(tx.execute("SELECT 1 / 0"))]);
+    for (const text of ["DELETE FROM notes", "TABLE notes"]) {
+      const client = new Client(database);
+      await client.connect();
+      await client.query(`BEGIN; ${text}`);
+      announce(text.split(" ")[0]);
+      await client.end();
+    }
+  });
+  assert.deepEqual(listPublished(run), ["outer", "inner", "TABLE"]);
+});
+
+test("an open transaction fails the run if it has written", async () => {
+  const leak = (text, result) => () => pool.query(`BEGIN; ${text}`).then(() => announce("sent") ?? result);
+  const insert = "INSERT INTO notes VALUES ('undone')";
+  assert.equal((await deliver(leak(insert))).kind, "sql-aborted");
+  assert.equal((await deliver(leak(insert, failed("own")))).kind, "own");
+  assert.deepEqual(listPublished(await succeed(leak("TABLE notes"))), ["sent"]);
+  assert.match((await succeed(leak(insert), { edition: 2026 })).logs[0].text, /still open/);
   assert.deepEqual(await readNotes(), []);
+});
+
+test("the commit waits for the transactions of a caught Promise.all", async () => {
+  const insert = (body) => db.transaction((tx) => (body === "a" ? tx.rollback() : note(body, tx)));
+  await succeed(() => ignoreRollback(Promise.all(["a", "b", "c"].map(insert))));
+  assert.deepEqual(await readNotes(), ["b", "c"]);
+});
+
+test("a failure names the cause behind the ORM's error", async () => {
+  const run = await deliver(() => note("twice").then(() => note("twice")));
+  assert.match(run.text, /Failed query[^]*notes_pkey/);
+});
+
+test("an unsafe request after a write is not sent", async () => {
+  const job = () => note("a").then(() => fetch("https://mail.example/", { method: "POST" }).then(() => {}));
+  const http = () => ({});
+  const run = await deliver(job, { http });
+  assert.deepEqual([run.kind, run.requests], ["request-after-write", []]);
+  await succeed(job, { http, allowRequestsAfterWrites: true });
 });
 
 test("a join loses no column silently", async () => {
@@ -77,17 +155,27 @@ test("the SDK's sql keeps its values and errors", () =>
     const values = [2n ** 60n, "1.50", new Date(1), Uint8Array.of(0, 255), { a: [1] }, [1, null], true, null];
     const types = ["int8", "numeric", "timestamptz", "bytea", "jsonb", "int[]", "bool", "date"];
     assert.throws(() => store.execute("INSERT INTO notes VALUES ('a'), ('a')"), { constraint: "notes_pkey" });
-    assert.throws(() => store.execute("COMMIT"), { kind: "sql-refused" });
     assert.deepEqual(store.arrays(`SELECT ${types.map((type, i) => `$${i + 1}::${type}`)}`, values), [values]);
   }));
 
-test("a connection cannot choose another database or isolation level", () =>
-  succeed(async () => {
-    await new Client(database).connect();
-    await assert.rejects(new Client(`${database}_other`).connect(), /only its endpoint's database/);
-    const options = "-c default_transaction_isolation=serializable";
-    await assert.rejects(new Pool({ connectionString: database, options }).query("SELECT 1"), /isolation level/);
-  }));
+test("another address fails the run, unless it is an alias", async () => {
+  const replica = new Pool({ host: "replica.invalid", database: "shop" });
+  const job = () => replica.query("INSERT INTO notes VALUES ('replica')").then(() => {});
+  assert.equal((await deliver(() => job().catch(() => {}))).kind, "sql-refused");
+  assert.match((await deliver(job, { edition: 2026 })).text, /replica.invalid:5432\/shop is not the endpoint's store/);
+  assert.deepEqual(await readNotes(), []);
+  await succeed(job, { sqlAliases: ["replica.invalid/shop"] });
+  assert.deepEqual(await readNotes(), ["replica"]);
+});
+
+test("a refused statement or isolation level fails the run, even if it is caught", async () => {
+  const options = "-c default_transaction_isolation=serializable";
+  const connect = () => assert.rejects(new Pool({ connectionString: database, options }).query("SELECT 1"));
+  assert.match((await deliver(connect)).text, /isolation level/);
+  const commit = () => assert.throws(() => store.execute("COMMIT"), { kind: "sql-refused" });
+  assert.equal((await deliver(commit)).kind, "sql-refused");
+  await succeed(commit, { edition: 2026 });
+});
 
 test("pg needs the database option", () =>
   assert.rejects(

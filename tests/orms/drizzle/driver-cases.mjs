@@ -35,6 +35,15 @@ export const SAMPLE = {
   period: "[1,5]",
 };
 
+/** With the day first, or in the database's time zone, each of these would be another value. */
+export const TIMES = {
+  id: SAMPLE.id,
+  price: "1234.5000000001",
+  day: "2030-03-04",
+  local: new Date("2030-03-04T01:02:03.456Z"),
+  instant: new Date("2030-03-04T01:02:03.456Z"),
+};
+
 const ERROR_FIELDS = "name message severity code detail hint position schema table column constraint routine".split(
   " ",
 );
@@ -91,6 +100,8 @@ export const driverCases = {
   values: script(
     { text: "SELECT $1::text a, $2::int b, $3::float8 c, $4::text[] d", values: ["\ud800", undefined, NaN, [null]] },
     { text: "SELECT $1::bytea a, $2::text b, $3::bytea c", values: ["é", "é", "\\x"].map((it) => Buffer.from(it)) },
+    { text: "SELECT $1::text a, $2::int b", values: [Buffer.from('{"a":"\\n"}'), Buffer.from([0, 0, 1, 2])] },
+    "SELECT FROM accounts",
     { text: "SELECT $1::int AS custom", values: [{ toPostgres: () => 7 }], types: { getTypeParser: () => String } },
     { text: "SELECT 1 AS id, 2 AS id", rowMode: "array" },
     { text: "SELECT id FROM accounts ORDER BY id", rows: 2 },
@@ -137,6 +148,21 @@ export const driverCases = {
     await new Promise((resolve) => client.query("BEGIN; INSERT INTO notes VALUES ('undone')", resolve));
     await client.end();
     return [await observe(client, "SELECT 1"), await observe(pool, "TABLE notes")];
+  },
+
+  transactionIds: script(
+    ["BEGIN", ...Array.from({ length: 100 }, (_, line) => `INSERT INTO notes VALUES ('${line}')`), "COMMIT"].join(";"),
+    "SELECT count(DISTINCT xmin::text) FROM notes",
+  ),
+
+  /** A handler must not run this statement on its store. For the real driver, the other database has no such table. */
+  async otherDatabase() {
+    const connectionString = config.connectionString?.replace(/\w+$/, "postgres") ?? "postgres://reports.invalid/shop";
+    const reports = new pg.Pool({ connectionString });
+    await reports.query("DELETE FROM invoices").catch((error) => {
+      if (error.code !== "42P01") throw error;
+    });
+    await reports.end();
   },
 
   async leakedTransaction() {

@@ -36,46 +36,54 @@ function chooseStatement(random, writer, savepoints) {
   return choices[random(choices.length)];
 }
 
-export const generatedCases = {
-  /** One task alternates between the connections, so no transaction can end before the next one continues. */
-  async interleavedConnections() {
-    const random = createRandom();
-    const clients = [await pool.connect(), await pool.connect(), await pool.connect()];
-    const savepoints = clients.map(() => []);
-    const trace = [];
-    for (let step = 0; step < scaled(200); step++) {
-      const writer = random(clients.length);
-      const text = chooseStatement(random, writer, savepoints[writer]);
-      const { command, rowCount, rows, code, message } = await clients[writer].query(text).catch((error) => error);
-      if (command === "SAVEPOINT") savepoints[writer].push(text.split(" ")[1]);
-      if (text === "COMMIT" || text === "ROLLBACK") savepoints[writer] = [];
-      trace.push(`${writer}: ${text}: ${code ?? message ?? JSON.stringify([command, rowCount, rows])}`);
-    }
-    for (const client of clients) {
-      await client.query(random(2) ? "COMMIT" : "ROLLBACK");
-      client.release();
-    }
-    return trace;
-  },
+/** One task alternates between the connections. `mayOverlap` lets it leave one that is in a transaction. */
+async function alternate(mayOverlap) {
+  const random = createRandom();
+  const clients = [await pool.connect(), await pool.connect(), await pool.connect()];
+  let inTransaction;
+  const savepoints = clients.map(() => []);
+  const trace = [];
+  for (let step = 0; step < scaled(200); step++) {
+    const writer = inTransaction ?? random(clients.length);
+    const text = chooseStatement(random, writer, savepoints[writer]);
+    const { command, rowCount, rows, code, message } = await clients[writer].query(text).catch((error) => error);
+    if (command === "SAVEPOINT") savepoints[writer].push(text.split(" ")[1]);
+    if (text === "COMMIT" || text === "ROLLBACK") savepoints[writer] = [];
+    if (text === "BEGIN" && !mayOverlap) inTransaction = writer;
+    if (text === "COMMIT" || text === "ROLLBACK") inTransaction = undefined;
+    trace.push(`${writer}: ${text}: ${code ?? message ?? JSON.stringify([command, rowCount, rows])}`);
+  }
+  for (const client of clients) {
+    await client.query(random(2) ? "COMMIT" : "ROLLBACK");
+    client.release();
+  }
+  return trace;
+}
 
-  /** Concurrent tasks read and write the same rows under a lock, and use the pool while they hold it. */
-  async contendingTasks() {
-    const random = createRandom();
-    const runTask = async (name, id, choices) => {
-      if (choices & 1) await sleep(1);
-      const client = await pool.connect();
-      await client.query("BEGIN");
-      const { rows } = await client.query("SELECT balance FROM accounts WHERE id = $1 FOR UPDATE", [id]);
-      if (choices & 2) await sleep(1);
-      if (choices & 4) await pool.query("INSERT INTO notes VALUES ($1)", [`before ${name}`]);
-      await client.query("UPDATE accounts SET balance = $2 WHERE id = $1", [id, rows[0].balance + choices]);
-      if (choices & 8) await pool.query("INSERT INTO notes VALUES ($1)", [`after ${name}`]);
-      await client.query(choices & 16 ? "ROLLBACK" : "COMMIT");
-      client.release();
-      if (choices & 32) await pool.query("UPDATE accounts SET balance = balance + 1000 WHERE id = $1", [id]);
-    };
-    for (let round = 0; round < scaled(2); round++) {
-      await Promise.all([1, 2, 3, 4].map((task) => runTask(`${round}.${task}`, 1 + random(2), random(64))));
-    }
-  },
+/** Concurrent tasks read and write the same rows under a lock. `mayOverlap` lets them await the pool meanwhile. */
+async function contend(mayOverlap) {
+  const random = createRandom();
+  const runTask = async (name, id, choices) => {
+    if (choices & 1) await sleep(1);
+    const client = await pool.connect();
+    await client.query("BEGIN");
+    const { rows } = await client.query("SELECT balance FROM accounts WHERE id = $1 FOR UPDATE", [id]);
+    if (choices & 2) await sleep(1);
+    if (mayOverlap && choices & 4) await pool.query("INSERT INTO notes VALUES ($1)", [`before ${name}`]);
+    await client.query("UPDATE accounts SET balance = $2 WHERE id = $1", [id, rows[0].balance + choices]);
+    if (mayOverlap && choices & 8) await pool.query("INSERT INTO notes VALUES ($1)", [`after ${name}`]);
+    await client.query(choices & 16 ? "ROLLBACK" : "COMMIT");
+    client.release();
+    if (choices & 32) await pool.query("UPDATE accounts SET balance = balance + 1000 WHERE id = $1", [id]);
+  };
+  for (let round = 0; round < scaled(2); round++) {
+    await Promise.all([1, 2, 3, 4].map((task) => runTask(`${round}.${task}`, 1 + random(2), random(64))));
+  }
+}
+
+export const generatedCases = {
+  alternatingConnections: () => alternate(false),
+  interleavedConnections: () => alternate(true),
+  queuedTasks: () => contend(false),
+  contendingTasks: () => contend(true),
 };

@@ -33,6 +33,28 @@ const raceWithLock =
   };
 
 export const overlapCases = {
+  /** The sum starts during the transfer, and must not see half of it. */
+  async sumBesideTransfer() {
+    let sum;
+    await transact(async (client) => {
+      await client.query("UPDATE accounts SET balance = balance + 50 WHERE id = 1");
+      sum = pool.query("SELECT sum(balance) - 150 AS difference FROM accounts");
+      await sleep(300);
+      await client.query("UPDATE accounts SET balance = balance - 50 WHERE id = 2");
+    });
+    return (await sum).rows;
+  },
+
+  /** The wait can end at first, and no longer after the sleep. */
+  async awaitedAfterSleep() {
+    await transact(async (client) => {
+      await client.query("UPDATE accounts SET balance = 1");
+      const insert = pool.query("INSERT INTO notes VALUES ('kept')");
+      await sleep(1);
+      await insert;
+    });
+  },
+
   poolUnderTimeout: () =>
     withClient(async (client) => {
       const timeout = setTimeout(() => {}, 3_600_000);
@@ -132,6 +154,23 @@ export const slowOverlapCases = {
       sleep(100).then(() => transact(add)),
       sleep(200).then(() => pool.query("UPDATE accounts SET balance = balance + 1000 WHERE id = 1")),
     ]);
+  },
+
+  /** The case returns at the first error, and the other two transactions must still commit. */
+  async caughtPromiseAll() {
+    const transactions = [1, 2, 3].map((id) =>
+      withClient(async (client) => {
+        await client.query("BEGIN");
+        await client.query("UPDATE accounts SET balance = 7 WHERE id = $1", [id]);
+        if (id > 1) await fetch(process.env.SLOW_URL).then((response) => response.text());
+        await client.query(id > 1 ? "COMMIT" : "ROLLBACK");
+        if (id === 1) throw new Error("declined");
+      }),
+    );
+    const result = await outcome(Promise.all(transactions));
+    // The runner reads the real driver's tables as soon as the case has returned.
+    if (process.env.DATABASE_URL) await Promise.allSettled(transactions);
+    return result;
   },
 
   async unrelatedWriteDuringSleep() {

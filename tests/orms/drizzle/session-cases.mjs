@@ -56,6 +56,17 @@ export const sessionCases = {
       ...["SET app.tenant TO DEFAULT", `BEGIN; ${STATE}; ROLLBACK`, STATE],
     ]),
 
+  clientTimeouts: async () => [
+    await withPool({ statement_timeout: 30_000, lock_timeout: 20_000 }, ["SHOW statement_timeout; SHOW lock_timeout"]),
+    await withClient(async (client) => {
+      const limited = new pg.Client({ ...config, statement_timeout: 1000 });
+      await limited.connect();
+      const results = [await observe(limited, "SELECT pg_sleep(30)"), await observe(client, "SELECT 1")];
+      await limited.end();
+      return results;
+    }),
+  ],
+
   connectListener: () => withPool({}, [STATE, STATE], "SET search_path TO archive, public; SET TIME ZONE 'Asia/Tokyo'"),
 
   readOnlyPool: () =>

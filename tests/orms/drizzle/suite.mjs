@@ -2,7 +2,7 @@ import { count, eq, inArray, relations, sql, sum } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import * as t from "drizzle-orm/pg-core";
 
-import { SAMPLE, config, driverCases, outcome, pool, sleep, typed } from "./driver-cases.mjs";
+import { SAMPLE, TIMES, config, driverCases, outcome, pool, sleep, typed } from "./driver-cases.mjs";
 import { generatedCases } from "./generated-cases.mjs";
 import { overlapCases } from "./overlap-cases.mjs";
 import { sessionCases } from "./session-cases.mjs";
@@ -81,6 +81,15 @@ export const cases = {
     await db.insert(samples).values([{ ...SAMPLE, place: [1.5, -2] }, { id: SAMPLE.id.replace("0", "f") }]);
     return typed(await db.select().from(samples).orderBy(samples.id));
   },
+
+  async times() {
+    await db.insert(samples).values(TIMES);
+    const { price, day, local, instant } = samples;
+    const seconds = sql`extract(epoch FROM ${instant})`;
+    return db.transaction((tx) => tx.select({ price, day, local, instant, seconds }).from(samples));
+  },
+
+  tooManyRows: async () => (await db.execute(sql`SELECT generate_series(1, 10001)`)).rowCount,
 
   async changes() {
     const upsert = db.insert(accounts).values({ id: 3, name: "East", balance: 1 });

@@ -40,12 +40,14 @@ class CheckFailed(Exception):
 
 
 class SuiteHost:
+    # The hosts of all passes share an inbox, which would answer a repeated id with its earlier result.
+    ids = count()
+
     def __init__(self, sprag: Path, directory: Path, url: str) -> None:
         self.url = f"{url}?sslmode=disable"
         self.command: list[object] = [sprag, "run", "--config", directory / "sprag.toml"]
         self.directory = directory
         self.stack = ExitStack()
-        self.ids = count()
 
     def start(self) -> None:
         (self.directory / ".sprag/host.json").unlink(missing_ok=True)
@@ -124,11 +126,13 @@ class Project:
             self.run(*command)
 
     @contextmanager
-    def start_reference(self, url: str) -> Iterator[tuple[list[str], Callable[[str], object]]]:
+    def start_reference(
+        self, url: str, variables: dict[str, str]
+    ) -> Iterator[tuple[list[str], Callable[[str], object]]]:
         """Yields the names of the cases, and a function that runs one with the real driver."""
         command = [sys.executable, "-S", "reference.py"] if self.is_python else ["node", "reference.mjs"]
         directory = self.reference if self.is_python else self.directory
-        environment = ENVIRONMENT | self.variables | {"DATABASE_URL": url}
+        environment = ENVIRONMENT | self.variables | variables | {"DATABASE_URL": url}
         pipe = subprocess.PIPE
         with subprocess.Popen(command, cwd=directory, env=environment, stdin=pipe, stdout=pipe, text=True) as process:
 

@@ -1,8 +1,8 @@
-import { Kysely, PostgresDialect } from "kysely";
+import { Kysely, PostgresDialect, sql } from "kysely";
 import { jsonArrayFrom, jsonObjectFrom } from "kysely/helpers/postgres";
 import Cursor from "pg-cursor";
 
-import { SAMPLE, driverCases, outcome, pool, sleep, typed } from "./driver-cases.mjs";
+import { SAMPLE, TIMES, driverCases, outcome, pool, sleep, typed } from "./driver-cases.mjs";
 import { generatedCases } from "./generated-cases.mjs";
 import { overlapCases, slowOverlapCases } from "./overlap-cases.mjs";
 import { sessionCases } from "./session-cases.mjs";
@@ -46,6 +46,14 @@ export const cases = {
       .execute();
     return typed(await db.selectFrom("samples").selectAll().orderBy("id").execute());
   },
+
+  async times() {
+    await db.insertInto("samples").values(TIMES).execute();
+    const columns = ["price", "day", "local", "instant", sql`extract(epoch FROM instant)`.as("seconds")];
+    return transact((tx) => tx.selectFrom("samples").select(columns).execute());
+  },
+
+  tooManyRows: async () => (await sql`SELECT generate_series(1, 10001)`.execute(db)).rows.length,
 
   async changes() {
     const insert = db.insertInto("accounts").values({ id: 3, name: "East", balance: 1 });
@@ -94,7 +102,7 @@ export const cases = {
         const [{ balance }] = await tx.selectFrom("accounts").selectAll().where("id", "=", 1).forUpdate().execute();
         await sleep(1);
         await setBalance(tx, 1, balance + amount);
-        await note(db, `tried ${amount}`);
+        await note(tx, `tried ${amount}`);
         if (amount % 2 === 0) throw new Error("declined");
       });
     return Promise.all([1, 2, 3, 4].map(add).map(outcome));

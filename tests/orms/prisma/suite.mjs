@@ -85,6 +85,18 @@ export const cases = {
     return withTypes(await prisma.sample.findFirst({ where: { data: { path: ["list", "0"], equals: 1.5 } } }));
   },
 
+  async times() {
+    const changed = new Date("2030-03-04T01:02:03.456Z");
+    const data = { id: "one", token: "3f2b8c1e-6d4a-4f7b-9a3e-1c2d3e4f5a6b", changed, day: new Date("2030-03-04") };
+    return [
+      await prisma.sample.create({ data, select: { changed: true, day: true } }),
+      await prisma.$transaction((tx) => tx.$queryRaw`SELECT extract(epoch FROM changed) AS seconds FROM "Sample"`),
+      await legacy.$queryRaw`SELECT '2030-03-04 01:02:03.456+00'::timestamptz AS instant, 1234.5000000001 AS price`,
+    ];
+  },
+
+  tooManyRows: async () => (await prisma.$queryRaw`SELECT generate_series(1, 10001)`).length,
+
   async generatedValues() {
     const [first, second] = await prisma.sample.createManyAndReturn({ data: [{}, {}] });
     await prisma.sample.deleteMany();
