@@ -3,6 +3,8 @@
 import "../node/globals/abort.mjs";
 import "../node/globals/web-streams.mjs";
 import "../node/globals/web.mjs";
+import "./form-data.mjs";
+import "./headers.mjs";
 
 /** @type {(owner: object, members: object) => void} */
 function define(owner, members) {
