@@ -12,6 +12,7 @@ import { cases as attentionCases } from "./test_attention_cases.js";
 import { cases as backlogCases } from "./test_backlog_cases.js";
 import { runCases } from "./test_fetch_cases.js";
 import { listen } from "./test_fetch_server.js";
+import { effects, unawaited } from "./test_run_cases.js";
 import { errors as topLevelErrors, files as topLevelFiles } from "./test_top_level_cases.js";
 
 /** Creates a project with the imports of the conformance handler, whose engine is prepared already. */
@@ -26,6 +27,11 @@ async function createProject(t) {
   return {
     directory,
     sprag,
+    configure(settings, host = "api.invalid") {
+      const endpoint = `[[queue]]\nname = "q"\n[[endpoint]]\nname = "e"\nsource = { queue = "q" }\nhandlers = ["app"]`;
+      const handler = `[handler.app]\ngrant = ["state", "http:${host}"]\nconfig = {}\n${settings}`;
+      writeFileSync(join(directory, "sprag.toml"), `${endpoint}\ninbox = { mode = "transaction" }\n${handler}`);
+    },
     /** The code starts on line 2. */
     build(topLevel, handlers = "") {
       const imports = `import * as sdk from "./sprag/index.js"; import * as config from "./sprag/config.js";`;
@@ -70,20 +76,15 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
 /** Checks the `rejecting`, `clean` and `pending` handlers of a file. */
 async function checkAsyncCases(t, file) {
   const { directory, sprag, build } = await createProject(t);
-  const origin = await listen(t);
-  const settings = `[handler.app]\ngrant = ["state", "http:${new URL(origin).host}"]\nconfig = {}`;
-  const endpoint = `[[queue]]\nname = "q"\n[[endpoint]]\nname = "e"\nsource = { queue = "q" }\nhandlers = ["app"]`;
-  writeFileSync(join(directory, "sprag.toml"), `${endpoint}\ninbox = { mode = "transaction" }\n${settings}`);
   const cases = new URL(file, import.meta.url);
   const { clean, pending, rejecting } = await import(cases);
   copyFileSync(cases, join(directory, "cases.js"));
   const built = await build(
     `import { clean, pending, rejecting } from "./cases.js"; const cases = { ...clean, ...pending, ...rejecting };`,
-    `"*": (message) => cases[message.eventType](message.text())`,
+    `"*": (message) => cases[message.eventType]()`,
   );
   assert.equal(built.code, undefined, built.stderr);
-  const invoke = async (type) =>
-    (await sprag("invoke", "app", "--allow-http", "--type", type, "--body", `${origin}/silent`)).stdout;
+  const invoke = async (type) => (await sprag("invoke", "app", "--type", type)).stdout;
   const failsInNode = (group, name) =>
     promisify(execFile)(process.execPath, [
       "--input-type=module",
@@ -103,7 +104,7 @@ async function checkAsyncCases(t, file) {
     assert.match(await invoke(name), /^result +completed/, name);
   }
   for (const name of Object.keys(pending)) {
-    assert.match(await invoke(name), /is an await missing[^]*result +completed/, name);
+    assert.match(await invoke(name), /(is an await missing|was dropped)[^]*result +completed/, name);
   }
 }
 
@@ -111,6 +112,66 @@ test("unhandled rejections fail a run as they fail Node.js, and pending work get
   checkAsyncCases(t, "test_async_cases.js"));
 
 test("the promises of aliases and subclasses are checked too", (t) => checkAsyncCases(t, "test_async_alias_cases.js"));
+
+test("a run finishes its work, or fails and names the place", async (t) => {
+  const { directory, sprag, configure, build } = await createProject(t);
+  const origin = await listen(t);
+  const limit = (time, settings = "") => configure(`limits.time = "${time}"\n${settings}`, new URL(origin).host);
+  const source = readFileSync(new URL("test_run_cases.js", import.meta.url), "utf8");
+  writeFileSync(join(directory, "cases.js"), source);
+  const place = (mark) => `cases.js:${source.split("\n").findIndex((line) => line.endsWith(`// ${mark}`)) + 1}\\b`;
+  // The random value makes each message repeat this code.
+  const connecting = `import { connect } from "node:net"; try { connect(25, Math.random() + ".invalid"); } catch {}`;
+  writeFileSync(join(directory, "lazy.js"), connecting);
+  const built = await build(
+    `import { cases } from "./cases.js"; ${connecting}
+     const note = (eventType) => sdk.publish({ entity: "q", eventType });
+     const bind = (run) => (run.length < 2 ? run : (message) => run(note, message.text()));`,
+    `...Object.fromEntries(Object.entries(cases).map(([name, run]) => [name, bind(run)])),
+     Lazy: async () => void (await import("./lazy.js")),`,
+  );
+  assert.equal(built.code, undefined, built.stderr);
+  const invoke = async (type, ...flags) =>
+    (await sprag("invoke", "app", "--allow-http", "--type", type, "--body", origin, ...flags)).stdout;
+  const check = async (type, pattern) => assert.match(await invoke(type), new RegExp(pattern), type);
+  const checkUnawaited = async () => {
+    const { result, published, logs } = JSON.parse(await invoke("Unawaited", "--json"));
+    assert.equal(result.status, "completed", result.detail);
+    assert.deepEqual(published.map((message) => message.event_type).sort(), unawaited.notes);
+    assert.equal(logs.length, 1, JSON.stringify(logs));
+    assert.match(logs[0].text, new RegExp(`a timer of 2 ms was dropped.*${place("later")}`));
+  };
+
+  limit("60s");
+  await checkUnawaited();
+  await check("Published", "first[^]*last[^]*result +completed");
+  await check("Rejected", "exception: SyntaxError");
+  await check("Caught", `refused: node:net.connect .* HTTP API.*${place("socket")}.*"socket:mail.invalid:25"`);
+  await check("Probes", "^result +completed");
+  await check("Lazy", "^result +completed");
+  await check("Hung", `awaits a promise that nothing can resolve .*${place("acquire")} in acquire`);
+  await check("Pending", `awaits a promise that nothing can resolve .*${place("pending")}`);
+  await check("Recursing", `exception: .*too much recursion .*${place("recurse")}`);
+  await check("Growing", `memory-limit: .*${place("growing")}`);
+  await check("Throwing", `trap: SyntaxError[^]*${place("throwing")}`);
+  limit("1s", `ignore_refusals = ${JSON.stringify(Object.keys(effects))}`);
+  await check("Spinning", `timeout: .*${place("spin")} in spin`);
+  await check("Sleeping", `timeout: .*waiting at ${place("sleeping")}`);
+  await check("Effects", "result +completed");
+
+  // The edition is the text at the end of the component.
+  const file = join(directory, "handlers/app.wasm");
+  const component = readFileSync(file);
+  component.write("2026", component.lastIndexOf("sprag:edition2027") + "sprag:edition".length);
+  writeFileSync(file, component);
+  limit("60s");
+  await checkUnawaited();
+  await check("Rejected", "did not await has failed[^]*SyntaxError[^]*result +completed");
+  await check("Polling", "took too long[^]*result +completed");
+  const refused = await invoke("Effects");
+  assert.equal(refused.match(/In edition 2027, the run fails/g).length, Object.keys(effects).length);
+  assert.match(refused, /result +completed/);
+});
 
 test("top-level calls that cannot work are named with their lines", async (t) => {
   const { build } = await createProject(t);
@@ -120,7 +181,8 @@ test("top-level calls that cannot work are named with their lines", async (t) =>
 });
 
 test("only statements with random values or timers run per message, and unused code may fail to load", async (t) => {
-  const { directory, sprag, build } = await createProject(t);
+  const { directory, sprag, configure, build } = await createProject(t);
+  configure(`ignore_refusals = ["package:bun", "package:canvas", "package:server", "package:storage"]`);
   for (const [name, text] of Object.entries(topLevelFiles)) {
     mkdirSync(dirname(join(directory, name)), { recursive: true });
     writeFileSync(join(directory, name), text);
@@ -145,6 +207,8 @@ test("only statements with random values or timers run per message, and unused c
   assert.deepEqual(first.values, { jobs: 2, label: "first", hasTicked: true, version: 1, text: "a\n\n// b.js\nc" });
   for (const [name, pattern] of Object.entries(topLevelErrors)) assert.match(first.errors[name], pattern);
   assert.match(await invoke(""), /handler.js:4/);
+  configure("");
+  assert.match(await invoke("1"), /refused: Thumbnail could not be loaded .*"package:canvas"/);
   const hasFetch = readFileSync(join(directory, "handlers/app.wasm")).includes("redirect count exceeded");
   assert.equal(hasFetch, false, "a handler that does not use fetch must not contain it");
 });
@@ -215,6 +279,11 @@ test("an instance holds values of nearly 1 MiB, survives random numbers, and kee
     for (let round = 0; round < 80; round++) await w.step("pass", () => config.get(text));
     return stringifyJson(9007199254740993n);
   }
+  async function leftover(w) {
+    const fail = () => void setImmediate(() => setImmediate(() => JSON.parse("{")));
+    await w.step("timer", () => void setTimeout(fail, 2));
+    return w.step("immediate", fail, { maxAttempts: 1 }).catch((error) => error.message.includes("SyntaxError"));
+  }
   async function run(w) {
     const original = (await w.receive("A")).json();
     let value = original;
@@ -229,11 +298,12 @@ test("an instance holds values of nearly 1 MiB, survives random numbers, and kee
   const cases = {
     text,
     list,
+    leftover: { events: [], result: true },
     random: { events: [], result: true },
     residue: { events: [], result: '"9007199254740993"' },
   };
-  const code = `${run}; ${random}; ${residue};
-    const cases = { text: { run }, list: { run }, random: { run: random } };
+  const code = `${run}; ${random}; ${residue}; ${leftover};
+    const cases = { text: { run }, list: { run }, random: { run: random }, leftover: { run: leftover } };
     cases.residue = { run: (w) => residue(w, sdk, config) };`;
   return checkWorkflows(t, code, cases);
 });

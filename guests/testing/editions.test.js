@@ -9,6 +9,7 @@ import * as http from "./sprag/http.js";
 import { handler, publish, transient } from "./sprag/index.js";
 import * as state from "./sprag/state.js";
 import { TestHost } from "./sprag/testing/index.js";
+import { cases, unawaited } from "./test_run_cases.js";
 
 const deliver = (run, options) => new TestHost(handler({ Run: run }), options).deliver("Run");
 
@@ -17,6 +18,31 @@ test("a caught refusal fails the run of a new project, unless it is ignored", as
   assert.equal((await deliver(run)).kind, "http-denied");
   assert.equal((await deliver(run, { ignoreRefusals: ["http:metrics.*"] })).result, "done");
   assert.equal((await deliver(run, { edition: 2026 })).result, "done");
+});
+
+/** Runs a handler of test_run_cases.js. */
+function deliverCase(name, edition) {
+  const note = (eventType) => publish({ entity: "out", eventType });
+  return deliver(() => cases[name](note, "https://api.invalid"), { edition, http: () => ({}) });
+}
+
+test("the commit waits for requests and due timers, and drops later timers", async () => {
+  for (const edition of [2026, 2027]) {
+    const { published, logs } = await deliverCase("Unawaited", edition);
+    assert.deepEqual(published.map((message) => message.eventType).sort(), unawaited.notes);
+    assert.equal(logs.length, 1);
+    assert.match(logs[0].text, /a timer of 2 ms was dropped/);
+  }
+  assert.equal((await deliverCase("Published")).published.length, 2);
+  assert.match((await deliverCase("Polling", 2026)).logs[0].text, /took too long/);
+});
+
+test("an error in unawaited work fails the run in 2027, and is logged in 2026", async () => {
+  const run = () => void setImmediate(() => setImmediate(() => JSON.parse("{")));
+  assert.match((await deliver(run)).text, /SyntaxError/);
+  const { result, logs } = await deliver(run, { edition: 2026 });
+  assert.equal(result, "done");
+  assert.match(logs[0].text, /did not await has failed[^]*SyntaxError/);
 });
 
 test("a rollback drops messages and state writes in 2027", async () => {

@@ -28,6 +28,13 @@ export const clean = {
     if (checks.includes(false)) throw new Error(`the build changed a class: ${checks}`);
     await promise;
   },
+  // The build adds node:zlib for this class, and its streams have an alias.
+  async failedDecompression() {
+    const failing = new ReadableStream({ pull: (controller) => controller.error(new Error("handled")) });
+    const read = (stream) => stream.pipeThrough(new DecompressionStream("gzip")).getReader().read();
+    await Promise.allSettled([read(failing), read(new Blob(["not gzip data"]).stream())]);
+    await new Promise((resolve) => setTimeout(resolve, 1));
+  },
 };
 
 export const pending = {

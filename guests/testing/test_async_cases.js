@@ -47,8 +47,6 @@ export const clean = {
         .tee()
         .map((branch) => branch.getReader().read()),
       new Blob(["a"]).stream().pipeThrough(transform).getReader().read(),
-      failing().pipeThrough(new DecompressionStream("gzip")).getReader().read(),
-      new Blob(["not gzip data"]).stream().pipeThrough(new DecompressionStream("gzip")).getReader().read(),
       new Blob(["a"]).stream().pipeThrough(new TransformStream()).cancel(new Error("handled")),
       writer.write("a"),
       new Blob(["a"]).stream().pipeTo(new WritableStream({ write: () => reject() })),
@@ -62,5 +60,4 @@ export const pending = {
   sleep: () => void sleep(3_600_000),
   never: async () => void new Promise(() => {}),
   stream: () => void (async () => await new ReadableStream().getReader().read())(),
-  request: async (url) => void fetch(url),
 };

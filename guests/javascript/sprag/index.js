@@ -65,7 +65,7 @@ export function handler(functions) {
         }
         if (run === undefined) throw failed('no-handler', `this handler does not claim ${message.eventType}`);
         beginSqlScope();
-        const value = runtime.run(() => run(message));
+        const value = runtime.run(() => run(message), run, withoutPublishedId);
         // An `async` one ends when its promise does.
         return typeof value?.then === 'function' ? value.then(succeed, failRun) : successOf(value);
       } catch (error) {
@@ -77,7 +77,7 @@ export function handler(functions) {
 
 /** @type {(error: unknown) => never} */
 function fail(error) {
-  throw failureOf(endSqlScope() ?? error);
+  throw failureOf(endSqlScope(true) ?? error);
 }
 
 /** @type {(error: unknown) => never} */
@@ -214,14 +214,16 @@ export function explicitSuccess(value) {
   return value?.[ended];
 }
 
+// `() => publish(...)` returns the id of the message.
+const withoutPublishedId = (value) => (value === lastPublishedId ? undefined : value);
+
 function successOf(value) {
-  const sqlFailure = endSqlScope();
+  const sqlFailure = endSqlScope(value instanceof Error);
   if (sqlFailure) throw sqlFailure;
   if (value === undefined || value === null) return { tag: 'done' };
   if (value[ended] !== undefined) return value[ended];
   if (value instanceof Error) throw value;
-  // `() => publish(...)` returns the id of the message.
-  if (value === lastPublishedId) return { tag: 'done' };
+  if (withoutPublishedId(value) === undefined) return { tag: 'done' };
   throw check.wrongType("a handler's return value", 'undefined, discard(...) or handoff(...)', value);
 }
 
@@ -286,7 +288,9 @@ export function failureOf(error, unexpected = exception) {
   }
   if (!(error instanceof Error)) return unexpected(runtime.format(error));
   log.error(error);
-  return unexpected(describeError(error));
+  // The text of the engine's own errors, such as "too much recursion", says nothing about their origin.
+  const place = error.name === 'InternalError' ? runtime.describePlace?.(error) : undefined;
+  return unexpected(describeError(error) + (place ?? ''));
 }
 
 // Outgoing messages.

@@ -3,7 +3,7 @@
 /**
  * @typedef {object} EventLoop
  * @property {(callback: () => void) => void} afterJobs Waits until no promise job is left.
- * @property {(callback: () => void, delay: number) => any} setTimeout Its timer also fires after the handler has returned.
+ * @property {(callback: () => void, delay: number) => any} setTimeout It also fires after the handler has returned.
  * @property {() => boolean} hasTimers
  * @property {() => boolean} awaitsResponse
  */

@@ -10,24 +10,38 @@ import { syncBuiltinESMExports } from "node:module";
 import net from "node:net";
 import workerThreads from "node:worker_threads";
 
+import { findEffect } from "./effects.js";
 import { Run } from "./run.js";
 
-/** @type {(api: string) => void} */
-function refuseInRun(api) {
+/** @type {(api: string, values: unknown[]) => void} */
+function refuseInRun(api, values) {
+  const run = Run.isolated();
+  if (!run) return;
   const advice = "Use fetch or sprag/http.js, or the library's fetch client; those requests reach host.http.";
-  Run.isolated()?.failTest(new Error(`the handler used ${api}, which handlers do not have. ${advice}`));
+  const error = new Error(`the handler used ${api}, which handlers do not have. ${advice}`);
+  const name = findEffect(api, values);
+  // In edition 2026, the handler could catch the error, and the test would not notice.
+  if (name === undefined || (run.edition < 2027 && !run.ignoresRefusal(name))) return run.failTest(error);
+  run.refuse("refused", name, error.message);
+  throw error;
 }
 
-/** @type {(api: string, owner: any, names: string[], applies?: (receiver: any) => unknown) => void} */
-function guard(api, owner, names, applies = () => true) {
+/**
+ * `describe` gives the call that a component would refuse, or undefined if this one is allowed.
+ * @type {(owner: any, names: string[],
+ *   describe: (name: string, values: any[], receiver?: any) => [api: string, values: unknown[]] | undefined) => void}
+ */
+function guard(owner, names, describe) {
   for (const name of names) {
     owner[name] = new Proxy(owner[name], {
       apply(target, receiver, values) {
-        if (Run.isolated() && applies(receiver)) refuseInRun(api);
+        const call = Run.isolated() && describe(name, values, receiver);
+        if (call) refuseInRun(...call);
         return Reflect.apply(target, receiver, values);
       },
       construct(target, values, subclass) {
-        refuseInRun(api);
+        const call = describe(name, values);
+        if (call) refuseInRun(...call);
         return Reflect.construct(target, values, subclass);
       },
     });
@@ -38,29 +52,34 @@ function guard(api, owner, names, applies = () => true) {
 function guardHttp2Sessions() {
   http2.connect = new Proxy(http2.connect, {
     apply(target, receiver, values) {
-      refuseInRun("node:http2");
+      refuseInRun("node:http2.connect", values);
       const session = Reflect.apply(target, receiver, values);
-      guard("node:http2", session, ["request"]);
+      guard(session, ["request"], () => ["node:http2.connect", values]);
       return session;
     },
   });
 }
 
 export function isolateRuns() {
-  // TLS, HTTP, WebSocket and Node's own fetch all use these sockets.
-  guard("a socket (node:net or node:tls)", net.Socket.prototype, ["connect"]);
+  // TLS, HTTP, WebSocket and Node's own fetch all use these sockets. `net.connect` passes its arguments as one array.
+  guard(net.Socket.prototype, ["connect"], (_, values) => ["node:net.connect", values.flat()]);
   // A connection may have been opened before the run. Standard output is a socket too, but has no address.
-  guard("a socket (node:net or node:tls)", net.Socket.prototype, ["write", "end"], (socket) => socket.remoteAddress);
-  guard("a server socket (node:net)", net.Server.prototype, ["listen"]);
-  guard("node:http or node:https", http.Agent.prototype, ["addRequest"]);
+  guard(net.Socket.prototype, ["write", "end"], (_name, _values, { remoteAddress, remotePort }) =>
+    remoteAddress ? ["node:net.connect", [remotePort, remoteAddress]] : undefined,
+  );
+  guard(net.Server.prototype, ["listen"], () => ["node:net.createServer", []]);
+  guard(http.Agent.prototype, ["addRequest"], (_name, _values, agent) => [
+    `node:${agent.protocol === "https:" ? "https" : "http"}.request`,
+    [],
+  ]);
   guardHttp2Sessions();
-  guard("node:dgram", dgram.Socket.prototype, ["bind", "connect", "send"]);
+  guard(dgram.Socket.prototype, ["bind", "connect", "send"], () => ["node:dgram.createSocket", []]);
   for (const owner of [dns, dns.promises, dns.Resolver.prototype, dns.promises.Resolver.prototype]) {
     const queries = Object.getOwnPropertyNames(owner).filter((name) => /^(lookup|resolve|reverse)/.test(name));
-    guard("node:dns", owner, queries);
+    guard(owner, queries, (name, values) => [`node:dns.${name}`, values]);
   }
-  guard("node:child_process", childProcess.ChildProcess.prototype, ["spawn"]);
-  guard("node:child_process", childProcess, ["spawnSync", "execSync", "execFileSync"]);
-  guard("node:worker_threads", workerThreads, ["Worker"]);
+  guard(childProcess.ChildProcess.prototype, ["spawn"], () => ["node:child_process.spawn", []]);
+  guard(childProcess, ["spawnSync", "execSync", "execFileSync"], (name) => [`node:child_process.${name}`, []]);
+  guard(workerThreads, ["Worker"], () => ["node:worker_threads.Worker", []]);
   syncBuiltinESMExports();
 }

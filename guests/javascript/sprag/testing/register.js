@@ -7,6 +7,7 @@ import { testConnections } from "./database.js";
 import { fetchClient } from "./http.js";
 import { imports } from "./imports.js";
 import { isolateRuns } from "./network.js";
+import { afterJobs, installTimers, runHandler, startAwaitedTimer } from "./pending-work.js";
 import { Run } from "./run.js";
 import { installWorkflowGlobals, scheduler } from "./workflow-globals.js";
 
@@ -29,14 +30,20 @@ Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   resolvesOneSdk: true,
   scheduler,
   eventLoop: {
-    afterJobs: setImmediate,
+    afterJobs,
+    setTimeout: startAwaitedTimer,
     hasTimers: () => process.getActiveResourcesInfo().some((type) => type === "Timeout" || type === "Immediate"),
     awaitsResponse: () => false,
   },
   testConnections,
   findRun: () => Run.active() ?? {},
   sessionId: () => Run.current().message.sessionId,
-  run: (/** @type {() => unknown} */ run) => run(),
+  run: runHandler,
+  /** @type {(name: string, text: string) => string} */
+  refuse(name, text) {
+    Run.isolated()?.refuse("refused", name, text);
+    return text;
+  },
   classifyHttpError: (/** @type {unknown} */ error) => fetchClient(Run.current()).classify(error),
 });
 process.env.TZ = "UTC";
@@ -49,6 +56,7 @@ globalThis.fetch = (/** @type {Parameters<typeof fetch>} */ ...request) => {
   return run ? fetchClient(run).fetch(...request) : nodeFetch(...request);
 };
 isolateRuns();
+installTimers();
 installWorkflowGlobals();
 
 const NodeDate = Date;

@@ -106,11 +106,16 @@ export class Run {
     throw new Error(text);
   }
 
-  /** @type {(kind: string, name: string, text: string) => void} */
-  refuse(kind, name, text) {
+  /** @param {string} name */
+  ignoresRefusal(name) {
     /** @param {string} pattern */
     const matches = (pattern) => (pattern.endsWith("*") ? name.startsWith(pattern.slice(0, -1)) : name === pattern);
-    if (this.options.ignoreRefusals?.some(matches)) return;
+    return this.options.ignoreRefusals?.some(matches) ?? false;
+  }
+
+  /** @type {(kind: string, name: string, text: string) => void} */
+  refuse(kind, name, text) {
+    if (this.ignoresRefusal(name)) return;
     if (!this.refusal || (isLimit(kind) && !isLimit(this.refusal.kind))) this.refusal = { kind, text };
   }
 

@@ -2,6 +2,7 @@
 
 import { webcrypto } from "node:crypto";
 
+import { finishWork } from "./pending-work.js";
 import { promiseHooks } from "./promise-hooks.js";
 import { Run } from "./run.js";
 
@@ -41,6 +42,10 @@ export const scheduler = {
     });
   },
   afterJobs: (callback) => void node.setImmediate(callback),
+  afterWork(callback) {
+    const { rejections } = currentTasks();
+    finishWork(() => rejections.splice(0), callback);
+  },
   takeUnhandledRejections: () => currentTasks().rejections.splice(0),
   clearStep() {
     for (const clear of currentTasks().clearTimers.splice(0)) clear();

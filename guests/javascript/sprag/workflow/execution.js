@@ -315,15 +315,17 @@ export class Execution {
    */
   #endStepAfterJobs(completion) {
     if (isIdle()) return this.#endStep(completion);
-    const endStep = () =>
-      this.#endStep(withUnhandledRejection(completion, scheduler.takeUnhandledRejections()) ?? completion);
-    scheduler.afterJobs(this.#createFollower(endStep));
+    /** @param {unknown[]} errors */
+    const endStep = (errors) =>
+      this.#createFollower(() => this.#endStep(withUnhandledRejection(completion, errors) ?? completion))();
+    if ("error" in completion) scheduler.afterJobs(() => endStep(scheduler.takeUnhandledRejections()));
+    else scheduler.afterWork(endStep);
     return undefined;
   }
 
   /** @type {(completion: Completion) => Variant} */
   #endStep(completion) {
-    const misuse = endSqlScope() ?? this.#step?.misuse;
+    const misuse = endSqlScope("error" in completion) ?? this.#step?.misuse;
     if ("error" in completion) completion = { error: classifyResponse(completion.error) };
     // Classifying an HTTP error needs the step's requests, so they are dropped afterwards.
     const result = stepResultOf(misuse ? { error: misuse } : completion);

@@ -23,6 +23,8 @@
  * @property {() => boolean} [isIdle] Whether no promise job, timer or unhandled rejection is left.
  * @property {(callback: () => void) => void} whenIdle Waits until no promise job or timer without a delay is left.
  * @property {(callback: () => void) => void} afterJobs Waits until no promise job is left.
+ * @property {(callback: (errors: unknown[]) => void) => void} afterWork Also waits for a step's requests and due
+ *   timers. Passes on the errors of the unhandled rejections that fail the step.
  * @property {() => unknown[]} takeUnhandledRejections Returns their errors, and forgets them.
  * @property {() => void} clearStep Drops the timers and HTTP requests that a step has left behind.
  * @property {PromiseHooks} [promiseHooks]
@@ -32,6 +34,7 @@
 export const scheduler = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.scheduler ?? {
   whenIdle: (callback) => void setTimeout(callback, 0),
   afterJobs: (callback) => void setTimeout(callback, 0),
+  afterWork: (callback) => void setTimeout(() => callback([]), 0),
   takeUnhandledRejections: () => [],
   clearStep() {},
 };

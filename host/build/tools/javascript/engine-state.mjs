@@ -2,6 +2,7 @@
 //
 // The addresses belong to the engine of the componentize-js version in package-lock.json, and every build checks them.
 // After an upgrade, run `jco print` on lib/starlingmonkey_embedding.wasm, and read them from the functions named below.
+// The runtime's javascript_stack.rs has further addresses of this engine.
 
 export const LAYOUT = {
   /** A text and its address. Almost any other build of the engine has it elsewhere. */
@@ -44,6 +45,9 @@ export const LAYOUT = {
  * @property {Set<Promise<unknown>>} rejectedPromises The engine's own set of rejected promises without a handler.
  * @property {() => boolean} hasJobs Whether a promise job is queued.
  * @property {() => boolean} hasTimers Whether the event loop has a timer, or another task of a web API.
+ * @property {() => number} countTimers
+ * @property {(member: Function) => void} markBundle Shows the host which script is the bundle.
+ * @property {(entry: Function | undefined) => void} markEntry Shows the host the function that handles the message.
  * @property {() => boolean} isCalled Whether the host is still waiting for an export's result.
  * @property {() => void} forgetFirstCall Makes the next call seed `Math.random` and set the time origin again.
  * @property {() => void} disableAsyncStacks Stops capturing a stack whenever a promise is created or settled.
@@ -77,6 +81,10 @@ export function openEngineState(global, memory, layout) {
   const rejectedPromises = /** @type {any} */ (memory.buffer);
   words[bufferSlot] = bufferAddress;
   check(rejectedPromises instanceof global.Set, "rejectedPromises");
+
+  // The host finds these two by the set's address and their order.
+  rejectedPromises.bundle = undefined;
+  rejectedPromises.entry = undefined;
 
   const context = words[layout.context / 4];
   const runtime = words[(context + layout.runtimeOffset) / 4];
@@ -116,6 +124,13 @@ export function openEngineState(global, memory, layout) {
     rejectedPromises,
     hasJobs: () => words[jobCount] !== 0,
     hasTimers: () => words[tasksStart] !== words[tasksEnd],
+    countTimers: () => (words[tasksEnd] - words[tasksStart]) / 4,
+    markBundle(member) {
+      rejectedPromises.bundle = member;
+    },
+    markEntry(entry) {
+      rejectedPromises.entry = entry;
+    },
     isCalled: () => words[activeCalls] !== 0,
     forgetFirstCall() {
       bytes[layout.isFirstCall] = 1;

@@ -47,6 +47,14 @@ export function queueTask(task) {
 }
 
 /** @type {(task: () => void) => void} */
+export function queueFirstTask(task) {
+  tasks.unshift(task);
+  if (!isScheduled) schedule();
+}
+
+export const countTasks = () => tasks.length;
+
+/** @type {(task: () => void) => void} */
 export function cancelTask(task) {
   const index = tasks.indexOf(task);
   if (index >= 0) tasks.splice(index, 1);

@@ -3,7 +3,7 @@
 /* global SPRAG_HAS_NATIVE_ASYNC, SPRAG_UTIL_SOURCE, spragSourceLines */
 
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
-import { failOnUnhandledRejection } from "./rejections.mjs";
+import { runHandler } from "./pending-work.mjs";
 import { findSource } from "./source-lines.mjs";
 
 // These captures are most of a promise's cost. Only the stack traces of native async functions use them.
@@ -44,7 +44,9 @@ const warmUps = [];
 Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   format: util.format,
   util,
-  run: failOnUnhandledRejection,
+  run: runHandler,
+  refuse,
+  describePlace,
   warmUps,
   hasTasks,
   queueTask,
@@ -78,6 +80,32 @@ Object.defineProperty(Error.prototype, "stack", {
     return formatStack(this, nativeStack?.get?.call(this));
   },
 });
+
+/** @type {(error: Error) => string} Names the innermost line of the error's stack that is not a package's. */
+function describePlace(error) {
+  const places = [...String(error.stack).matchAll(/^ {4}at .*? \((.+)\)$/gm)].map(([, place]) => place);
+  const place = places.find((candidate) => !candidate.includes("node_modules/")) ?? places[0];
+  return place ? ` (at ${place})` : "";
+}
+
+/**
+ * Reports an effect that a handler cannot have, unless top-level code attempts it. That includes a late `import()`.
+ * Returns the text for the error.
+ * @type {(name: string, text: string) => string}
+ */
+function refuse(name, text) {
+  const host = Reflect.get(globalThis, Symbol.for("sprag.host"));
+  const report = host.imports["sprag:handler/context"]?.refuse;
+  const error = new Error();
+  // These are esbuild's helpers that evaluate a module.
+  const isImporting = /^__(require|init)\d*@/m.test(nativeStack?.get?.call(error));
+  if (!report || host.isLoading || host.isRepeatingTopLevel || isImporting) return text;
+  const located = text.replace(/\.$/, "") + describePlace(error);
+  report(name, located);
+  return located;
+}
+
+engine.markBundle(formatFrame);
 
 // Libraries call this for their own error classes, and it bypasses the accessor above.
 const nativeCapture = Error.captureStackTrace;

@@ -1,18 +1,19 @@
-// Fails a run in which a promise was rejected and nobody handled it, and warns of promises that it left pending.
+// Finds the promises that were rejected without a handler, and counts those that are pending.
 //
 // The engine tracks rejections. To count pending promises, promise-plugin.mjs sends each `new Promise` through this
 // module, including those of compiled async functions. A promise from `then` only waits for one of those.
 
 /* global spragOfferPromiseClass */
 
-import { engine, hasTasks, queueTask } from "./event-loop.mjs";
+import { engine } from "./event-loop.mjs";
 
-const { hasJobs, rejectedPromises } = engine;
+const { rejectedPromises } = engine;
 // The plugin ignores this form, and does not count the promises of this alias.
 const NativePromise = globalThis.Promise;
-const toPromise = NativePromise.resolve.bind(NativePromise);
 const { then } = Promise.prototype;
 let pending = 0;
+
+export const countPromises = () => pending;
 
 /** @type {any} The SDK's workflow/scheduler.js documents these, and its workflows add the remaining members. */
 export const promiseHooks = { isActive: false };
@@ -129,35 +130,4 @@ export function takeUnhandledRejections(callback) {
 
 export function forgetUnhandledRejections() {
   if (rejectedPromises.size > 0) rejectedPromises.clear();
-}
-
-const isQuiet = () => !hasJobs() && rejectedPromises.size === 0;
-
-/**
- * Calls `run`, and lets the promise callbacks that it queued finish before its result counts.
- * @type {(run: () => any) => unknown}
- */
-export function failOnUnhandledRejection(run) {
-  for (let index = 0; index < beforeEachRun.length; index++) beforeEachRun[index]();
-  forgetUnhandledRejections();
-  const before = pending;
-  const result = run();
-  if (typeof result?.then !== "function" && pending <= before && isQuiet()) return result;
-  return toPromise(result).then((value) =>
-    pending <= before && isQuiet() && !hasTasks() ? value : checkAfterJobs(value, before),
-  );
-}
-
-/** @type {(value: unknown, pendingBefore: number) => Promise<unknown>} */
-function checkAfterJobs(value, pendingBefore) {
-  return new NativePromise((resolve, reject) => {
-    /** @param {unknown[]} errors */
-    const finish = (errors) => {
-      if (errors.length > 0) return reject(errors[0]);
-      if (pending > pendingBefore)
-        console.warn("the handler returned while promises were pending; is an await missing?");
-      resolve(value);
-    };
-    queueTask(() => takeUnhandledRejections(finish));
-  });
 }

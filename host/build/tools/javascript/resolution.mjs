@@ -91,7 +91,7 @@ function deferUnknownFileType(file) {
 
 const MISSING_EXPORT = /^No matching export in "((.*node_modules\/((?:@[^/]+\/)?[^/]+))\/.*)" for import "([\w$]+)"$/;
 
-/** @type {Map<string, Map<string, string[]>>} By file and name, the refusal of each export that a browser build lacks. */
+/** @type {Map<string, Map<string, string[]>>} By file and name, the refusals of missing exports. */
 const missingExports = new Map();
 
 /** @type {(errorText: string, directory: string) => boolean} Returns whether the error names a new one. */

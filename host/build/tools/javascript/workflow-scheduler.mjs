@@ -5,6 +5,7 @@
 /* global SPRAG_HAS_NATIVE_ASYNC */
 
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
+import { finishWork } from "./pending-work.mjs";
 import { beforeEachRun, forgetUnhandledRejections, promiseHooks, takeUnhandledRejections } from "./rejections.mjs";
 
 const { hasJobs, hasTimers, rejectedPromises } = engine;
@@ -64,6 +65,11 @@ Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
   /** @param {() => void} callback */
   afterJobs(callback) {
     queueTask(() => callWithRejections(callback));
+  },
+
+  /** @param {(errors: unknown[]) => void} callback */
+  afterWork(callback) {
+    finishWork(lastTimer, callback);
   },
 
   clearStep() {

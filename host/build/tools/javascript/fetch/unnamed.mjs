@@ -2,7 +2,8 @@
 
 /** @returns {never} */
 function spragUnnamedFetch() {
-  throw new TypeError("the build adds fetch only if the handler's code refers to it by name");
+  const text = "the build adds fetch only if the handler's code refers to it by name";
+  throw new TypeError(Reflect.get(globalThis, Symbol.for("sprag.runtime")).refuse("eval", text));
 }
 
 globalThis.fetch = spragUnnamedFetch;

@@ -101,7 +101,8 @@ function rewrite(code, inputs, isOwn) {
   // esbuild starts each file's code with a comment that holds its path.
   const pattern =
     /^\/\/ (.+)$|\b(typeof )?spragHidden\.(process|globalProcess)\b|\btypeof spragHidden\.(\w+)(?![\w.[(?])/gm;
-  return withNodeVersion(code).replace(pattern, (text, input, prefix, name, tested, offset, whole) => {
+  const marked = withNodeVersion(code).replace(/(?<=\bnew spragHidden\.)(WebSocket|XMLHttpRequest)(?=\()/g, "new$1");
+  return marked.replace(pattern, (text, input, prefix, name, tested, offset, whole) => {
     if (tested) return `typeof globalThis.${tested}`;
     if (name) {
       const end = offset + text.length;

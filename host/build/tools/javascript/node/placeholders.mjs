@@ -1,5 +1,7 @@
 // Values that replace a package which cannot work in a handler. They can be imported, and fail by name on use.
 
+import { refuseEffect } from "./effects.mjs";
+
 /** Promises, bundlers and serialisers look for these on any value. */
 const PROBED = new Set(["then", "toJSON", "__esModule"]);
 
@@ -18,15 +20,15 @@ const withEveryMember = (base, createMember) =>
 
 /**
  * A function or class that throws, as do all its members.
- * @type {(api: string, reason: string, cause?: unknown) => Function}
+ * @type {(api: string, reason: string, cause?: unknown, packageName?: string) => Function}
  */
-export function placeholder(api, reason, cause) {
+export function placeholder(api, reason, cause, packageName = api.split("/", api[0] === "@" ? 2 : 1).join("/")) {
   function fail() {
     const error = new Error(`${api} is not available in handlers. ${reason}`, cause ? { cause } : {});
-    throw Object.assign(error, { code: "ERR_SPRAG_UNSUPPORTED" });
+    throw refuseEffect(`package:${packageName}`, Object.assign(error, { code: "ERR_SPRAG_UNSUPPORTED" }));
   }
-  const members = withEveryMember(Function.prototype, (name) => placeholder(`${api}.${name}`, reason, cause));
-  return Object.setPrototypeOf(fail, members);
+  const createMember = (/** @type {string} */ name) => placeholder(`${api}.${name}`, reason, cause, packageName);
+  return Object.setPrototypeOf(fail, withEveryMember(Function.prototype, createMember));
 }
 
 /** The methods that set up or close a client. */
@@ -59,7 +61,7 @@ export function placeholderClient(api, reason) {
   for (const name of CHAINED) Reflect.set(Client.prototype, name, chain);
   for (const name of CLOSING) Reflect.set(Client.prototype, name, async () => {});
   const methods = withEveryMember(Object.prototype, (name) => {
-    const fail = placeholder(`${api}.${name}`, reason);
+    const fail = placeholder(`${api}.${name}`, reason, undefined, api.split(".")[0]);
     return SYNCHRONOUS.test(name) ? fail : async () => fail();
   });
   Object.setPrototypeOf(Client.prototype, methods);

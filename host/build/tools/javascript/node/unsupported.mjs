@@ -1,6 +1,9 @@
 // Errors for the APIs that handlers do not have. Each names the API and the alternative.
 
+import { findEffect, refuseEffect } from "./effects.mjs";
+
 const HTTP = "Use fetch or sprag/http.js (they need the http import), or the package's fetch-based client.";
+const SOCKETS = "There are no sockets. Use fetch with the service's HTTP API, or sprag/sql.js for SQL.";
 const THREADS = "A handler has one thread. Do the work in the handler, or publish a message for it.";
 const CIPHERS = "Use createCipheriv with AES in GCM, CBC or CTR mode, or a JavaScript package such as @noble/ciphers.";
 const SIGNATURES =
@@ -9,7 +12,7 @@ const SIGNATURES =
 /** The first matching entry applies. */
 const ALTERNATIVES = /** @type {[RegExp, string][]} */ ([
   [/^node:fs/, "Import the file so that it is bundled, or keep data in sprag/state.js or sprag/sql.js."],
-  [/^node:(net|tls|dgram|dns)|^WebSocket/, "There are no sockets. Use fetch for HTTP and sprag/sql.js for SQL."],
+  [/^node:(net|tls|dgram|dns)|^WebSocket/, SOCKETS],
   [/^node:http|^XMLHttpRequest/, HTTP],
   [/^node:child_process/, "Run the program as a service, and call it with fetch or a message."],
   [/^node:(worker_threads|cluster)|^(Worker|Atomics|SharedArrayBuffer|\w+Channel)$/, THREADS],
@@ -49,12 +52,22 @@ export function unsupportedError(api, type = Error) {
 }
 
 /**
- * Returns a function that throws when it is called or constructed. A class may extend it.
- * @type {(api: string) => (...values: unknown[]) => never}
+ * The error for a call. If the call would do I/O, the host learns of it.
+ * @type {(api: string, values: unknown[], type?: ErrorConstructor) => Error}
  */
-export function unsupported(api) {
-  return function () {
-    throw unsupportedError(api);
+export function refuseCall(api, values, type) {
+  const error = unsupportedError(api, type);
+  const effect = findEffect(api, values);
+  return effect ? refuseEffect(effect, error) : error;
+}
+
+/**
+ * Returns a function that throws when it is called or constructed. A class may extend it.
+ * @type {(api: string, type?: ErrorConstructor) => (...values: unknown[]) => never}
+ */
+export function unsupported(api, type) {
+  return function (...values) {
+    throw refuseCall(api, values, type);
   };
 }
 
@@ -70,7 +83,8 @@ export function complete(name, exports, { functions, constants }) {
     if ((second ?? first) in owner) continue;
     const api = `node:${name}.${path}`;
     const returnsPromise = /^node:(fs|dns).promises\.[a-z]/.test(api);
-    owner[second ?? first] = returnsPromise ? () => Promise.reject(unsupportedError(api)) : unsupported(api);
+    const reject = (/** @type {unknown[]} */ ...values) => Promise.reject(refuseCall(api, values));
+    owner[second ?? first] = returnsPromise ? reject : unsupported(api);
   }
   return exports;
 }

@@ -84,11 +84,14 @@ export function deferFrom(bundle, line, runsAtLoad) {
       if (spragSkipped.length === 0) spragExports = spragReadExports?.();
     }
     async function spragLoad() {
+      const spragHost = globalThis[Symbol.for("sprag.host")];
+      spragHost.isRepeatingTopLevel = true;
       for (const run of spragSkipped) run();
       if (!spragReadExports) await spragContinue(Infinity);
       spragExports = spragReadExports();
       // Promise callbacks that the top-level code has queued must run before the handler does.
       await new Promise((resolve) => setTimeout(resolve, 0));
+      spragHost.isRepeatingTopLevel = false;
       return spragExports;
     }
     const spragDescribe = async () => (spragExports ?? (await spragLoad())).describe();

@@ -14,6 +14,7 @@ export function createFailures(host) {
   const UNSUPPORTED = "ERR_SPRAG_UNSUPPORTED";
   const FRAME = /^ {4}at .*\((.+)\)$/m;
   const OWN_FRAME = /^ {4}at .*\((?!.*node_modules\/)(.+)\)$/m;
+  const PACKAGE_FRAME = /^ {4}at .*node_modules\/((?:@[^/]+\/)?[^/]+)/gm;
   /** @type {Map<string, unknown>} The original error, by variable. */
   const causes = new Map();
   const dependentErrors = new WeakSet();
@@ -30,6 +31,12 @@ export function createFailures(host) {
   function summarize(error, frame = FRAME) {
     const position = frame.exec(error?.stack)?.[1];
     return `${position ?? "top-level code"}: ${String(error).split("\n")[0]}`;
+  }
+
+  /** @type {(cause: any) => string | undefined} The refused effect, or the outermost package that has failed. */
+  function findEffect(cause) {
+    const name = [...String(cause?.stack).matchAll(PACKAGE_FRAME)].at(-1)?.[1];
+    return cause?.spragEffect ?? (name && `package:${name}`);
   }
 
   return {
@@ -58,6 +65,8 @@ export function createFailures(host) {
       const message = `${name.replace(/^import_/, "")} could not be loaded in a handler: ${summarize(cause)}`;
       const error = Object.assign(new Error(message, { cause }), { code: UNSUPPORTED });
       dependentErrors.add(error);
+      const effect = findEffect(cause);
+      if (effect) Reflect.get(globalThis, Symbol.for("sprag.runtime")).refuse(effect, message);
       throw error;
     },
   };

@@ -1,6 +1,6 @@
 // The globals that `typeof` does not see. The bundle refers to them as members of `spragHidden`.
 
-import { MISSING_GLOBALS, unsupportedError } from "../unsupported.mjs";
+import { MISSING_GLOBALS, unsupported, unsupportedError } from "../unsupported.mjs";
 
 const hidden = {};
 Object.defineProperty(globalThis, "spragHidden", { value: hidden });
@@ -25,4 +25,8 @@ for (const name of MISSING_GLOBALS) {
   defineHidden(name, () => {
     throw unsupportedError(name, ReferenceError);
   });
+}
+// Reading one of these may be a test for the feature. The build gives `new` a member of its own.
+for (const name of ["WebSocket", "XMLHttpRequest"]) {
+  defineHidden(`new${name}`, () => unsupported(name, ReferenceError), name);
 }

@@ -1,5 +1,7 @@
-// Makes `setTimeout` and `setInterval` return Node's Timeout objects. No timer keeps a run alive, so `unref` changes
-// only what `hasRef` returns.
+// Makes `setTimeout` and `setInterval` return Node's Timeout objects. No delayed timer keeps a run alive, so `unref`
+// only turns off the warning that it was dropped.
+
+import { setReferenced } from "../../timers.mjs";
 
 /** @type {any} */
 const native = { setTimeout, setInterval, clearTimeout, clearInterval };
@@ -23,11 +25,13 @@ class Timeout {
 
   ref() {
     this.#hasRef = true;
+    setReferenced(this.#id, true);
     return this;
   }
 
   unref() {
     this.#hasRef = false;
+    setReferenced(this.#id, false);
     return this;
   }
 
@@ -38,6 +42,7 @@ class Timeout {
   refresh() {
     this.#stop(this.#id);
     if (!this.#isClosed) this.#id = this.#start();
+    setReferenced(this.#id, this.#hasRef);
     return this;
   }
 

@@ -1,0 +1,1 @@
+../../../../host/build/tools/javascript/node/effects.mjs
