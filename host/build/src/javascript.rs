@@ -2,6 +2,8 @@
 //!
 //! The component is prepared once per world. A build only evaluates the bundle and replaces the memory snapshot.
 
+mod time_zones;
+
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
@@ -65,7 +67,8 @@ impl Componentizer {
     }
 
     pub(crate) fn version(&self) -> String {
-        digest(FILES.iter().flat_map(|(path, text)| [*path, *text]).collect::<String>().as_bytes())
+        let scripts = FILES.iter().flat_map(|(path, text)| [*path, *text]);
+        digest(scripts.chain([time_zones::VERSION]).collect::<String>().as_bytes())
     }
 
     /// The folder of what npm brings.
@@ -94,7 +97,7 @@ impl Componentizer {
                     symlink(target, &link).doing(|| format!("creating {}", link.display()))?;
                 }
             }
-            Ok(())
+            files::write(&folder.join("intl/data/time-zones.json"), &time_zones::to_json())
         })?;
         for directory in FILES.iter().filter_map(|(path, _)| path.strip_suffix("/package-lock.json")) {
             let step = format!("fetching the {directory} polyfills (first build only; npm)");
@@ -124,6 +127,7 @@ impl Componentizer {
         node.arg(
             sdk_use::sources(project).or_else(|| sdk_use::installed_npm_package(&project.folder)).unwrap_or_default(),
         );
+        node.arg(format!("edition={}", project.edition()?));
         node.args(sdk_use::is_current(project).then_some("prelude")).current_dir(scratch.path());
         run(toolbox, &step, &mut node, &mut |progress| match progress {
             Progress::Detail(line) if line.starts_with("warning: ") => report(Progress::Step(line)),
@@ -133,6 +137,10 @@ impl Componentizer {
         let snapshot = files::read_binary(&scratch.path().join("snapshot.wasm"))?;
         let mut component = sprag_runtime::replace_snapshot(&template, &snapshot)
             .map_err(|error| Error::Step { step, output: error.to_string() })?;
+        sprag_runtime::add_source_lines(
+            &mut component,
+            &files::read_binary(&scratch.path().join("source-lines.json"))?,
+        );
         let needs = read(&scratch.path().join("initialization.txt"))?;
         if needs != "nothing" {
             sprag_runtime::mark_initialization(&mut component, needs == "code");

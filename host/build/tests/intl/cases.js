@@ -1,8 +1,9 @@
 // Random uses of Intl and Unicode. A test compares the lines that they give in a handler with those on Node.
 
-const ZONES = `UTC Europe/Berlin europe/london America/New_York US/Pacific Asia/Kolkata Asia/Kathmandu Asia/Tehran EST
-  Australia/Lord_Howe Africa/Casablanca Europe/Dublin America/Sao_Paulo Pacific/Apia Asia/Gaza Etc/GMT+3 Europe/Kyiv
-  America/Indiana/Knox America/Nuuk +05:30 Mars/Olympus`.split(/\s+/);
+/** Handlers have the host's rules, so these are zones whose rules are the same in Node's release of the database. */
+const ZONES = `UTC Europe/Berlin europe/london America/New_York US/Pacific Asia/Kolkata Asia/Kathmandu Asia/Tokyo
+  Australia/Lord_Howe Pacific/Auckland Pacific/Apia Etc/GMT+3 Europe/Kyiv America/Indiana/Knox +05:30
+  Mars/Olympus`.split(/\s+/);
 const CURRENCIES = "EUR USD JPY CHF GBP KWD INR SEK BRL CLF XXX btc".split(" ");
 const AMOUNTS = [0, -0, 1, -1, 2, 5, 21, 0.5, 1.005, 2.5, -0.001, 1000, 999999, 1e6, 1e21, 1e-7, NaN, -Infinity];
 const EXACT_AMOUNTS = ["12345678901234567890.125", "-0.10", " 1e3 ", "0x10", "", "abc", 2n ** 70n];
@@ -39,6 +40,8 @@ export function results(locales, count, seed) {
     const value = Math.floor((first - 1970 + random() * years) * 31556952000);
     return value - (value % pick([1, 3600000]));
   };
+  // The releases of the database agree on every zone in these years.
+  const settledTime = () => Date.UTC(2010, 0) + Math.floor(random() * 12 * 31556952000);
   const amount = () => pick([pick(AMOUNTS), pick(EXACT_AMOUNTS), Math.floor(random() * 10 ** pick([3, 7, 12])) / 1000]);
   // Arabic plural forms differ from Node's for numbers that a float cannot hold exactly.
   const countable = (value) => (Math.abs(Number(value)) > 2 ** 53 && Number.isFinite(Number(value)) ? 3 : value);
@@ -91,7 +94,7 @@ export function results(locales, count, seed) {
       () => [{ ...clock(), dayPeriod: pick(widths), ...some(0.7, { hour: numeric, minute: numeric }) }, time()],
       formatDate,
     ],
-    zones: [() => [{ timeZone: pick(allZones), timeStyle: pick(["full", "long"]) }, time()], formatDate],
+    zones: [() => [{ timeZone: pick(allZones), timeStyle: pick(["full", "long"]) }, settledTime()], formatDate],
     dateMethods: [
       () => [pick([fields(), undefined]), new Date(time())],
       (locale, options, date) => [

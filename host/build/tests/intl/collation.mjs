@@ -12,25 +12,34 @@ const DIFFICULT = [
   ...["aa", "Aa", "ch", "c'h", "dž", "ss", "e\u0301", "a\u030a"],
 ];
 
+const NAMES = `สมชาย เกษม กมล แก้ว แกว อรุณ ไพโรจน์ น้ำ ສົມ ເກດ अमित अंकित अकित प्रिया कृष्ण क़मर कमल முருகன் கோபால் রহিম Արամ ნინო
+  አበበ שָׂרָה שרה مُحَمَّد محمد پرویز Ọláyẹ́mí សុខា မောင် ඉෂාන් ರಾಮ రాము ᏣᎳᎩ ᐃᓄᒃ Ｂｏｂ ｻﾄｳ`.split(/\s+/);
+
 /** @type {(table: { weights: Record<string, number[]> }) => string[]} */
-function wordsFor({ weights }) {
+function wordsFor({ weights, singles }) {
   const spellings = Object.keys(weights).flatMap((unit) => [unit, unit.normalize("NFKC"), unit.toUpperCase()]);
   const pairs = DIFFICULT.flatMap((first) => DIFFICULT.map((second) => first + second));
-  return [...new Set([...spellings, ...pairs])];
+  return [...new Set([...spellings, ...singles, ...pairs, ...NAMES])];
 }
 
 for (const locale of process.argv.slice(2)) {
   const table = readCollation(locale);
-  assert.ok(table.weights, `the sort order of ${locale} is refused`);
+  assert.ok(table.isExact, `the sort order of ${locale} is approximate`);
   const all = wordsFor(table);
   for (const options of [
     ...["base", "accent", "case", "variant"].map((sensitivity) => ({ sensitivity, numeric: false })),
     { sensitivity: "variant", numeric: true },
   ]) {
     const expected = new Intl.Collator(locale, options).compare;
-    // NaN stands for a character that the handler would refuse.
-    const actual = createComparer(table, options.numeric, options.sensitivity, () => NaN);
-    const words = all.filter((word) => !Number.isNaN(actual(word, `${word}a`))).sort(expected);
+    const unknown = new Set();
+    let current;
+    const actual = createComparer(table, options.numeric, options.sensitivity, () => unknown.add(current));
+    for (current of all) actual(current, `${current}a`);
+    const words = all.filter((word) => !unknown.has(word)).sort(expected);
+    assert.deepEqual(
+      NAMES.filter((name) => unknown.has(name)),
+      [],
+    );
     assert.ok(words.length > 0.95 * all.length, `${locale}: only ${words.length} of ${all.length} words are supported`);
     // Two orders are equal if they agree on all neighbours.
     const wrong = words.slice(1).flatMap((word, index) => {

@@ -1,7 +1,8 @@
 // Adds Intl and the Unicode features that the engine lacks, to handlers whose code uses them.
 //
 // The engine has no ICU. The modules in data/ read tables from the ICU of the Node that runs the build, and the modules
-// in runtime/ interpret them inside the handler. The results therefore equal those of the handler's unit tests.
+// in runtime/ interpret them inside the handler. The results therefore equal those of the handler's unit tests, except
+// that time zone rules are the host's.
 
 import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { basename, dirname, join } from "node:path";

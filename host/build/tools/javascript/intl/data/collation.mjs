@@ -3,22 +3,17 @@
 import { createComparer } from "../runtime/sort-keys.mjs";
 import { combinations } from "./table.mjs";
 
-/** Latin, Greek, Cyrillic, Hebrew, Arabic, Chinese, Japanese and Korean letters, punctuation, symbols and emoji. */
+/** The scripts of the Basic Multilingual Plane, and emoji. Rare ideographs, ligatures and variants are left out. */
 const RANGES = [
-  [0, 0x2ff],
-  [0x370, 0x482],
-  [0x48a, 0x52f],
-  [0x5d0, 0x5ea],
-  [0x621, 0x64a],
-  [0x1100, 0x11ff],
-  [0x1e00, 0x20cf],
-  [0x2100, 0x2bff],
-  [0x3000, 0x3011],
-  [0x3041, 0x3096],
-  [0x30a1, 0x30fc],
+  [0, 0x1dd2],
+  [0x1e00, 0x2e7f],
+  [0x3000, 0x30fe],
+  [0x3105, 0x312f],
   [0x4e00, 0x9fff],
+  [0xa000, 0xa721],
+  [0xa770, 0xabff],
   [0xfb00, 0xfb06],
-  [0xfe0e, 0xfe0f],
+  [0xfe00, 0xfe0f],
   [0xfeff, 0xfeff],
   [0x1f1e6, 0x1f1ff],
   [0x1f300, 0x1faff],
@@ -27,6 +22,8 @@ const LOWER = [..."abcdefghijklmnopqrstuvwxyz"];
 const LETTERS = [...LOWER, "ž"].flatMap((letter) => [letter, letter.toUpperCase()]);
 /** Parts of letters in some languages: "l·" in Catalan, "oʻ" in Uzbek and "'y" in Hausa. */
 const LETTER_MARKS = [..."·'‘’ʻʼ"];
+/** The Thai and the Lao vowel "am", typed as two characters. */
+const SPLIT_VOWELS = ["\u0e4d\u0e32", "\u0ecd\u0eb2"];
 /** Sorts after every other character. */
 const LAST = "\uffff";
 /** The distance between the weights of single letters, which leaves room for ligatures. */
@@ -121,6 +118,30 @@ function readCases(letters, expansions, byCase) {
 /** @type {(key: string) => number[]} */
 const primaryWeights = (key) => key.split("").map((character) => character.charCodeAt(0));
 
+/**
+ * Ranks the characters that count only as accents, such as Thai tone marks, from 1. A mark that only distinguishes
+ * variants, as vowel signs do in Arabic locales, has a negative rank.
+ * @type {(characters: string[], base: Compare, accent: Compare, variant: Compare) => Record<string, number>}
+ */
+function readMarks(characters, base, accent, variant) {
+  const marks = characters
+    .filter((character) => base(character, "") === 0 && variant(character, "") !== 0)
+    .sort(variant);
+  /** @type {Record<string, number>} */
+  const ranks = {};
+  for (const [index, mark] of marks.entries()) {
+    if (accent(mark, "") === 0) ranks[mark] = index - marks.length;
+    else ranks[mark] = index > 0 && accent(marks[index - 1], mark) === 0 ? ranks[marks[index - 1]] : index + 1;
+  }
+  return ranks;
+}
+
+/** @type {(characters: string[]) => string} Each script has its ten digits in a row. */
+const readZeros = (characters) =>
+  [...characters.filter((character) => /\p{Nd}/u.test(character)).filter((_, index) => index % 10 === 0), "０"].join(
+    "",
+  );
+
 /** @type {(locale: string) => object} */
 export function readCollation(locale) {
   const [base, accent, byCase, variant] = /** @type {const} */ (["base", "accent", "case", "variant"]).map(
@@ -129,7 +150,10 @@ export function readCollation(locale) {
   const characters = RANGES.flatMap(([first, last]) =>
     Array.from({ length: last - first + 1 }, (_, index) => String.fromCodePoint(first + index)),
   ).filter((character) => /\P{Cn}/u.test(character) && character === character.normalize());
-  const contractions = findContractions(characters, variant);
+  const sequences = [...findContractions(characters, variant), ...SPLIT_VOWELS];
+  // A capital such as "J̌" has no character of its own, but must have the accent weight of its small letter.
+  const capitals = [...characters, ...sequences].map((unit) => unit.toUpperCase().normalize());
+  const contractions = [...new Set([...sequences, ...capitals.filter((unit) => /^\P{M}+\p{M}+$/u.test(unit))])];
   // Japanese sorts the long vowel mark as the vowel before it, which the tables cannot express.
   const excluded = base("アー", "アア") === 0 ? "ー" : "";
   const units = [...characters, ...contractions]
@@ -185,14 +209,16 @@ export function readCollation(locale) {
     weights,
     singles,
     laterAccents,
+    marks: readMarks(characters, base, accent, variant),
+    zeros: readZeros(characters),
     cases: readCases(letters, expansions, byCase),
     contractions: contractions.filter((unit) => weights[unit]).sort((a, b) => b.length - a.length),
   };
   const resolved = new Intl.Collator(locale).resolvedOptions();
   // The tables cannot express longer contractions (Hungarian) or accents that count from the end (Canadian French).
-  const compare = createComparer(table, false, "variant", () => NaN);
+  const compare = createComparer(table, false, "variant", () => {});
   const triples = combinations({ a: LOWER, b: LOWER, c: LOWER }).map(({ a, b, c }) => a + b + c);
   const words = [...triples, "côte", "coté", "a b", "a-c"].sort(variant);
   const isExact = words.slice(1).every((word, index) => compare(words[index], word) === variant(words[index], word));
-  return isExact ? { locale: resolved.locale, resolved, ...table } : { locale };
+  return { locale: resolved.locale, resolved, isExact, ...table };
 }

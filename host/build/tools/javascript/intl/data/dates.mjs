@@ -50,7 +50,7 @@ export function readDates(locale, requestedCalendar) {
   const create = (options) =>
     new Intl.DateTimeFormat(locale, { timeZone: "UTC", calendar: requestedCalendar, ...options });
   const { locale: resolvedLocale, calendar, numberingSystem } = create({}).resolvedOptions();
-  if (!keys.CALENDARS.includes(calendar)) return { calendar };
+  if (!keys.CALENDARS.includes(calendar)) return { ...readDates(locale, "gregory"), localCalendar: calendar };
   const digits = digitsOf(numberingSystem);
   const [fields, patterns, settings] = [createTable(), createTable(), createTable()];
   const longUtc = readField(create({ timeZoneName: "long" }), EXAMPLE, "timeZoneName");

@@ -21,14 +21,13 @@ export function readLocale(tag) {
 }
 
 /**
- * The two-letter languages and regions that have been replaced, such as "iw" by "he".
- * @type {() => string[]}
+ * The replacements of two-letter languages and regions, such as "he" for "iw".
+ * @type {() => Record<string, string | undefined>}
  */
 export function readAliases() {
-  /** @type {(tag: string) => boolean} */
-  const isReplaced = (tag) => Intl.getCanonicalLocales(tag)[0] !== tag;
-  const languages = letterPairs().map((pair) => pair.toLowerCase());
-  return [...languages.filter(isReplaced), ...letterPairs().filter((region) => isReplaced(`en-${region}`))];
+  const languages = letterPairs().map((pair) => [pair.toLowerCase(), new Intl.Locale(pair).language]);
+  const regions = letterPairs().map((pair) => [pair, new Intl.Locale(`en-${pair}`).region]);
+  return Object.fromEntries([...languages, ...regions].filter(([code, replacement]) => code !== replacement));
 }
 
 /** @type {() => object} */

@@ -1,13 +1,12 @@
-// Reads the time zone database from Node, which has no API that lists transitions, by searching for them.
+// Combines the host's time zone rules with the zone names of Node's ICU, whose own rules may be older or newer.
 
 import { createRequire } from "node:module";
 
-import { LAST_YEAR } from "../runtime/keys.mjs";
 import { createTable } from "./table.mjs";
 
+const require = createRequire(import.meta.url);
+
 const DAY = 86400;
-/** Shorter than the shortest period between two transitions, which is one hour less than a week. */
-const STEP = 6 * DAY;
 /** ICU accepts these in addition to the IANA names. */
 const JAVA_NAMES =
   "ACT AET AGT ART AST BET BST CAT CNT CST CTT EAT ECT IET IST JST MIT NET NST PLT PNT PRT PST SST VST";
@@ -52,41 +51,46 @@ function parseOffset(text) {
   return (text.includes("+") ? 1 : -1) * (hours * 3600 + minutes * 60 + seconds);
 }
 
+/** @typedef {[start: number, offset: number]} Period In seconds. */
+/** @typedef {{ start: number, offset: number, name?: string }} NamedPeriod */
+
+/**
+ * Splits the periods where the name changes. A period has no name if Node has another offset in it, because its name
+ * would stand for that offset.
+ * @type {(zone: string, periods: Period[]) => NamedPeriod[]}
+ */
+function addNames(zone, periods) {
+  const readOffset = nameReader(zone, "longOffset");
+  const readName = nameReader(zone, "long");
+  return periods.flatMap(([start, offset], index) => {
+    // Names start in 1970, except that British Summer Time became standard time in 1968.
+    const end = Math.min(periods[index + 1]?.[0] ?? Infinity, startOf(2038));
+    const starts = [start, ...findChanges(readName, Math.max(start, startOf(1968)), end - 1, 60 * DAY)];
+    if (starts.some((time) => parseOffset(readOffset(time)) !== offset)) return [{ start, offset }];
+    return starts.map((time) => ({ start: time, offset, name: readName(time) }));
+  });
+}
+
 /**
  * A state is an offset with a name. Each character of `path` selects a step: the seconds until the next transition,
- * and the state after it. `examples` has one time for each state.
- * @type {(zone: string) => { offsets: number[], examples: number[], steps: number[][], path: string }}
+ * and the state after it. `examples` has one time for each state that has a name.
+ * @type {(zone: string, periods: Period[]) =>
+ *   { name: string, offsets: number[], examples: (number | null)[], steps: number[][], path: string }}
  */
-function readZone(zone) {
-  const [offset, name] = [nameReader(zone, "longOffset"), nameReader(zone, "long")];
-  // No zone returned to an earlier offset before 1916. Names start in 1970, except that British Summer Time
-  // became standard time in 1968.
-  const times = [
-    ...findChanges(offset, startOf(1800), startOf(1915), 365 * DAY),
-    ...findChanges(offset, startOf(1915), startOf(2038), STEP),
-  ];
-  if (times.some((time) => time > startOf(2036)))
-    times.push(...findChanges(offset, startOf(2038), startOf(LAST_YEAR + 1), STEP));
-  // A name can change without the offset, also days after a transition, so each period is searched on its own.
-  const bounds = [
-    startOf(1968),
-    ...times.filter((time) => time > startOf(1968) && time < startOf(2038)),
-    startOf(2038),
-  ];
-  const renamings = bounds.slice(1).flatMap((end, index) => findChanges(name, bounds[index], end - 1, 60 * DAY));
-  const [states, steps] = [createTable(), createTable()];
-  /** @type {number[]} */
+function encodeZone(zone, periods) {
+  /** @type {NamedPeriod[]} */
+  const named = canonicalize(zone) ? addNames(zone, periods) : periods.map(([start, offset]) => ({ start, offset }));
+  const states = createTable();
+  const steps = createTable();
+  /** @type {(number | null)[]} */
   const examples = [];
-  let previous = 0;
-  const starts = [startOf(1800), ...new Set([...times, ...renamings].sort((a, b) => a - b))];
-  const path = starts.map((time) => {
-    const state = states.add([parseOffset(offset(time)), name(time)]);
-    examples[state] = time;
-    const step = steps.add([time - previous, state]);
-    previous = time;
-    return String.fromCharCode(step + 35);
+  const path = named.map(({ start, offset, name }, index) => {
+    const state = states.add([offset, name]);
+    examples[state] = name === undefined ? null : start;
+    return String.fromCharCode(steps.add([start - (named[index - 1]?.start ?? 0), state]) + 35);
   });
-  return { offsets: states.values.map(([seconds]) => seconds), examples, steps: steps.values, path: path.join("") };
+  const offsets = states.values.map(([seconds]) => seconds);
+  return { name: zone, offsets, examples, steps: steps.values, path: path.join("") };
 }
 
 /** @type {(timeZone: string) => string | undefined} */
@@ -99,25 +103,37 @@ function canonicalize(timeZone) {
   }
 }
 
-/** @type {(all: boolean) => { names: Record<string, string>, zones: Record<string, any>, acceptsOffsets: boolean }} */
+/**
+ * `names` has an index into `zones` for each name in lower case.
+ * @type {(all: boolean) => { names: Record<string, number>, zones: object[], acceptsOffsets: boolean }}
+ */
 export function readZones(all) {
-  const known = Object.values(createRequire(import.meta.url)("cldr-bcp47/bcp47/timezone.json").keyword.u.tz);
+  /** @type {{ zones: Record<string, number>, rules: Period[][] }} The host writes this file (time_zones.rs). */
+  const host = require("./time-zones.json");
+  const known = Object.values(require("cldr-bcp47/bcp47/timezone.json").keyword.u.tz);
   const aliases = known.flatMap((zone) => zone._alias?.split(" ") ?? []);
-  const candidates = all ? [...Intl.supportedValuesOf("timeZone"), ...aliases, ...JAVA_NAMES.split(" ")] : ["UTC"];
-  const names = Object.fromEntries(
-    candidates.map((name) => [name.toLowerCase(), canonicalize(name)]).filter(([, canonical]) => canonical),
-  );
-  const zones = Object.fromEntries([...new Set(Object.values(names))].map((zone) => [zone, readZone(zone)]));
+  const candidates = all ? new Set([...Object.keys(host.zones), ...aliases, ...JAVA_NAMES.split(" ")]) : ["UTC"];
+  const distinct = createTable();
+  /** @type {Record<string, number>} */
+  const names = {};
+  for (const name of candidates) {
+    const canonical = canonicalize(name) ?? name;
+    const rules = host.zones[name] ?? host.zones[canonical];
+    if (rules !== undefined) names[name.toLowerCase()] = distinct.add([canonical, rules]);
+  }
+  const zones = distinct.values.map(([name, rules]) => encodeZone(name, host.rules[rules]));
   return { names, zones, acceptsOffsets: canonicalize("+01:00") !== undefined };
 }
 
 /**
  * For each state of each zone, an index into `names`: the short and the long name, empty where it is only the offset.
- * @type {(locale: string, zones: Record<string, { examples: number[] }>) => object}
+ * @type {(locale: string, zones: { name: string, examples: (number | null)[] }[]) => object}
  */
 export function readZoneNames(locale, zones) {
   const names = createTable();
-  const states = Object.entries(zones).map(([timeZone, { examples }]) => {
+  const states = zones.map(({ name: timeZone, examples }) => {
+    // Node may not know this zone.
+    if (examples.every((time) => time === null)) return examples.map(() => names.add(["", ""]));
     const [short, long, shortOffset, longOffset] = /** @type {const} */ ([
       "short",
       "long",
@@ -125,7 +141,9 @@ export function readZoneNames(locale, zones) {
       "longOffset",
     ]).map((timeZoneName) => {
       const formatter = new Intl.DateTimeFormat(locale, { timeZone, timeZoneName });
-      return examples.map((time) => formatter.formatToParts(time * 1000).find((p) => p.type === "timeZoneName")?.value);
+      return examples.map((time) =>
+        time === null ? "" : formatter.formatToParts(time * 1000).find((p) => p.type === "timeZoneName")?.value,
+      );
     });
     return examples.map((_, i) =>
       names.add([short[i] === shortOffset[i] ? "" : short[i], long[i] === longOffset[i] ? "" : long[i]]),

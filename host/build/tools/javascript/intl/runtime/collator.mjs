@@ -7,17 +7,12 @@ import { define } from "./define.mjs";
 import { install } from "./intl.mjs";
 import "./normalize.mjs";
 import { choice, tableFor, toOptions } from "./options.mjs";
-import { refuse } from "./refuse.mjs";
+import { refuse, warn } from "./refuse.mjs";
 import { createComparer } from "./sort-keys.mjs";
 
 const API = "Intl.Collator and localeCompare";
-const ALTERNATIVE = "compare with < and >, or sort in SQL";
 
-/** @type {(character: string) => never} */
-function refuseCharacter(character) {
-  const code = character.codePointAt(0)?.toString(16).toUpperCase().padStart(4, "0");
-  refuse(`${API}: the character U+${code} is not supported`, ALTERNATIVE);
-}
+const warnAboutCharacter = () => warn(`${API} have no order for a rare character, so it sorts last, by code point`);
 
 /** Comparers keep sort keys, so calls of localeCompare share them. */
 const comparers = new Map();
@@ -29,13 +24,16 @@ class Collator {
   /** @param {unknown} [locales] @param {unknown} [given] */
   constructor(locales, given) {
     const table = tableFor(API, tables, locales);
-    const { locale, resolved, weights } = table;
-    if (!weights) refuse(`${API}: the sort order of ${locale} is not supported`, ALTERNATIVE);
+    const { locale, resolved, isExact } = table;
+    if (!isExact) warn(`${API} only approximate the sort order of ${locale}`);
     const options = toOptions(given);
     for (const name of ["usage", "collation", "caseFirst", "ignorePunctuation"]) {
-      if (options[name] !== undefined && String(options[name]) !== String(resolved[name])) {
-        refuse(`${API}: the option ${name}: ${options[name]} is not supported`, "use sensitivity and numeric only");
-      }
+      const value = String(options[name] ?? resolved[name]);
+      if (value === String(resolved[name])) continue;
+      const problem = `${API}: the option ${name}: ${value} is not supported`;
+      // A call that works in the default locale must not fail in another.
+      if (value === String(tables.get("en-us").resolved[name])) warn(`${problem} in ${locale}, so it is ignored`);
+      else refuse(problem, "use sensitivity and numeric only");
     }
     const sensitivity = choice(
       "Intl.Collator",
@@ -47,7 +45,7 @@ class Collator {
     const numeric = Boolean(options.numeric ?? resolved.numeric);
     this.#options = { ...resolved, locale, sensitivity, numeric };
     const key = `${locale} ${sensitivity} ${numeric}`;
-    if (!comparers.has(key)) comparers.set(key, createComparer(table, numeric, sensitivity, refuseCharacter));
+    if (!comparers.has(key)) comparers.set(key, createComparer(table, numeric, sensitivity, warnAboutCharacter));
     const compare = comparers.get(key);
     this.#compare = (/** @type {unknown} */ a, /** @type {unknown} */ b) => compare(`${a}`, `${b}`);
   }

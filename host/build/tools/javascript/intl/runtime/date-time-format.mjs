@@ -11,16 +11,16 @@ import { define } from "./define.mjs";
 import { install } from "./intl.mjs";
 import * as keys from "./keys.mjs";
 import {
+  checkNumberingSystem,
   choice,
   integer,
   joinParts,
   localizeDigits,
-  requireDefault,
   tableFor,
   toOptions,
   withoutUndefined,
 } from "./options.mjs";
-import { refuse } from "./refuse.mjs";
+import { refuse, warn } from "./refuse.mjs";
 import { CYCLE, findZone, stateAt } from "./time-zones.mjs";
 
 const API = "Intl.DateTimeFormat";
@@ -74,25 +74,23 @@ function readFields(options, required, defaults) {
 }
 
 /**
- * Returns the pattern, and the codes of the options that it resolves to.
- * @type {(table: any, fields: any) => [string, string]}
+ * Returns the pattern and the codes of the options that it resolves to, if the table has a pattern for these fields.
+ * @type {(table: any, fields: any) => [string, string] | undefined}
  */
 function findPattern(table, fields) {
-  /** @type {(name: string, key: number) => [string, string]} */
+  /** @type {(name: string, key: number) => [string, string] | undefined} */
   const find = (name, key) => {
     const entry = table.patterns[table[name].charCodeAt(key) - 35] ?? " ";
     const space = entry.indexOf(" ");
-    if (space + 1 === entry.length)
-      refuse(`${API}: the options ${JSON.stringify(fields)} are not supported`, "use fewer fields in one call");
-    return [entry.slice(space + 1), entry.slice(0, space)];
+    return space + 1 === entry.length ? undefined : [entry.slice(space + 1), entry.slice(0, space)];
   };
   if (fields.dateStyle || fields.timeStyle) return find("styles", keys.styleKey(fields));
   if (!hasTime(fields) && !fields.timeZoneName) return find("dates", keys.dateKey(fields));
   const time = { ...fields, fractionalSecondDigits: fields.fractionalSecondDigits && 3 };
   if (!(fields.era || fields.year || fields.month || fields.day)) return find("times", keys.timeKey(time));
-  const [datePattern, dateOptions] = find("datesWithTime", keys.dateKey(fields));
-  const [timePattern, timeOptions] = find("times", keys.timeKey({ ...time, weekday: undefined }));
-  return [datePattern.replace(keys.TIME_PLACEHOLDER, timePattern), dateOptions + timeOptions];
+  const date = find("datesWithTime", keys.dateKey(fields));
+  const clock = find("times", keys.timeKey({ ...time, weekday: undefined }));
+  return date && clock && [date[0].replace(keys.TIME_PLACEHOLDER, clock[0]), date[1] + clock[1]];
 }
 
 /** @type {(table: any, style: string, offset: number) => string} */
@@ -116,11 +114,14 @@ class Formatter {
     const options = toOptions(given);
     const isIso = options.calendar === "iso8601" && isoTables.size > 0;
     const table = (this.table = tableFor(API, isIso ? isoTables : tables, locales));
-    if (!keys.CALENDARS.includes(table.calendar)) {
-      refuse(`${API}: the ${table.calendar} calendar is not supported`, 'use a locale with "-u-ca-gregory"');
+    if (options.calendar !== undefined && !keys.CALENDARS.includes(String(options.calendar))) {
+      refuse(`${API}: the ${options.calendar} calendar is not supported`, 'use the calendar "gregory"');
     }
-    requireDefault(API, options, "calendar", "ca", table);
-    requireDefault(API, options, "numberingSystem", "nu", table);
+    const calendar = String(options.calendar ?? table.localCalendar ?? table.calendar);
+    if (calendar !== table.calendar) {
+      warn(`${API} uses the ${table.calendar} calendar for ${table.locale}, not ${calendar}`);
+    }
+    checkNumberingSystem(API, options, table);
     this.locales = locales;
     this.zone = findZone(options.timeZone === undefined ? "UTC" : String(options.timeZone));
     const hourCycle = choice(API, options, "hourCycle", keys.HOUR_CYCLES, table.hourCycles.undefined);
@@ -131,7 +132,15 @@ class Formatter {
     if (table.needsHourOption && this.fields.hour && options.hour === undefined) {
       this.fields.hourCycle = this.fields.hourCycle < "h2" ? "h12" : "h23";
     }
-    [this.pattern, this.settings] = findPattern(table, this.fields);
+    const pattern = findPattern(table, this.fields);
+    if (pattern) {
+      [this.pattern, this.settings] = pattern;
+      return;
+    }
+    const problem = `${API}: the options ${JSON.stringify(this.fields)} are not supported`;
+    if (locales === undefined) refuse(problem, "use fewer fields in one call");
+    Object.assign(this, new Formatter(undefined, given, required, defaults));
+    warn(`${problem} in ${table.locale}, so it uses en-US`);
   }
 
   /** @type {(style: string, state: number, year: number) => string} */

@@ -2,11 +2,17 @@
 import tables from "sprag-data:display-names";
 
 import { install } from "./intl.mjs";
-import { choice, tableFor, toOptions } from "./options.mjs";
-import { refuse } from "./refuse.mjs";
+import { canonicalCase, choice, tableFor, toOptions } from "./options.mjs";
+import { refuse, warn } from "./refuse.mjs";
 
 const API = "Intl.DisplayNames";
 const TYPES = ["region", "language", "currency", "script", "calendar", "dateTimeField"];
+/** @type {Record<string, RegExp>} */
+const CODES = {
+  region: /^([a-z]{2}|\d{3})$/i,
+  language: /^([a-z]{2,3}|[a-z]{5,8})(-[a-z\d]{2,8})*$/i,
+  currency: /^[a-z]{3}$/i,
+};
 
 class DisplayNames {
   #options;
@@ -31,9 +37,10 @@ class DisplayNames {
   /** @param {string} code */
   of(code) {
     const { type, fallback } = this.#options;
-    const key = type === "currency" ? String(code).toUpperCase() : code;
+    if (!CODES[type].test(code)) throw new RangeError("invalid_argument");
+    const key = type === "language" ? canonicalCase(String(code)) : String(code).toUpperCase();
     if (!Object.hasOwn(this.#names, key)) {
-      refuse(`${API}: the ${type} code ${code} is not supported`, 'use a code such as "DE", "de" or "EUR"');
+      warn(`${API} has no name for the ${type} ${key}; it has those of codes such as "DE", "de" and "EUR"`);
     }
     return this.#names[key] || (fallback === "code" ? key : undefined);
   }

@@ -25,11 +25,8 @@ for (const name of MEMBERS.split(" ")) {
 /** @type {(name: string, type: any, tables?: Map<string, unknown>) => void} */
 export function install(name, type, tables) {
   const api = `Intl.${name}`;
-  // The bundler renames classes whose names collide.
-  Object.defineProperty(type, "name", { value: name });
   Object.defineProperty(type.prototype, Symbol.toStringTag, { value: api, configurable: true });
-  if (tables)
-    define(type, { supportedLocalesOf: (/** @type {unknown} */ tags) => supportedLocales(api, tables, tags) });
+  if (tables) define(type, { supportedLocalesOf: (/** @type {unknown} */ tags) => supportedLocales(tables, tags) });
   const constructor = CALLABLE_WITHOUT_NEW.includes(name)
     ? new Proxy(type, { apply: (_, __, parameters) => new type(...parameters) })
     : type;

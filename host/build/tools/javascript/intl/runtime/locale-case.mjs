@@ -3,7 +3,7 @@
 import { define } from "./define.mjs";
 import "./lower-case.mjs";
 import { localeList } from "./options.mjs";
-import { refuse } from "./refuse.mjs";
+import { warn } from "./refuse.mjs";
 
 /** For each language without an implementation, the characters that its rules change. */
 const UPPER_RULES = { el: /[\u0300-\u03ff\u1f00-\u1fff]/, lt: /\u0307/, hy: /\u0587/ };
@@ -13,7 +13,7 @@ const LOWER_RULES = { lt: /[ÌÍĨ]|[\u0300-\u036f]/ };
 function isTurkic(method, text, locales, rules) {
   const language = localeList(locales)[0]?.split("-")[0].toLowerCase();
   if (rules[language]?.test(text)) {
-    refuse(`${method} does not support this text in the language ${language}`, `use ${method.replace("Locale", "")}`);
+    warn(`${method} lacks the special rules of the language ${language}, so it uses the general ones`);
   }
   return language === "tr" || language === "az";
 }

@@ -1,4 +1,4 @@
-// Intl.Locale and Intl.getCanonicalLocales. Plain tags are parsed; everything else is known only for included locales.
+// Intl.Locale and Intl.getCanonicalLocales. Any tag is parsed, but only included locales have further data.
 
 // @ts-expect-error: the build generates this module.
 import tables, { aliases } from "sprag-data:locales";
@@ -6,17 +6,50 @@ import tables, { aliases } from "sprag-data:locales";
 import { define } from "./define.mjs";
 import { install } from "./intl.mjs";
 import { canonicalCase, localeList, tableFor } from "./options.mjs";
-import { refuse } from "./refuse.mjs";
+import { refuse, warn } from "./refuse.mjs";
 
 const API = "Intl.Locale";
-const SUBTAGS = ["baseName", "language", "script", "region"];
+/** The properties that repeat a keyword of the tag's Unicode extension. */
+const KEYWORDS = {
+  calendar: "ca",
+  caseFirst: "kf",
+  collation: "co",
+  firstDayOfWeek: "fw",
+  hourCycle: "hc",
+  numberingSystem: "nu",
+  numeric: "kn",
+};
+const PARTS = /^([a-z]+)(?:-([A-Z][a-z]{3}))?(?:-([A-Z]{2}|\d{3})\b)?((?:-\w{4,})*)(.*)$/;
 
-/** @type {(given: string) => any} */
+/** @type {(given: string) => { tag: string, properties: Record<string, unknown> }} */
 function parse(given) {
-  const tag = canonicalCase(given);
-  const [, language, script, region] = /^([a-z]{2})(?:-([A-Z][a-z]{3}))?(?:-([A-Z]{2}))?$/.exec(tag) ?? [];
-  if (!language || aliases.includes(language) || aliases.includes(region)) return tableFor(API, tables, tag);
-  return { tag, properties: { baseName: tag, language, script, region } };
+  const included = tables.get(given.toLowerCase());
+  if (included) return included;
+  const [, givenLanguage, script, givenRegion, variants, extensions] = PARTS.exec(canonicalCase(given)) ?? [];
+  const language = Object.hasOwn(aliases, givenLanguage) ? aliases[givenLanguage] : givenLanguage;
+  const region = aliases[givenRegion] ?? givenRegion;
+  const baseName = [language, script, region].filter(Boolean).join("-") + variants;
+  /** @type {Record<string, unknown>} */
+  const properties = { baseName, language, script, region, variants: variants.slice(1) || undefined };
+  const keywords = /-u((?:-\w{2,})+)/.exec(extensions.split("-x-")[0])?.[1] ?? "";
+  for (const [name, key] of Object.entries(KEYWORDS)) {
+    properties[name] = new RegExp(`-${key}\\b((?:-\\w{3,})*)`).exec(keywords)?.[1].slice(1);
+  }
+  properties.numeric = properties.numeric === "" || properties.numeric === "true";
+  return { tag: baseName + extensions, properties };
+}
+
+/**
+ * ECMA-402 keeps a tag whose likely subtags are unknown.
+ * @type {(tag: string, form: "maximized" | "minimized") => string}
+ */
+function withLikelySubtags(tag, form) {
+  const included = tables.get(tag.toLowerCase());
+  if (included) return included[form];
+  warn(
+    `${API}: ${tag} is not ${form}, because this handler does not include it. Add it to sprag.locales in package.json`,
+  );
+  return tag;
 }
 
 class Locale {
@@ -38,11 +71,11 @@ class Locale {
   }
 
   maximize() {
-    return new Locale(tableFor(API, tables, this).maximized);
+    return new Locale(withLikelySubtags(this.#parsed.tag, "maximized"));
   }
 
   minimize() {
-    return new Locale(tableFor(API, tables, this).minimized);
+    return new Locale(withLikelySubtags(this.#parsed.tag, "minimized"));
   }
 
   static {
@@ -52,7 +85,7 @@ class Locale {
       Object.defineProperty(this.prototype, name, {
         configurable: true,
         get() {
-          const source = SUBTAGS.includes(name) ? this.#parsed : tableFor(API, tables, this);
+          const source = name in this.#parsed.properties ? this.#parsed : tableFor(API, tables, this);
           return structuredClone(source.properties[name] ?? undefined);
         },
       });

@@ -6,7 +6,7 @@ import tables from "sprag-data:numbers";
 import { readDigitOptions, round, toDecimal } from "./decimal.mjs";
 import { define } from "./define.mjs";
 import { install } from "./intl.mjs";
-import { choice, joinParts, localizeDigits, requireDefault, tableFor, toOptions } from "./options.mjs";
+import { checkNumberingSystem, choice, joinParts, localizeDigits, tableFor, toOptions } from "./options.mjs";
 import { pluralSelector } from "./plural-category.mjs";
 import { refuse } from "./refuse.mjs";
 
@@ -73,7 +73,7 @@ export class NumberFormat {
   constructor(locales, given) {
     const table = (this.#table = tableFor(API, tables, locales));
     const options = toOptions(given);
-    requireDefault(API, options, "numberingSystem", "nu", table);
+    checkNumberingSystem(API, options, table);
     const [style, variant, minimum, maximum] = readStyle(table, options);
     const notation = choice(API, options, "notation", NOTATIONS, "standard");
     const isCompact = notation === "compact";

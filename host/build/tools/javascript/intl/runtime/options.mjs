@@ -1,6 +1,6 @@
 // Argument handling that the Intl classes share, as ECMA-402 specifies it.
 
-import { refuse } from "./refuse.mjs";
+import { warn } from "./refuse.mjs";
 
 const TAG = new RegExp(
   String.raw`^([a-z]{2,3}|[a-z]{5,8})(-[a-z]{4})?(-[a-z]{2}|-\d{3})?(-[a-z\d]{5,8}|-\d[a-z\d]{3})*` +
@@ -26,22 +26,39 @@ export function localeList(locales = []) {
 const isLanguage = (tag) => !/^([a-z]{5,8}|und)(-|$)/i.test(tag);
 
 /**
- * The table of the first locale. A later one is no substitute, because Node would have used the first.
+ * The included locale that fits a tag best: the tag, else its longest prefix (ECMA-402's BestAvailableLocale), else
+ * another locale of its language.
+ * @type {(tables: Map<string, unknown>, tag: string) => string | undefined}
+ */
+function matchLocale(tables, tag) {
+  const subtags = tag.toLowerCase().split("-");
+  for (let length = subtags.length; length > 0; length--) {
+    const key = subtags.slice(0, length).join("-");
+    if (tables.has(key)) return key;
+  }
+  return [...tables.keys()].find((key) => key.startsWith(`${subtags[0]}-`));
+}
+
+/** @type {(tables: Map<string, any>, key: string) => any} "en" shares the tables of "en-US". */
+const tableAt = (tables, key) => (key === "en" ? renamed(tables.get(key), "en") : tables.get(key));
+
+/**
+ * The table of the first locale that has a match, or of the default locale. Warns unless that is the first locale
+ * itself, which Node would have used.
  * @type {(api: string, tables: Map<string, any>, locales: unknown) => any}
  */
 export function tableFor(api, tables, locales) {
-  const tag = (locales !== undefined && localeList(locales).find(isLanguage)) || "en-US";
-  const key = tag.toLowerCase();
-  const table = tables.get(key);
-  // "en" shares the tables of "en-US".
-  if (table) return key === "en" ? renamed(table, "en") : table;
-  return (
-    withDefaultKeywords(api, tables, key) ??
-    refuse(
-      `${api}: the locale ${tag} is not included in this handler`,
-      `add it to package.json: "sprag": { "locales": ["${tag}"] }`,
-    )
+  const tags = locales === undefined ? [] : localeList(locales).filter(isLanguage);
+  const key = tags[0]?.toLowerCase() ?? "en-us";
+  const exact = tables.has(key) ? tableAt(tables, key) : withDefaultKeywords(api, tables, key);
+  if (exact) return exact;
+  const match = tags.map((tag) => matchLocale(tables, tag)).find(Boolean) ?? "en-us";
+  const missing = canonicalCase(key);
+  warn(
+    `the locale ${missing} is not included in this handler, so Intl uses ${canonicalCase(match)}. ` +
+      `To include it, add it to package.json: "sprag": { "locales": ["${missing}"] }`,
   );
+  return tableAt(tables, match);
 }
 
 /** @type {(table: any, locale: string) => any} */
@@ -55,7 +72,7 @@ function withDefaultKeywords(api, tables, key) {
   const [, base, calendar = "", digits = ""] = /^(.+)-u(-ca-gregory)?(-nu-latn)?$/.exec(key) ?? [];
   if (!tables.has(base) || api === "Intl.Locale") return undefined;
   const table = tableFor(api, tables, base);
-  if (calendar && table.calendar && table.calendar !== "gregory") return undefined;
+  if (calendar && table.calendar && (table.localCalendar ?? table.calendar) !== "gregory") return undefined;
   if (digits && table.numberingSystem && table.numberingSystem !== "latn") return undefined;
   const keywords = (table.calendar ? calendar : "") + (table.numberingSystem ? digits : "");
   return keywords ? renamed(table, `${table.locale}-u${keywords}`) : table;
@@ -84,16 +101,13 @@ export function integer(options, name, minimum, maximum, fallback) {
 }
 
 /**
- * The tables hold one calendar, numbering system and collation for each locale.
- * @type {(api: string, options: any, name: string, key: string, table: any) => void}
+ * The tables hold one numbering system for each locale. ECMA-402 ignores one that the locale does not have.
+ * @type {(api: string, options: any, table: any) => void}
  */
-export function requireDefault(api, options, name, key, table) {
-  const value = options[name];
-  if (value === undefined || String(value) === String(table[name])) return;
-  refuse(
-    `${api}: the option ${name}: "${value}" is not supported`,
-    `name it in the locale instead, as in "${table.locale.split("-u-")[0]}-u-${key}-${value}"`,
-  );
+export function checkNumberingSystem(api, { numberingSystem }, table) {
+  if (numberingSystem === undefined || String(numberingSystem) === table.numberingSystem) return;
+  const tag = `${table.locale.split("-u-")[0]}-u-nu-${numberingSystem}`;
+  warn(`${api} ignores numberingSystem: "${numberingSystem}". Name it in the locale instead, as in "${tag}"`);
 }
 
 /** @type {(text: string, digits: string[]) => string} */
@@ -119,9 +133,8 @@ export const canonicalCase = (tag) =>
       [language, initial ? `-${initial.toUpperCase()}${script}` : "", region.toUpperCase()].join(""),
     );
 
-/** @type {(api: string, tables: Map<string, unknown>, locales: unknown) => string[]} */
-export function supportedLocales(api, tables, locales) {
-  const tags = localeList(locales).filter(isLanguage);
-  for (const tag of tags) tableFor(api, tables, tag);
+/** @type {(tables: Map<string, unknown>, locales: unknown) => string[]} */
+export function supportedLocales(tables, locales) {
+  const tags = localeList(locales).filter((tag) => matchLocale(tables, tag));
   return [...new Set(tags.map(canonicalCase))];
 }

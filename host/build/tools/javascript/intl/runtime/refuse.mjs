@@ -1,6 +1,8 @@
 // Reports a use of Intl that works on Node but not here. Libraries often catch such an error and return NaN or another
 // format, so the run fails even if the error is caught.
 
+import { memoize } from "./define.mjs";
+
 /** @type {Error | undefined} */
 let refusal;
 let isRunning = false;
@@ -13,6 +15,15 @@ export function refuse(problem, alternative) {
   else console.log(`warning: top-level code: ${error.message}`);
   throw error;
 }
+
+/**
+ * Reports a fallback, once for each text. A locale or a script can come from a customer's data, so it must not fail.
+ * @type {(text: string) => void}
+ */
+export const warn = memoize((text) => {
+  if (isRunning) console.warn(text);
+  else console.log(`warning: top-level code: ${text}`);
+});
 
 function finish() {
   isRunning = false;

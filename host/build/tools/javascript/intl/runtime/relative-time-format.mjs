@@ -4,7 +4,7 @@ import tables from "sprag-data:relative-times";
 import { readDigitOptions, round, toDecimal } from "./decimal.mjs";
 import { install } from "./intl.mjs";
 import { NumberFormat } from "./number-format.mjs";
-import { choice, joinParts, requireDefault, tableFor, toOptions } from "./options.mjs";
+import { checkNumberingSystem, choice, joinParts, tableFor, toOptions } from "./options.mjs";
 import { pluralSelector } from "./plural-category.mjs";
 
 const API = "Intl.RelativeTimeFormat";
@@ -20,7 +20,7 @@ class RelativeTimeFormat {
   constructor(locales, given) {
     const table = tableFor(API, tables, locales);
     const options = toOptions(given);
-    requireDefault(API, options, "numberingSystem", "nu", table);
+    checkNumberingSystem(API, options, table);
     const style = choice(API, options, "style", ["long", "short", "narrow"], "long");
     const numeric = choice(API, options, "numeric", ["always", "auto"], "always");
     this.#options = { locale: table.locale, style, numeric, numberingSystem: table.numberingSystem };

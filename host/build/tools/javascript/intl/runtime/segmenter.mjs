@@ -1,6 +1,7 @@
 // @ts-expect-error: the package is installed with the build tools, not in this repository.
 import { graphemeSegments } from "unicode-segmenter/grapheme";
 
+import { define } from "./define.mjs";
 import { install } from "./intl.mjs";
 import { canonicalCase, choice, localeList, toOptions } from "./options.mjs";
 import { refuse } from "./refuse.mjs";
@@ -38,3 +39,6 @@ class Segmenter {
 }
 
 install("Segmenter", Segmenter);
+define(Segmenter, {
+  supportedLocalesOf: (/** @type {unknown} */ tags) => [...new Set(localeList(tags).map(canonicalCase))],
+});

@@ -11,12 +11,10 @@ const END_OF_TABLE = Date.UTC(LAST_YEAR + 1, 0);
 /** The Gregorian calendar repeats after 400 years. */
 export const CYCLE = Date.UTC(2400, 0) - Date.UTC(2000, 0);
 
-const indexes = new Map(Object.keys(data.zones).map((name, index) => [name, index]));
-
-const decode = memoize((name) => {
-  const { offsets, steps, path } = data.zones[name];
+const decode = memoize((key) => {
+  const { name, offsets, steps, path } = data.zones[data.names[key]];
   /** @type {Zone} */
-  const zone = { name, index: indexes.get(name), offsets, starts: [], states: [] };
+  const zone = { name, index: data.names[key], offsets, starts: [], states: [] };
   for (let index = 0, time = 0; index < path.length; index++) {
     const step = steps[path.charCodeAt(index) - 35];
     zone.starts[index] = time += step[0] * 1000;
@@ -28,7 +26,7 @@ const decode = memoize((name) => {
 /** @type {(name: string) => Zone} */
 export function findZone(name) {
   const key = name.toLowerCase();
-  if (Object.hasOwn(data.names, key)) return decode(data.names[key]);
+  if (Object.hasOwn(data.names, key)) return decode(key);
   const [, sign, hours, minutes = "00"] = /^([+-])([01]\d|2[0-3])(?::?([0-5]\d))?$/.exec(name) ?? [];
   if (sign && data.acceptsOffsets) {
     const offset = Number(`${sign}1`) * (Number(hours) * 3600 + Number(minutes) * 60);
