@@ -196,6 +196,7 @@ export async function bundleWithHandler(url, nodeOptions) {
     entryPoints: [file],
     outfile: `${file}.bundle.js`,
     target: `node${process.versions.node}`,
+    keepNames: true,
     sourcemap: "inline",
     sourcesContent: false,
     // Browser builds expect this global, which the engine has and Node.js 20 lacks.

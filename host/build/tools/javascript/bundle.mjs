@@ -12,15 +12,17 @@ import { ARRAY_LOOP_HELPER, rewriteArrayLoops } from "./array-loops.mjs";
 import fetchExtension from "./fetch/extension.mjs";
 import { intl } from "./intl/extension.mjs";
 import { jsxPlugin } from "./jsx-plugin.mjs";
+import { removeNameHelper } from "./names.mjs";
 import { node } from "./node/extension.mjs";
 import { keepNodeEnv } from "./node/globals-plugin.mjs";
 import { rejectSecondSdk, sdkPlugin } from "./one-sdk.mjs";
 import { prismaPlugin } from "./prisma/plugin.mjs";
 import { hasWorkflows, hookAsyncFunctions, promisePlugin } from "./promise-plugin.mjs";
 import { RESOLUTION, SDK_DIRECTORY, buildWithMissingExports, resolutionPlugin } from "./resolution.mjs";
-import { NO_SOURCE, encodeSource, findSource } from "./source-lines.mjs";
+import { NO_SOURCE, encodeForHost, encodeSource, findSource } from "./source-lines.mjs";
 import { exposeStepClosures } from "./step-closures.mjs";
 import { compileAsyncFunctions } from "./top-level/compile-async.mjs";
+import { checkTsconfig } from "./tsconfig.mjs";
 import { wasm } from "./wasm/extension.mjs";
 
 const TOOLS = dirname(fileURLToPath(import.meta.url));
@@ -28,6 +30,7 @@ const TOOLS = dirname(fileURLToPath(import.meta.url));
 const TOOLBOX = resolve(TOOLS, "../..");
 /** Matches the name of a module that a plugin generates. */
 const GENERATED = /^sprag-[\w-]+:/;
+const LIBRARY_FILE = new RegExp(String.raw`(^|/)(node_modules/|${SDK_DIRECTORY}/((pg|pg/\w+|workflow)/)?[\w-]+\.js$)`);
 const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?${SDK_DIRECTORY}/\w+\.js"`);
 
 /**
@@ -51,10 +54,10 @@ const EXTENSIONS = [
 
 /**
  * Writes the bundle. Returns its input files, and a function that replaces bundle positions in a text with the author's.
- * @type {(entry: string, outfile: string, sdk: string, withPrelude: boolean) =>
+ * @type {(entry: string, outfile: string, sdk: string, withPrelude: boolean, edition: number) =>
  *   Promise<[string[], (text: string) => string]>}
  */
-export async function bundle(entry, outfile, sdk, withPrelude) {
+export async function bundle(entry, outfile, sdk, withPrelude, edition) {
   const directory = dirname(entry);
   const options = {
     entryPoints: [entry],
@@ -65,6 +68,7 @@ export async function bundle(entry, outfile, sdk, withPrelude) {
     platform: "neutral",
     mainFields: ["module", "main"],
     target: "es2023",
+    keepNames: true,
     external: ["sprag:*", "wasi:*"],
     plugins: [sdkPlugin(sdk)],
     logLevel: "silent",
@@ -73,10 +77,13 @@ export async function bundle(entry, outfile, sdk, withPrelude) {
     sourcesContent: false,
     write: false,
   };
-  const { outputFiles, metafile } = await (withPrelude ? buildWithPrelude(options) : build(options)).catch(explain);
+  const result = await (withPrelude ? buildWithPrelude(options) : build(options)).catch(explain);
+  const { outputFiles, metafile, warnings } = result;
   const map = new SourceMap(JSON.parse(outputFiles[0].text));
-  const code = withPrelude ? rewriteArrayLoops(outputFiles[1].text, map) : outputFiles[1].text;
-  const table = sourceLines(code, map, dirname(outfile), directory);
+  const mapped = withPrelude ? rewriteArrayLoops(outputFiles[1].text, map) : outputFiles[1].text;
+  const table = sourceLines(mapped, map, dirname(outfile), directory);
+  const code = removeNameHelper(mapped);
+  await writeFile(resolve(outfile, "../source-lines.json"), encodeForHost(table, LIBRARY_FILE));
   const needsClosures = withPrelude && hasWorkflows(code) && code.includes(".noteEnvironmentRead(");
   const text = needsClosures ? exposeStepClosures(code) : code;
   await writeFile(outfile, `${text}\nfunction spragSourceLines() { return ${JSON.stringify(table)}; }\n`);
@@ -85,6 +92,7 @@ export async function bundle(entry, outfile, sdk, withPrelude) {
   const files = Object.keys(metafile.inputs).filter((input) => !GENERATED.test(input));
   const inputs = files.map((file) => resolve(directory, file.replace(/(?<=\.wasm)\?\w+$/, "")));
   rejectSecondSdk(inputs);
+  inputs.push(...(await checkTsconfig(inputs, warnings, directory, edition)));
   return [inputs, (text) => text.replace(/[./]*bundle\.js:(\d+)(?::\d+)?/g, locate)];
 }
 
