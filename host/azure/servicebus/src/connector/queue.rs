@@ -13,7 +13,10 @@ pub(super) fn refuse_partitioned(queue: &EntityName, sequence: SequenceNumber) -
     if sequence.0 < FIRST_PARTITIONED {
         return Ok(());
     }
-    Err(Error::Refused(format!("{queue} is partitioned; forward it to an unpartitioned queue, and read that")))
+    Err(Error::Refused(format!(
+        "{queue} is partitioned. In a Standard namespace, forward it to an unpartitioned queue, and read that. A \
+         partitioned Premium namespace has no such queues, so move the queue to an unpartitioned namespace"
+    )))
 }
 
 #[derive(Clone)]
