@@ -9,7 +9,11 @@ use sprag_core::ids::HandlerName;
 use wasmparser::{ComponentTypeRef, Encoding, Parser, Payload};
 use wit_component::ComponentEncoder;
 
-use crate::{config::HandlerConfig, edition::UnknownEdition};
+use crate::{
+    config::HandlerConfig,
+    edition::{self, Edition, UnknownEdition},
+    snapshot::binary::{custom_section, sections},
+};
 
 /// The contract's versions that this host speaks.
 const CONTRACT: &str = "sprag:handler@0.1.0 to 0.1.6";
@@ -260,6 +264,17 @@ fn parts(import: &str) -> Option<(&str, &str, &str)> {
 /// Below 1.0 the minor number is what must not change.
 fn compatible(version: &str) -> bool {
     version == "0.1" || version.starts_with("0.1.")
+}
+
+impl Edition {
+    pub(crate) fn of(component: &[u8]) -> Result<Self, LoadError> {
+        let sections = sections(component).map_err(|error| LoadError::Invalid(error.to_string()))?;
+        let Some(year) = sections.into_iter().find_map(|(id, section)| custom_section(edition::SECTION, id, section))
+        else {
+            return Ok(Self::default());
+        };
+        String::from_utf8_lossy(year).parse().map_err(LoadError::Edition)
+    }
 }
 
 #[cfg(test)]

@@ -4,11 +4,6 @@ use std::{fmt, str::FromStr};
 
 use wasm_encoder::{ComponentSection as _, CustomSection};
 
-use crate::{
-    component::LoadError,
-    snapshot::binary::{custom_section, sections},
-};
-
 pub(crate) const SECTION: &str = "sprag:edition";
 
 /// The set of rules that a handler's project has chosen.
@@ -33,14 +28,6 @@ impl Edition {
             let data = self.to_string().into_bytes();
             CustomSection { name: SECTION.into(), data: data.into() }.append_to_component(component);
         }
-    }
-
-    pub(crate) fn of(component: &[u8]) -> Result<Self, LoadError> {
-        let sections = sections(component).map_err(|error| LoadError::Invalid(error.to_string()))?;
-        let Some(year) = sections.into_iter().find_map(|(id, section)| custom_section(SECTION, id, section)) else {
-            return Ok(Self::default());
-        };
-        String::from_utf8_lossy(year).parse().map_err(LoadError::Edition)
     }
 }
 

@@ -51,7 +51,7 @@ use crate::{
     log::{Pipe, Sink, Stdio},
     random::HashKeys,
     recording::{Redactor, SecretMask},
-    refusals::{Refusals, refuse_sockets},
+    refusals::{Refusals, effects::refuse_sockets},
     run_clock::RunClock,
     run_state::{MAX_HANDLES, MAX_SNAPSHOT, RunState, Wasi},
     shared::Shared,
