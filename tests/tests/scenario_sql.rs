@@ -1,5 +1,7 @@
 //! `sprag test --database`, and the warning about HTTP requests after SQL writes. The handler is `guests/test/query`.
 
+mod editions;
+
 use std::fs;
 
 use sprag_testkit::databases::{Client, Database, PASSWORD, USER, fresh_database};
@@ -200,13 +202,13 @@ const WARNING: &str = "script sends an HTTP request after a SQL write when it ha
 #[test]
 fn scenarios_warn_once_about_a_request_after_a_write() {
     let scenario = |script: &str| "[[http]]\nurl = '*'\n".to_owned() + &step("send", script, "");
-    let (write, request) = ("sql embedded DELETE FROM item", "http GET https://api.invalid/");
+    let (write, request) = ("sql embedded DELETE FROM item", "http POST https://api.invalid/");
     let late = scenario(&format!("{write}\n{request}\n{request}"));
     let early = scenario(&format!("sql embedded SELECT * FROM item\n{request}\n{write}"));
     let on_server = CONFIG.replace("sql:embedded", "sql:main").replace("queries =", "store = 'main'\nqueries =")
         + "[store.main]\nkind = 'postgres'\nurl = 'env:UNSET'\nsql_role = 'handlers'";
     for (config, scenario, expected) in
-        [(CONFIG, &late, 1), (CONFIG, &early, 0), (&on_server, &late.replace("embedded", "main"), 0)]
+        [(CONFIG, &late, 1), (CONFIG, &early, 0), (&on_server, &late.replace("embedded", "main"), 1)]
     {
         let ended = project(config, "CREATE TABLE item (n bigint)", &[scenario, scenario])
             .sprag(&["test", "--no-faults"])
@@ -224,7 +226,7 @@ fn a_host_warns_once_and_names_the_request_as_the_cause_of_the_failure() {
     let place = project(&config, "CREATE TABLE item (n bigint)", &[]);
     let host = place.dev();
     let send = |session: &str, url: String| {
-        let script = format!("sql embedded DELETE FROM item\nhttp GET {url}");
+        let script = format!("sql embedded DELETE FROM item\nhttp POST {url}");
         place
             .sprag(&["send", "shop", "--type", "Write", "--session", session, "--id", session, "--body", &script])
             .done();

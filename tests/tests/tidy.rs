@@ -105,8 +105,8 @@ fn crates_know_only_what_the_architecture_says() {
         ("build", "files platform runtime"),
         (
             "config",
-            "api applications core embedded gateway hooks kafka rabbitmq runtime schedules server servicebus \
-             telemetry worker",
+            "api applications core embedded gateway hooks kafka postgres rabbitmq runtime schedules server \
+             servicebus telemetry worker",
         ),
         ("assembly", "*"),
         ("sprag", "*"),

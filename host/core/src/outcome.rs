@@ -42,6 +42,9 @@ pub mod kind {
     pub const HTTP_DENIED: &str = "http-denied";
     pub const HTTP_TOO_MUCH: &str = "http-too-much";
     pub const SQL_TOO_MUCH: &str = "sql-too-much";
+    /// A statement or a database address is not granted or not supported.
+    pub const SQL_REFUSED: &str = "sql-refused";
+    pub const REQUEST_AFTER_WRITE: &str = "request-after-write";
     /// The run has exceeded a count or a size. Another run would repeat its requests, and exceed the limit again.
     pub const LIMITS: [&str; 3] = [OUTPUT_LIMIT, HTTP_TOO_MUCH, SQL_TOO_MUCH];
     pub const TRAP: &str = "trap";

@@ -90,11 +90,17 @@ pub enum Mode {
     /// Values are converted by their SQL types, and the embedded engine follows PostgreSQL's rules.
     Typed,
     /// For drivers: as `Typed`, but every value is null or PostgreSQL's text, and the result has column types.
+    /// A parameter can also be bytes, in the binary format of its type.
     Text {
         /// One type OID for each parameter. 0 lets the database infer the type.
         parameter_types: Vec<u32>,
     },
+    /// For drivers: nothing is executed, and the result is one row with the settings of the transaction's connection.
+    Settings,
 }
+
+/// The text of a statement in [`Mode::Settings`], by which recordings identify it.
+pub const SETTINGS_TEXT: &str = "-- server settings";
 
 impl Mode {
     pub fn is_text(&self) -> bool {
@@ -116,6 +122,10 @@ pub struct Statement {
     pub time: Duration,
     /// How long its run may still take. A database that ends transactions in which nothing happens waits at least as long.
     pub run_time: Duration,
+    /// The caller rolls back to its innermost savepoint after an error, so the error may undo everything since then.
+    pub in_savepoint: bool,
+    /// [`Rows::is_write`] must also cover the writes of functions and CTEs, even if that takes more work.
+    pub finds_indirect_writes: bool,
 }
 
 /// A column's type, as in PostgreSQL's `RowDescription` message.
@@ -135,6 +145,31 @@ pub struct Rows {
     pub rows: Vec<Vec<Value>>,
     /// Rows that it inserted, changed or deleted; for one that only reads, the rows that it found.
     pub affected: u64,
+    /// The database has executed it as a write, even if no row matched. Locking rows is not a write.
+    pub is_write: bool,
+}
+
+impl Rows {
+    /// The result of a statement in [`Mode::Settings`].
+    pub fn settings<'a>(settings: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+        let cells = settings.into_iter().map(|(name, value)| (name.to_owned(), Value::Text(value.to_owned())));
+        let (columns, row) = cells.unzip();
+        Self { columns, rows: vec![row], ..Self::default() }
+    }
+
+    /// The settings that the embedded engine imitates.
+    pub fn default_settings() -> Self {
+        Self::settings([
+            ("server_version", "15.0"),
+            ("server_encoding", "UTF8"),
+            ("client_encoding", "UTF8"),
+            ("DateStyle", "ISO, MDY"),
+            ("IntervalStyle", "postgres"),
+            ("TimeZone", "UTC"),
+            ("integer_datetimes", "on"),
+            ("standard_conforming_strings", "on"),
+        ])
+    }
 }
 
 /// Why a statement gave nothing.

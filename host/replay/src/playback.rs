@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use sprag_core::{
     ids::{Digest, EndpointName},
     run::Version,
-    sql::{Rows, Statement, StatementError},
+    sql::{Mode, Rows, Statement, StatementError},
     sql_savepoints::{Command, Savepoints},
     time::Timestamp,
 };
@@ -187,6 +187,10 @@ impl RunSql for Playback {
             return self.savepoints.lock().apply(command).map(|_| Rows::default());
         }
         recorded.unwrap_or_else(|| {
+            // The recorded version may have had a driver that did not read them.
+            if statement.mode == Mode::Settings {
+                return Ok(Rows::default_settings());
+            }
             // A fix usually gets further than the failed run did. Letting it continue shows the rest of its effects.
             self.report(format!("SQL {} (assumed to affect one row and return none)", wanted.text));
             Ok(Rows { affected: 1, ..Rows::default() })

@@ -77,6 +77,8 @@ impl Sandbox {
                 substituted.insert(key);
             }
         }
+        // A stand-in for a connection string names another database than the store's.
+        config.sql_addresses.unresolved.extend(substituted.iter().cloned());
         let handler = deployed.runtime().load_async(bytes, config, |_| {}).await?;
         let is_new_version = handler.info().event_types.iter().any(|name| deployed.info().event_types.contains(name));
         Ok(Self {

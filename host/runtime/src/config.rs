@@ -8,6 +8,8 @@ use std::{
 
 use sprag_core::ids::HandlerName;
 
+use crate::sql_address::SqlAddresses;
+
 /// How instances get their memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum PoolMode {
@@ -150,6 +152,7 @@ pub struct HandlerConfig {
     pub ignore_refusals: Vec<String>,
     /// A run may send a request with an unsafe method after a SQL write.
     pub allow_requests_after_writes: bool,
+    pub sql_addresses: SqlAddresses,
     pub limits: Limits,
     pub isolation: Isolation,
     pub folders: Vec<Folder>,

@@ -72,6 +72,9 @@ pub(crate) fn name(mut came: Came, state: &RunState) -> End {
     }
     let denied = state.limiter.denied.as_deref();
     let own = match came {
+        Came::Answered(Ok(_)) if state.faults.awaits_rollback => {
+            End::failed(kind::SQL_ABORTED, "a statement failed in a transaction that the handler did not roll back")
+        }
         Came::Answered(Ok(success)) => match &state.faults.refused {
             Some(text) => End::failed(kind::COMPONENT_ERROR, text.clone()),
             None => succeeded(success),

@@ -179,6 +179,7 @@ impl Runtime {
             mask: SecretMask::for_handler(&config),
             variables: WorkflowVariables::for_handler(&config),
             is_initialized: mark.is_some(),
+            sql_warnings: Default::default(),
             config,
             http,
             redactor,

@@ -286,25 +286,11 @@ pub trait RunSql: Send + Sync + 'static {
 
     async fn statement(&self, statement: Statement) -> Result<Rows, StatementError>;
 
-    /// Called before each HTTP request. Returns whether the transaction blocks all other writes of the host meanwhile.
-    fn note_http_request(&self) -> bool {
-        false
-    }
-
     /// Lets other runs use the connection while this one waits for a response, if it has only read.
     fn suspend(&self) {}
 
     /// Undoes the statements so far, for a workflow's step that has failed. The run can still commit without them.
     async fn roll_back(&self) {}
-}
-
-/// The warning for a request for which [`RunSql::note_http_request`] returned true.
-pub fn http_after_write_warning(handler: &sprag_core::ids::HandlerName, event_type: &EventType) -> String {
-    format!(
-        "{handler} sends an HTTP request after a SQL write when it handles {event_type}. On the embedded engine, this \
-         blocks all other writes until the run ends, and fails the run after limits.sql_time. Send the request before \
-         the first write, or publish a message and send the request from its handler"
-    )
 }
 
 /// No state at all: for runs that have none to read.

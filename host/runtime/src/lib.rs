@@ -43,6 +43,7 @@ mod run_state;
 mod shared;
 mod snapshot;
 mod sql;
+mod sql_address;
 mod suspension;
 pub mod waiting;
 pub mod watch;
@@ -62,11 +63,12 @@ pub use self::{
     initialization::mark_initialization,
     input::{
         Anywhere, Destinations, NoState, PendingRequest, ProgressReporter, ResolvedDestination, RunInput, RunOutput,
-        RunSql, RunningSteps, StateReader, StepInput, Trace, Unavailable, http_after_write_warning,
+        RunSql, RunningSteps, StateReader, StepInput, Trace, Unavailable,
     },
     memo::RunMemos,
     registry::{Registry, Resolution},
     snapshot::{SnapshotError, replace_snapshot},
     sql::EMBEDDED,
+    sql_address::{SqlAddress, SqlAddresses},
     watch::ControlError,
 };

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sprag_core::{
     ids::{EndpointName, EntityName, EventId, EventType, HandlerName, MessageId, SessionId},
+    sql::SETTINGS_TEXT,
     sql_savepoints::without_rolled_back,
     time::Timestamp,
 };
@@ -148,7 +149,8 @@ impl Recording {
 
     pub fn effects(&self) -> Effects {
         let commits = matches!(self.result.status, Status::Completed | Status::Handoff);
-        let committed = self.sql.iter().filter(|call| commits && call.succeeded());
+        let committed =
+            self.sql.iter().filter(|call| commits && call.succeeded() && call.statement.text != SETTINGS_TEXT);
         Effects {
             result: self.result.clone(),
             state: self.writes.clone(),

@@ -32,6 +32,7 @@ use crate::{
     refusals::Refusals,
     run_clock::RunClock,
     shared::Shared,
+    sql_address::SqlAddress,
     snapshot::{handles::HandleRange, memory::GuestMemory},
     workflow::section::WorkflowState,
 };
@@ -97,6 +98,8 @@ pub(crate) struct Faults {
     pub(crate) output: Option<String>,
     /// Sent to where it may not, or came through too many handlers.
     pub(crate) refused: Option<String>,
+    /// A statement has failed in a driver's transaction, and its `ROLLBACK TO` has not followed yet.
+    pub(crate) awaits_rollback: bool,
 }
 
 impl Faults {
@@ -104,6 +107,16 @@ impl Faults {
     pub(crate) fn store_failed(&self) -> bool {
         self.store.is_some() || matches!(self.transaction, Some(StatementError::Unavailable(_)))
     }
+}
+
+/// What a run or a step has done with SQL so far.
+#[derive(Debug, Default)]
+pub(crate) struct SqlProgress {
+    /// A rollback does not reset it, because the handler may have kept the ids that the write generated.
+    pub(crate) has_written: bool,
+    /// The addresses that stand for [unresolved](crate::SqlAddresses::unresolved) ones.
+    pub(crate) assumed_addresses: Vec<SqlAddress>,
+    pub(crate) settings: Option<Vec<(String, String)>>,
 }
 
 /// What the run has asked for so far.
@@ -124,6 +137,7 @@ pub(crate) struct Work {
     /// Bytes of state held for the run.
     pub(crate) held: usize,
     pub(crate) marks: Marks,
+    pub(crate) sql: SqlProgress,
 }
 
 impl Work {

@@ -1,7 +1,8 @@
 //! The settings of a loaded handler, which all its runs share.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
+use parking_lot::Mutex;
 use sprag_core::ids::HandlerName;
 
 use crate::{
@@ -28,6 +29,8 @@ pub(crate) struct Shared {
     pub(crate) variables: Option<WorkflowVariables>,
     /// The component gets its variables when it is loaded, and not through WASI.
     pub(crate) is_initialized: bool,
+    /// The warnings about SQL that have been logged.
+    pub(crate) sql_warnings: Mutex<HashSet<String>>,
 }
 
 impl Shared {

@@ -2,18 +2,33 @@
 //!
 //! Nothing is carried out here; what a statement may be is for the database that carries it out to say (P37).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use sprag_core::sql::{Mode, Rows, Statement, StatementError, Value};
+use sprag_core::{
+    outcome::{clip, kind},
+    sql::{Mode, Rows, SETTINGS_TEXT, Statement, StatementError, Value},
+    sql_savepoints::Command,
+};
 
 use crate::{
     bindings::sprag::handler::sql::{self, Host, Scalar, SqlError, TypedValue},
     config::size,
+    edition::Edition,
     ends::Stop,
+    input::RunSql,
+    log::Level,
+    refusals::Refusal,
     run_state::RunState,
+    sql_address::SqlAddress,
 };
 
 /// Longest statement.
 const MAX_STATEMENT: usize = 1 << 20;
+
+/// The name in `ignore_refusals` of a statement that handlers or the embedded engine cannot run.
+const STATEMENT_REFUSAL: &str = "sql-statement";
+const TIMEOUT_CODES: [&str; 2] = ["57014", "SQLITE_INTERRUPT"];
 
 /// The embedded store's name. A component can use it for any store of its endpoint, so it survives `sprag move`.
 pub const EMBEDDED: &str = "embedded";
@@ -21,15 +36,24 @@ pub const EMBEDDED: &str = "embedded";
 type Answer<T, E = SqlError> = wasmtime::Result<Result<T, E>>;
 
 impl Host for RunState {
-    async fn connect(&mut self, _: sql::Address, _: bool) -> Answer<Vec<(String, String)>> {
-        Ok(Ok(Vec::new()))
+    async fn connect(&mut self, address: sql::Address, is_only: bool) -> Answer<Vec<(String, String)>> {
+        let settings = match self.work.sql.settings.clone() {
+            Some(settings) => settings,
+            None => {
+                match self.carry_out(EMBEDDED, SETTINGS_TEXT.to_owned(), Vec::new(), Mode::Settings, false).await? {
+                    Ok(rows) => self.work.sql.settings.insert(to_settings(rows)).clone(),
+                    Err(error) => return Ok(Err(to_guest_error(error))),
+                }
+            }
+        };
+        Ok(self.check_sql_address(&address, is_only).map(|()| settings).map_err(SqlError::Refused))
     }
 
     async fn query_driver(
         &mut self,
         statement: String,
         parameters: Vec<sql::DriverParameter>,
-        _: bool,
+        in_transaction: bool,
     ) -> Answer<sql::TextRows, sql::TextError> {
         let mode = Mode::Text { parameter_types: parameters.iter().map(|parameter| parameter.type_oid).collect() };
         let value = |parameter: sql::DriverParameter| match parameter.value {
@@ -38,13 +62,13 @@ impl Host for RunState {
             sql::DriverValue::Binary(bytes) => Value::Bytes(bytes.into()),
         };
         let values = parameters.into_iter().map(value).collect();
-        let result = self.carry_out(EMBEDDED.to_owned(), statement, values, mode).await?;
+        let result = self.carry_out(EMBEDDED, statement, values, mode, in_transaction).await?;
         Ok(result.map(to_text_rows).map_err(to_text_error))
     }
 
     async fn query(&mut self, database: String, statement: String, parameters: Vec<sql::Value>) -> Answer<sql::Rows> {
         let parameters = parameters.into_iter().map(from_guest).collect();
-        let result = self.carry_out(database, statement, parameters, Mode::Untyped).await?;
+        let result = self.carry_out(&database, statement, parameters, Mode::Untyped, false).await?;
         Ok(result.map_err(to_guest_error).map(|Rows { columns, rows, .. }| sql::Rows {
             columns,
             rows: rows.into_iter().map(|row| row.into_iter().map(to_guest).collect()).collect(),
@@ -53,7 +77,7 @@ impl Host for RunState {
 
     async fn execute(&mut self, database: String, statement: String, parameters: Vec<sql::Value>) -> Answer<u64> {
         let parameters = parameters.into_iter().map(from_guest).collect();
-        let result = self.carry_out(database, statement, parameters, Mode::Untyped).await?;
+        let result = self.carry_out(&database, statement, parameters, Mode::Untyped, false).await?;
         Ok(result.map_err(to_guest_error).map(|rows| rows.affected))
     }
 
@@ -64,7 +88,7 @@ impl Host for RunState {
         parameters: Vec<TypedValue>,
     ) -> Answer<sql::TypedRows> {
         let parameters = parameters.into_iter().map(from_typed).collect();
-        let result = self.carry_out(database, statement, parameters, Mode::Typed).await?;
+        let result = self.carry_out(&database, statement, parameters, Mode::Typed, false).await?;
         Ok(result.map_err(to_guest_error).map(|Rows { columns, rows, affected, .. }| {
             let rows = rows.into_iter().map(|row| row.into_iter().map(to_typed).collect()).collect();
             sql::TypedRows { columns, rows, affected }
@@ -79,7 +103,7 @@ impl Host for RunState {
     ) -> Answer<sql::TextRows, sql::TextError> {
         let mode = Mode::Text { parameter_types: parameters.iter().map(|parameter| parameter.type_oid).collect() };
         let values = parameters.into_iter().map(|parameter| parameter.value.map_or(Value::Null, Value::Text)).collect();
-        let result = self.carry_out(database, statement, values, mode).await?;
+        let result = self.carry_out(&database, statement, values, mode, false).await?;
         Ok(result.map(to_text_rows).map_err(to_text_error))
     }
 }
@@ -87,27 +111,35 @@ impl Host for RunState {
 impl RunState {
     async fn carry_out(
         &mut self,
-        database: String,
+        database: &str,
         text: String,
         parameters: Vec<Value>,
         mode: Mode,
+        in_savepoint: bool,
     ) -> Answer<Rows, StatementError> {
         self.require_step("execute SQL")?;
         self.begin_external_call()?;
-        let refuse = |text: String| Ok(Err(StatementError::Refused(text)));
-        let Some(sql) = self.input.sql.clone().filter(|sql| sql.database() == database || database == EMBEDDED) else {
-            return refuse(match &self.input.sql {
-                Some(sql) => format!("the endpoint's store is {:?}, not {database:?}", sql.database()),
-                None => "the endpoint has no SQL: its inbox must have mode = \"transaction\"".to_owned(),
-            });
+        let command = if parameters.is_empty() { Command::parse(&text) } else { None };
+        let is_rollback = matches!(command, Some(Command::RollBackTo(_)));
+        // The database may have undone the driver's earlier statements, so later ones must not commit without them.
+        if self.faults.awaits_rollback && !is_rollback && mode != Mode::Settings {
+            let text = "current transaction is aborted, commands ignored until end of transaction block";
+            return Ok(Err(StatementError::failed("25P02", text)));
+        }
+        let sql = match self.granted_sql(database) {
+            Ok(sql) => sql,
+            Err(text) => {
+                self.record_sql_refusal(kind::SQL_REFUSED, &format!("sql:{database}"), &text);
+                return Ok(Err(StatementError::Refused(text)));
+            }
         };
-        let grant = format!("sql:{}", sql.database());
-        if !self.shared.config.grants(&grant) {
-            return refuse(format!("{grant:?} is not granted to this handler"));
-        }
         if text.len() > MAX_STATEMENT {
-            return refuse(format!("a statement has at most {}", size(MAX_STATEMENT)));
+            let text = format!("a statement has at most {}; pass its values as parameters", size(MAX_STATEMENT));
+            self.record_sql_refusal(kind::SQL_REFUSED, STATEMENT_REFUSAL, &text);
+            return Ok(Err(StatementError::Refused(text)));
         }
+        // A driver's catalog query, which it can do without.
+        let is_probe = mode.is_text() && text.ends_with("\n--sprag:cache");
         let limits = &self.shared.config.limits;
         self.clock.stopwatch.scope(sprag_clock::queued(self.input.state.wait_for_turn())).await;
         self.clock.stopwatch.scope(sprag_clock::queued(crate::waiting::enter_gate())).await;
@@ -120,6 +152,11 @@ impl RunState {
             max_bytes: limits.sql_bytes,
             time: limits.sql_time.min(self.clock.remaining_work()),
             run_time: self.clock.remaining(),
+            in_savepoint,
+            finds_indirect_writes: self.shared.http.is_some()
+                && !self.shared.config.allow_requests_after_writes
+                && !self.input.is_query
+                && !self.work.sql.has_written,
         };
         let recorded = self.recorder.statement(&statement);
         // The database ends a statement that takes longer than its time; what has not come a while after that is silence, and no slow statement.
@@ -136,6 +173,16 @@ impl RunState {
             answer => answer,
         };
         self.recorder.sql(recorded, &answer);
+        match &answer {
+            Ok(rows) => {
+                self.work.sql.has_written |= rows.is_write;
+                self.faults.awaits_rollback &= !is_rollback;
+            }
+            Err(error) => {
+                self.faults.awaits_rollback |= in_savepoint;
+                self.record_sql_error(error, is_probe);
+            }
+        }
         match answer {
             Ok(rows) => {
                 let bytes = rows.rows.iter().flatten().map(Value::bytes).sum::<usize>();
@@ -156,6 +203,101 @@ impl RunState {
             }
         }
     }
+
+    /// Refuses another database than the store, which would otherwise receive its statements.
+    fn check_sql_address(&mut self, given: &sql::Address, is_only: bool) -> Result<(), String> {
+        let addresses = &self.shared.config.sql_addresses;
+        let assumed = &mut self.work.sql.assumed_addresses;
+        let store = self.input.sql.as_ref().and_then(|sql| addresses.stores.get(sql.database()));
+        let is_known = store
+            .into_iter()
+            .flatten()
+            .chain(&addresses.aliases)
+            .chain(&*assumed)
+            .any(|address| address.matches(given));
+        let is_empty = given.host.is_none() && given.port.is_none() && given.database.is_none();
+        if is_empty || is_known {
+            return Ok(());
+        }
+        let address = SqlAddress::complete(given);
+        if assumed.len() < addresses.unresolved.len() {
+            assumed.push(address);
+            return Ok(());
+        }
+        let address = clip(&address.to_string());
+        let handler = &self.shared.name;
+        let text = format!(
+            "the database {address} is not the endpoint's store, and a handler can use no other. If that address means \
+             the store, add it in sprag.toml: [handler.{handler}] sql_aliases = [{address:?}]"
+        );
+        if is_only && self.shared.edition == Edition::E2026 {
+            self.warn_about_edition(format!("{text}. The store gets its statements; edition 2027 refuses them"));
+            return Ok(());
+        }
+        self.record_sql_refusal(kind::SQL_REFUSED, &format!("sql:{address}"), &text);
+        Err(text)
+    }
+
+    fn granted_sql(&self, database: &str) -> Result<Arc<dyn RunSql>, String> {
+        let Some(sql) = self.input.sql.clone() else {
+            return Err("the endpoint has no SQL: its inbox must have mode = \"transaction\"".to_owned());
+        };
+        if database != sql.database() && database != EMBEDDED {
+            return Err(format!("the endpoint's store is {:?}, not {database:?}", sql.database()));
+        }
+        let grant = format!("sql:{}", sql.database());
+        if !self.shared.config.grants(&grant) {
+            return Err(format!("{grant:?} is not granted to this handler"));
+        }
+        Ok(sql)
+    }
+
+    /// Records the errors that come from the host and not from the handler's data, so that no wrapper hides them.
+    fn record_sql_error(&mut self, error: &StatementError, is_probe: bool) {
+        const TIME: &str = "limits.sql_time";
+        match error {
+            StatementError::Refused(text) if !is_probe => {
+                self.record_sql_refusal(kind::SQL_REFUSED, STATEMENT_REFUSAL, text);
+            }
+            StatementError::TooMuch(text) => {
+                let name = if text.contains("limits.sql_bytes") { "limits.sql_bytes" } else { "limits.sql_rows" };
+                let text = format!("{text}; read the rows in pages, or raise the limit");
+                self.record_sql_refusal(kind::SQL_TOO_MUCH, name, &text);
+            }
+            StatementError::Failed { code, text, .. } if TIMEOUT_CODES.contains(&&**code) && text.contains(TIME) => {
+                let failed_before = self.refusals.fails_run();
+                self.record_sql_refusal(kind::TIMEOUT, TIME, text);
+                // Another try may be faster, so a step is retried as after any timeout.
+                if !failed_before && self.refusals.fails_run() {
+                    self.faults.transaction.get_or_insert_with(|| StatementError::Over(text.clone()));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn record_sql_refusal(&self, kind: &'static str, name: &str, text: &str) {
+        // Top-level code has no run to fail.
+        if self.input.attempt > 0 {
+            self.refusals.add(Refusal { kind, name: clip(name), text: clip(text) });
+        }
+    }
+
+    /// Logs each text once, until the handler is reloaded.
+    pub(crate) fn warn_about_edition(&self, text: String) {
+        let text = self.shared.mask.as_ref().map(|mask| mask.apply(&text)).unwrap_or(text);
+        if let Some(environment) = &self.input.environment {
+            environment.warn_about_edition(&text);
+        }
+        if self.shared.sql_warnings.lock().insert(text.clone()) {
+            self.sink.line(Level::Warn, &text);
+        }
+    }
+}
+
+fn to_settings(Rows { columns, rows, .. }: Rows) -> Vec<(String, String)> {
+    let values = rows.iter().flatten().map(|value| value.to_literal().unwrap_or_default().into_owned());
+    columns.into_iter().zip(values).collect()
 }
 
 fn to_guest_error(error: StatementError) -> SqlError {
@@ -184,7 +326,7 @@ fn to_text_error(mut error: StatementError) -> sql::TextError {
     sql::TextError { error: to_guest_error(error), fields }
 }
 
-fn to_text_rows(Rows { columns, column_types, rows, affected }: Rows) -> sql::TextRows {
+fn to_text_rows(Rows { columns, column_types, rows, affected, .. }: Rows) -> sql::TextRows {
     let columns = columns.into_iter().zip(column_types);
     let columns = columns.map(|(name, ty)| sql::Column { name, type_oid: ty.oid, type_modifier: ty.modifier });
     let cell = |value: Value| match value {

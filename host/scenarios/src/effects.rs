@@ -69,6 +69,8 @@ pub(crate) fn statement(text: &str) -> Statement {
         max_bytes: unlimited,
         time,
         run_time: time,
+        in_savepoint: false,
+        finds_indirect_writes: false,
     }
 }
 

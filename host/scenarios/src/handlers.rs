@@ -5,14 +5,14 @@ use std::{sync::Arc, time::Duration};
 use sprag_core::{
     ids::{Digest, EndpointName, EventType, HandlerName},
     run::End,
-    sql::{Rows, Statement, StatementError},
+    sql::{Mode, Rows, Statement, StatementError},
     time::Timestamp,
     workflow::Definition,
 };
 use sprag_macros::async_trait;
 use sprag_replay::stub::Stub;
 use sprag_runtime::{
-    Environment, Isolation, Registry, RunInput, RunOutput, RunSql, http_after_write_warning,
+    Environment, Isolation, Registry, RunInput, RunOutput, RunSql,
     recording::{HttpError, HttpRequest, HttpResponse},
     workflow::WorkflowFunction,
 };
@@ -156,8 +156,7 @@ impl ProbedRun {
         input.environment = Some(Arc::clone(&environment) as _);
         input.sql = input.sql.take().map(|inner| {
             let inner = postgres.map_or_else(|| Arc::clone(&inner), |postgres| postgres.redirect(Arc::clone(&inner)));
-            let warning = (input.endpoint.clone(), http_after_write_warning(handler, &input.event_type));
-            Arc::new(ProbedSql { inner, probe: Arc::clone(probe), warning }) as _
+            Arc::new(ProbedSql { inner, probe: Arc::clone(probe) }) as _
         });
         let stubs = probe.journal.lock().http.stubs.clone();
         let sequences = match postgres {
@@ -265,12 +264,15 @@ impl Environment for RunEnvironment {
     fn log(&self, level: &'static str, text: &str) {
         self.probe.journal.lock().trace.push(format!("  {level}: {text}"));
     }
+
+    fn warn_about_edition(&self, text: &str) {
+        self.probe.journal.lock().warnings.insert(text.to_owned());
+    }
 }
 
 struct ProbedSql {
     inner: Arc<dyn RunSql>,
     probe: Arc<Probe>,
-    warning: (EndpointName, String),
 }
 
 #[async_trait]
@@ -280,20 +282,14 @@ impl RunSql for ProbedSql {
     }
 
     async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
-        self.probe.journal.lock().open_sql.push(statement.clone());
+        if statement.mode != Mode::Settings {
+            self.probe.journal.lock().open_sql.push(statement.clone());
+        }
         self.inner.statement(statement).await
     }
 
     async fn roll_back(&self) {
         self.probe.journal.lock().open_sql.clear();
         self.inner.roll_back().await;
-    }
-
-    /// Returns false, because the warning belongs in the report and not in the handler's log.
-    fn note_http_request(&self) -> bool {
-        if self.inner.note_http_request() {
-            self.probe.journal.lock().warnings.insert(self.warning.clone());
-        }
-        false
     }
 }

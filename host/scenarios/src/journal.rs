@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 
 use crate::{effects, file::Fault, http::FakeServer, postgres::Postgres, schedule::Schedule};
 
-/// Warnings about the embedded engine, each with the endpoint whose run caused it.
-pub type Warnings = BTreeSet<(EndpointName, String)>;
+/// Warnings about code that a later edition refuses.
+pub type Warnings = BTreeSet<String>;
 
 pub(crate) type EventKey = (EndpointName, EventId);
 

@@ -8,7 +8,7 @@ use std::sync::{
 use parking_lot::Mutex;
 use sprag_core::{
     ids::EndpointName,
-    sql::{Rows, Statement, StatementError, TransactionId},
+    sql::{Mode, Rows, Statement, StatementError, TransactionId},
     sql_savepoints::Command,
 };
 use sprag_macros::async_trait;
@@ -171,6 +171,7 @@ impl RunSql for Transaction {
         // A savepoint statement accesses no rows, so it ends no suspension, and runs take no turns on it.
         let is_savepoint = Command::of(&statement).is_some();
         self.is_suspended.fetch_and(is_savepoint, Relaxed);
+        let accesses_rows = !is_savepoint && statement.mode != Mode::Settings;
         let resource = Resource::of_statement(&statement);
         let length = statement.text.len();
         let result = sql.statement(id, statement).await;
@@ -178,7 +179,7 @@ impl RunSql for Transaction {
         let (statements, bytes) = &mut *self.log.lock();
         if result == Err(StatementError::Conflict) {
             self.conflict.lock().get_or_insert(resource);
-        } else if !is_savepoint && *bytes < MAX_LOG_BYTES {
+        } else if accesses_rows && *bytes < MAX_LOG_BYTES {
             *bytes += length;
             statements.push(resource);
         }
@@ -193,17 +194,15 @@ impl RunSql for Transaction {
     }
 
     fn suspend(&self) {
-        let Some((id, sql)) = self.id().zip(self.store.sql()).filter(|_| !self.is_exclusive) else { return };
+        let Some((id, sql)) = self.id().zip(self.store.sql()) else { return };
+        self.blocked_during_http.fetch_or(sql.blocks_all_writes(id), Relaxed);
+        if self.is_exclusive {
+            return;
+        }
         match sql.suspend(id) {
             Suspension::Refused => {}
             Suspension::Suspended => self.is_suspended.store(true, Relaxed),
             Suspension::Ended => *self.id.lock() = None,
         }
-    }
-
-    fn note_http_request(&self) -> bool {
-        let blocks = self.id().zip(self.store.sql()).is_some_and(|(id, sql)| sql.blocks_all_writes(id));
-        self.blocked_during_http.fetch_or(blocks, Relaxed);
-        blocks
     }
 }

@@ -71,6 +71,8 @@ impl Fixture {
                 max_bytes: 99,
                 time,
                 run_time: time,
+                in_savepoint: false,
+                finds_indirect_writes: false,
             };
             let id = sql.begin(&"q".into()).await.expect("a transaction begins");
             let rows = sql.statement(id, statement).await;

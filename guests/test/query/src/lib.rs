@@ -1,5 +1,7 @@
 //! Executes each line of the body as a command, and replies with one line per result. It ignores the errors of writes.
 
+mod driver;
+
 use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},
     time::{Duration, UNIX_EPOCH},
@@ -34,6 +36,9 @@ impl Handler for Script {
                     results.push(value.and_then(|value| value.as_i64()).map_or("none".to_owned(), |n| n.to_string()));
                 }
                 "sql" => _ = Database::new(first).query(second, &[]),
+                "connect" => results.extend(driver::connect(first, second == "only")),
+                "driver" => results.push(driver::query(rest, false)),
+                "transaction" => results.push(driver::query(rest, true)),
                 "http" => _ = http::Request::new(first, second).send(),
                 "set" => _ = state::set(first, second.as_bytes()),
                 "delete" => _ = state::delete(rest),

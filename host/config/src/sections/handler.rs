@@ -9,9 +9,12 @@ use std::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sprag_runtime::{Folder, HandlerConfig, HttpGrant, Limits};
+use sprag_runtime::{Folder, HandlerConfig, HttpGrant, Limits, SqlAddresses};
 
-use super::handler_env::{Variables, read_variables};
+use super::{
+    handler_env::{Variables, read_variables},
+    sql_addresses,
+};
 use crate::{
     config::Config,
     document::{BAD_VALUE, Node, SECRET, UNKNOWN_NAME, suggest},
@@ -50,6 +53,10 @@ pub(crate) struct HandlerSection {
     /// Allow a POST, PUT, PATCH or DELETE after a SQL write. A repeated run can then send other generated ids.
     #[schemars(extend("default" = false))]
     allow_requests_after_writes: bool,
+    /// Further addresses under which the handler's drivers mean its store: HOST:PORT/DATABASE or a connection string.
+    /// `env:NAME` and `file:PATH` are resolved (docs/handlers/sql.md).
+    #[schemars(example = ["localhost:5432/shop"])]
+    sql_aliases: Vec<String>,
     /// Resource limits per run.
     #[serde(with = "LimitKeys")]
     #[schemars(example = json!({ "time": "5s", "memory": "64MiB" }))]
@@ -128,6 +135,7 @@ impl HandlerSection {
         for (item, grant) in node.get("grant").items().iter().zip(&grant) {
             check_grant(item, grant, name, config);
         }
+        let stores = &config.stores;
         let mut folders = Vec::new();
         for (item, FolderSection { host, guest, write }) in node.get("folders").items().iter().zip(self.folders) {
             if !guest.starts_with('/') && guest != "." {
@@ -144,7 +152,7 @@ impl HandlerSection {
         grant.retain(|grant| grant != "config");
         let authorities = node.document.paths(&self.ca_files);
         let isolation = self.isolation.into();
-        HandlerConfig {
+        let mut handler = HandlerConfig {
             name: None,
             grant,
             authorities,
@@ -154,10 +162,13 @@ impl HandlerSection {
             secret_variables,
             ignore_refusals,
             allow_requests_after_writes,
+            sql_addresses: SqlAddresses::default(),
             limits,
             isolation,
             folders,
-        }
+        };
+        handler.sql_addresses = sql_addresses::resolve(&node.get("sql_aliases"), &self.sql_aliases, &handler, stores);
+        handler
     }
 }
 

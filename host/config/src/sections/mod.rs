@@ -17,6 +17,7 @@ pub(crate) mod schedule;
 mod schema_registry;
 pub(crate) mod servicebus;
 mod source;
+pub(crate) mod sql_addresses;
 pub(crate) mod store;
 pub(crate) mod telemetry;
 pub(crate) mod tracking;

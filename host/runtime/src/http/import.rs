@@ -77,7 +77,7 @@ impl RunState {
     }
 
     fn dispatch_request(&mut self, mut request: wit::Request) -> Outcome<PendingResponse> {
-        self.begin_request(matches!(request.method.as_str(), "GET" | "HEAD"))?;
+        self.begin_request(&request.method)?;
         let calls = self.calls();
         let body = calls.run.as_mut().and_then(|run| run.upload.finish(request.body.take()));
         let timeout = request.read_timeout.map(Duration::from_millis);

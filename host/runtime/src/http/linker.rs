@@ -1,18 +1,14 @@
 //! Connects the HTTP interfaces to a run's state.
 
-use sprag_core::sql::StatementError;
+use sprag_core::{outcome::kind, sql::StatementError};
 use wasmtime::component::{HasSelf, Linker, Resource};
 use wasmtime_wasi_http::{
     WasiHttpCtxView, WasiHttpView,
     p2::bindings::http::{outgoing_handler::Host as _, types},
 };
 
-use super::Outbound;
 use crate::{
-    bindings::sprag::handler::http as wit,
-    input::{PendingRequest, RunInput, http_after_write_warning},
-    log::Level,
-    run_state::RunState,
+    bindings::sprag::handler::http as wit, edition::Edition, ends::Stop, input::PendingRequest, run_state::RunState,
 };
 
 /// The hooks of `wasi:http` cannot trap, so its `handle` is wrapped.
@@ -23,8 +19,8 @@ pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<(
     // Must be the version that `wasmtime-wasi-http` links.
     let mut instance = linker.allow_shadowing(true).instance("wasi:http/outgoing-handler@0.2.12")?;
     instance.func_wrap("handle", |mut store, (request, options): Arguments| {
-        let only_reads = only_reads(&store.data_mut().http().table.get(&request)?.method);
-        store.data_mut().begin_request(only_reads)?;
+        let method = method_name(&store.data_mut().http().table.get(&request)?.method).to_owned();
+        store.data_mut().begin_request(&method)?;
         match store.data_mut().http().handle(request, options) {
             Ok(response) => Ok((Ok(response),)),
             Err(error) => Ok((Err(error.downcast()?),)),
@@ -34,15 +30,17 @@ pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<(
 
 impl RunState {
     /// Precedes each request. Traps if the run may not send it, so that the handler cannot catch the error.
-    pub(super) fn begin_request(&mut self, only_reads: bool) -> wasmtime::Result<()> {
+    pub(super) fn begin_request(&mut self, method: &str) -> wasmtime::Result<()> {
         self.require_step("send an HTTP request")?;
         self.begin_external_call()?;
-        if !only_reads {
+        if !matches!(method, "GET" | "HEAD") {
             self.forbid_in_query("send an HTTP request other than GET or HEAD")?;
         }
         self.require_no_refusal()?;
         self.require_current_reads()?;
-        self.warn_if_store_is_held();
+        if self.work.sql.has_written && !matches!(method, "GET" | "HEAD" | "OPTIONS" | "TRACE") {
+            self.check_request_after_write()?;
+        }
         self.suspend_sql();
         Ok(())
     }
@@ -65,20 +63,41 @@ impl RunState {
         }
     }
 
-    /// Warns once per event type, until the handler is reloaded.
-    fn warn_if_store_is_held(&self) {
-        let RunInput { sql: Some(sql), event_type, .. } = &*self.input else { return };
-        let is_first = |http: &Outbound| http.warned_types.lock().insert(event_type.clone());
-        if sql.note_http_request() && self.shared.http.as_ref().is_some_and(is_first) {
-            self.sink.line(Level::Warn, &http_after_write_warning(&self.shared.name, event_type));
+    /// The write is not committed yet, so a repeated run can send the request again with other generated ids.
+    fn check_request_after_write(&self) -> wasmtime::Result<()> {
+        if self.shared.config.allow_requests_after_writes {
+            return Ok(());
         }
+        let handler = &self.shared.name;
+        let event_type = &self.input.event_type;
+        let text = format!(
+            "{handler} sends an HTTP request after a SQL write when it handles {event_type}. The write commits only at \
+             the end of the run, so a repeated run can send the request again with other ids. Send the request first, \
+             use two steps of a workflow, or publish a message and send the request from its handler. If the request is \
+             safe to repeat: [handler.{handler}] allow_requests_after_writes = true"
+        );
+        if self.shared.edition == Edition::E2026 {
+            self.warn_about_edition(format!("{text}. Edition 2027 refuses the request"));
+            return Ok(());
+        }
+        Err(Stop::Workflow(kind::REQUEST_AFTER_WRITE, format!("the request was not sent: {text}")).into())
     }
 }
 
-/// The Rust SDK passes every method by its name.
-fn only_reads(method: &types::Method) -> bool {
-    use types::Method::{Get, Head, Other};
-    matches!(method, Get | Head) || matches!(method, Other(name) if name == "GET" || name == "HEAD")
+fn method_name(method: &types::Method) -> &str {
+    use types::Method;
+    match method {
+        Method::Get => "GET",
+        Method::Head => "HEAD",
+        Method::Post => "POST",
+        Method::Put => "PUT",
+        Method::Delete => "DELETE",
+        Method::Connect => "CONNECT",
+        Method::Options => "OPTIONS",
+        Method::Trace => "TRACE",
+        Method::Patch => "PATCH",
+        Method::Other(name) => name,
+    }
 }
 
 impl WasiHttpView for RunState {

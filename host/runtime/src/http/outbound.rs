@@ -1,9 +1,7 @@
 //! A handler's grants, connector and idle connections.
 
-use std::{collections::HashSet, sync::Arc};
+use std::sync::Arc;
 
-use parking_lot::Mutex;
-use sprag_core::ids::EventType;
 use sprag_http::connect::Connector;
 
 use super::{grant::Allowed, pool::Pool};
@@ -17,7 +15,6 @@ pub(crate) struct Outbound {
     /// field ever changes, so that check, the proxy and the CA certificates hold for every request on a connection.
     /// New settings get a new `Outbound`, and must not inherit the pool.
     pub(super) pool: Pool,
-    pub(super) warned_types: Mutex<HashSet<EventType>>,
 }
 
 impl Outbound {
@@ -34,6 +31,6 @@ impl Outbound {
 
     pub(crate) fn with_connector(config: &HandlerConfig, connector: Arc<Connector>) -> Result<Self, LoadError> {
         let allowed = Allowed::of(config).map_err(LoadError::Http)?;
-        Ok(Self { allowed, connector, pool: Pool::default(), warned_types: Mutex::default() })
+        Ok(Self { allowed, connector, pool: Pool::default() })
     }
 }

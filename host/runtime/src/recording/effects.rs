@@ -184,7 +184,7 @@ impl From<&sprag_core::sql::Statement> for SqlStatement {
     fn from(statement: &sprag_core::sql::Statement) -> Self {
         let parameter_types = match &statement.mode {
             Mode::Text { parameter_types } => Some(parameter_types.clone()),
-            Mode::Untyped | Mode::Typed => None,
+            Mode::Untyped | Mode::Typed | Mode::Settings => None,
         };
         let typed = statement.mode == Mode::Typed;
         let recorded = Self { text: statement.text.clone(), parameters: Vec::new(), typed, parameter_types };

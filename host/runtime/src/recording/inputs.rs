@@ -45,6 +45,8 @@ enum SqlResult {
         column_types: Vec<(u32, i32)>,
         rows: Vec<Vec<Scalar>>,
         affected: u64,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_write: bool,
     },
     Refused(String),
     Failed {
@@ -70,10 +72,10 @@ pub struct RecordedRows<'a> {
 impl SqlCall {
     pub(super) fn new(statement: SqlStatement, result: Result<Rows, StatementError>) -> Self {
         let result = match result {
-            Ok(Rows { columns, column_types, rows, affected }) => {
+            Ok(Rows { columns, column_types, rows, affected, is_write }) => {
                 let rows = rows.iter().map(|row| statement.scalars(row)).collect();
                 let column_types = column_types.iter().map(|ty| (ty.oid, ty.modifier)).collect();
-                SqlResult::Rows { columns, column_types, rows, affected }
+                SqlResult::Rows { columns, column_types, rows, affected, is_write }
             }
             Err(StatementError::Refused(text)) => SqlResult::Refused(text),
             Err(StatementError::Failed { code, constraint, text, fields }) => {
@@ -142,11 +144,11 @@ impl SqlCall {
     /// `None` if redaction has made a value unreadable.
     pub fn into_result(self) -> Option<Result<Rows, StatementError>> {
         Some(match self.result {
-            SqlResult::Rows { columns, column_types, rows, affected } => {
+            SqlResult::Rows { columns, column_types, rows, affected, is_write } => {
                 let rows = rows.iter().map(|row| row.iter().map(Scalar::to_sql).collect()).collect::<Option<_>>()?;
                 let column_types =
                     column_types.into_iter().map(|(oid, modifier)| ColumnType { oid, modifier }).collect();
-                Ok(Rows { columns, column_types, rows, affected })
+                Ok(Rows { columns, column_types, rows, affected, is_write })
             }
             SqlResult::Refused(text) => Err(StatementError::Refused(text)),
             SqlResult::Failed { code, constraint, text, fields } => {

@@ -16,13 +16,21 @@ fn call(text: &str, result: Result<Rows, StatementError>) -> SqlCall {
         max_bytes: 1,
         time: Duration::ZERO,
         run_time: Duration::ZERO,
+        in_savepoint: false,
+        finds_indirect_writes: false,
     };
     SqlCall::new((&statement).into(), result)
 }
 
 fn cell(column: &str, text: &str) -> Rows {
     let column_types = vec![ColumnType { oid: 1043, modifier: 104 }];
-    Rows { columns: vec![column.to_owned()], column_types, rows: vec![vec![Value::Text(text.to_owned())]], affected: 1 }
+    Rows {
+        columns: vec![column.to_owned()],
+        column_types,
+        rows: vec![vec![Value::Text(text.to_owned())]],
+        affected: 1,
+        is_write: false,
+    }
 }
 
 fn failure(code: &str, field: &str, value: &str) -> StatementError {

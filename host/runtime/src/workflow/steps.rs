@@ -62,6 +62,9 @@ impl RunState {
             End::Failed { failure, .. } if is_deliberate || kind::LIMITS.contains(&&*failure.kind) => {
                 StepResult::Failed(Problem { data, ..failure.into() })
             }
+            End::Failed { failure, .. } if failure.kind == kind::REQUEST_AFTER_WRITE => {
+                StepResult::Failed(failure.into())
+            }
             End::Failed { failure, retry_after } => {
                 StepResult::Error { text: format!("{}: {}", failure.kind, failure.text), retry_after }
             }

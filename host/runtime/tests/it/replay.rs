@@ -160,6 +160,34 @@ fn recorded_arrays_keep_their_elements_and_other_values_their_format() {
 }
 
 #[tokio::test]
+async fn server_settings_replay_and_a_recording_without_them_gets_the_defaults() {
+    struct Tokyo;
+
+    #[async_trait]
+    impl RunSql for Tokyo {
+        fn database(&self) -> &str {
+            "embedded"
+        }
+
+        async fn statement(&self, _: Statement) -> Result<Rows, StatementError> {
+            Ok(Rows::settings([("TimeZone", "Asia/Tokyo")]))
+        }
+    }
+
+    let grant = ["state", "sql:embedded", "http:api.invalid"].map(String::from).into();
+    let handler = load(&runtime(), "query", HandlerConfig { grant, ..HandlerConfig::default() });
+    let with_sql = |body| RunInput { sql: Some(Arc::new(Tokyo)), ..input(body) };
+    // The guest fails before its reply, for which the message has no address.
+    let body = "connect\nfail on purpose";
+    let recording = record(&handler, with_sql(body)).await;
+    assert!(recording.contains("Asia/Tokyo"), "{recording}");
+    assert_reproduced(&replay(&handler, &recording, body).await);
+
+    let without = record(&handler, with_sql("fail on purpose")).await;
+    assert_reproduced(&replay(&handler, &without, body).await);
+}
+
+#[tokio::test]
 async fn sql_results_replay_in_order_and_new_statements_are_reported() {
     let (handler, body) = (sql_handler(), "SELECT n\nSELECT n\nINSRT");
     let recording = record(&handler, RunInput { sql: Some(Arc::new(FakeDatabase::default())), ..input(body) }).await;

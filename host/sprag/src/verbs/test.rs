@@ -14,8 +14,7 @@ use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
     terminal::{self, BAD, FAINT, GOOD},
 };
-use sprag_config::{self as config, Config, StoreRef};
-use sprag_core::ids::EndpointName;
+use sprag_config::{self as config, Config};
 use sprag_scenarios::{Project, Report, junit};
 
 use self::{database::DatabaseServer, sandbox::Sandbox};
@@ -93,8 +92,8 @@ pub(crate) fn test(args: &TestArgs) -> Outcome {
             let cleaned = server.as_ref().map_or(Ok(()), DatabaseServer::clean_up);
             print(&report)?;
             cleaned?;
-            for (endpoint, warning) in &report.warnings {
-                if uses_embedded_store(production.as_ref(), endpoint) && warned.insert(warning.clone()) {
+            for warning in &report.warnings {
+                if warned.insert(warning.clone()) {
                     terminal::warn(warning);
                 }
             }
@@ -109,12 +108,6 @@ pub(crate) fn test(args: &TestArgs) -> Outcome {
         written.map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
     }
     Ok(if failed == 0 { Exit::Done } else { Exit::Failed })
-}
-
-/// Whether the endpoint's SQL runs on the embedded engine outside scenarios too.
-fn uses_embedded_store(production: Option<&Config>, name: &EndpointName) -> bool {
-    let endpoint = production.and_then(|config| config.endpoints.iter().find(|endpoint| endpoint.name == *name));
-    endpoint.is_none_or(|endpoint| matches!(endpoint.store, StoreRef::Embedded(_)))
 }
 
 fn discover(path: &Path) -> Result<Vec<PathBuf>, Failure> {

@@ -88,6 +88,22 @@ impl Options {
     }
 }
 
+/// The host, port and database of each server in a connection string. `None` if it is malformed.
+pub fn addresses(connection_string: &str) -> Option<Vec<(String, u16, String)>> {
+    let address = Address::read(&Options::new(connection_string)).ok()?;
+    let mut addresses = Vec::new();
+    for Target { host, port, ip } in address.hosts() {
+        let name = match host {
+            Host::Tcp(name) => name,
+            #[cfg(unix)]
+            Host::Unix(path) => path.display().to_string(),
+        };
+        let names = [name].into_iter().chain(ip.map(|ip| ip.to_string()));
+        addresses.extend(names.map(|name| (name, port, address.database())));
+    }
+    Some(addresses)
+}
+
 impl Address {
     pub(crate) fn read(options: &Options) -> Result<Self, OpenError> {
         Self::parse(options.url.reveal().trim(), options)

@@ -48,6 +48,7 @@ mod tls;
 mod wire;
 mod workflows;
 
+pub use address::addresses;
 pub use diagnosis::Diagnosis;
 pub use engine::{Accepted, Import, ImportPlan, ImportProgress, ImportReport, PostgresEngine};
 pub use options::{OpenError, Options, Url};

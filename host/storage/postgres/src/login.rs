@@ -13,6 +13,7 @@ use std::{
 use deadpool::managed::{Manager, Metrics, RecycleError, RecycleResult};
 use deadpool_postgres::ClientWrapper;
 use futures_util::{FutureExt as _, StreamExt as _};
+use sprag_core::sql::Rows;
 use sprag_sql::{
     TokenError, entra, pool,
     rotation::{Rotating, impl_connector},
@@ -43,15 +44,23 @@ use crate::{
     },
 };
 
-/// `transaction_read_only` is also on for a standby.
-const IDENTIFY: &str =
-    "SELECT current_setting('transaction_read_only'), extract(epoch FROM pg_postmaster_start_time()), pg_backend_pid()";
+/// `transaction_read_only` is also on for a standby. The named columns are the settings that drivers need, as they are
+/// after the connection's setup.
+const IDENTIFY: &str = "SELECT current_setting('transaction_read_only'), \
+    extract(epoch FROM pg_postmaster_start_time()), pg_backend_pid(), \
+    current_setting('server_version') AS server_version, current_setting('server_encoding') AS server_encoding, \
+    current_setting('client_encoding') AS client_encoding, current_setting('DateStyle') AS \"DateStyle\", \
+    current_setting('IntervalStyle') AS \"IntervalStyle\", current_setting('TimeZone') AS \"TimeZone\", \
+    current_setting('integer_datetimes') AS integer_datetimes, 'on' AS standard_conforming_strings";
+const FIRST_SETTING: usize = 3;
 
 pub(super) struct ConnectedClient {
     driver: ClientWrapper,
     pub(super) wire: Wire,
     /// The connection has the prepared statements that accompany handlers' SQL.
     pub(super) is_prepared_for_handlers: AtomicBool,
+    /// The settings at login, for handlers' drivers.
+    pub(super) settings: Rows,
 }
 
 impl Deref for ConnectedClient {
@@ -166,7 +175,7 @@ impl Login {
             self.failover.record_silent(target);
             return Err(unreachable("the connection timed out").into());
         };
-        let (session, driver) = connected.map_err(|error| match &error {
+        let (mut session, driver) = connected.map_err(|error| match &error {
             ConnectError::Driver(error) => self.failure(target, error),
             ConnectError::UnixSocket(_) => unreachable(&chain(&error)).into(),
         })?;
@@ -195,6 +204,7 @@ impl Login {
         let prepared = timeout(self.timeout(), client.batch_execute(setup)).await;
         let prepared = prepared.map_err(|_| unreachable("setting up the session timed out"))?;
         prepared.map_err(|error| self.failure(target, &error))?;
+        session.client.settings = read_settings(&messages);
         self.failover.record_login(OpenConnection { target: target.clone(), server: server.to_owned(), driver });
         Ok(session)
     }
@@ -214,8 +224,12 @@ impl Login {
             }
         });
         let driver = task.abort_handle();
-        let client =
-            ConnectedClient { driver: ClientWrapper::new(client, task), wire, is_prepared_for_handlers: false.into() };
+        let client = ConnectedClient {
+            driver: ClientWrapper::new(client, task),
+            wire,
+            is_prepared_for_handlers: false.into(),
+            settings: Rows::default(),
+        };
         Ok((Session { client, notifications }, driver))
     }
 
@@ -292,6 +306,18 @@ impl Login {
 }
 
 impl_connector!(Login);
+
+/// `messages` are the response to [`IDENTIFY`].
+fn read_settings(messages: &[SimpleQueryMessage]) -> Rows {
+    let mut settings = Vec::new();
+    for message in messages {
+        if let SimpleQueryMessage::Row(row) = message {
+            let columns = row.columns().iter().enumerate().skip(FIRST_SETTING);
+            settings.extend(columns.filter_map(|(index, column)| Some((column.name(), row.get(index)?))));
+        }
+    }
+    Rows::settings(settings)
+}
 
 /// Reports the failure of every address, unless one needs the operator's attention, as a wrong password does.
 fn summarize(mut failures: Vec<LoginError>) -> LoginError {

@@ -26,6 +26,7 @@ pub enum Suspension {
 ///
 /// - A statement sees what the ones before it in its transaction did, and nobody else does before the write has committed.
 /// - One statement at a time, and one statement per text. One that failed changed nothing; the transaction goes on, unless the error says that it is over.
+///   With [`Statement::in_savepoint`], the error may also undo the statements since the innermost savepoint.
 /// - A statement cannot end the transaction, change who it acts as, or read or write the host's tables (P37).
 /// - Savepoint statements follow [`sprag_core::sql_savepoints`] and survive a suspension, or are all refused.
 /// - A statement that has begun runs to its end or to its time, even if the caller stops waiting (its connection is not given to another, A31).

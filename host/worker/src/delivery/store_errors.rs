@@ -79,6 +79,8 @@ async fn probe(endpoint: &Endpoint) -> bool {
             max_bytes: 1 << 10,
             time: PROBE_TIME,
             run_time: PROBE_TIME,
+            in_savepoint: false,
+            finds_indirect_writes: false,
         };
         Transaction::new(Arc::clone(store), endpoint.config.name.clone(), database).statement(statement).await.ok()?;
         store.sql()?.accepts_writes().then_some(())

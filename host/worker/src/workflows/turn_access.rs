@@ -185,8 +185,4 @@ impl RunSql for TurnAccess {
             sql.suspend();
         }
     }
-
-    fn note_http_request(&self) -> bool {
-        self.adoption().is_some_and(|adoption| adoption.sql.as_ref().is_some_and(|sql| sql.note_http_request()))
-    }
 }

@@ -90,6 +90,8 @@ async fn execute(input: &RunInput, text: &str, parameters: Vec<Value>) {
         max_bytes: 100,
         time: HANG_GUARD,
         run_time: HANG_GUARD,
+        in_savepoint: false,
+        finds_indirect_writes: false,
     };
     input.sql.as_ref().expect("the endpoint has SQL").statement(statement).await.expect("it is carried out");
 }

@@ -47,6 +47,8 @@ async fn statement(input: &RunInput, text: &str, time: Duration) -> Result<Rows,
         max_bytes: 1_000,
         time,
         run_time: HANG_GUARD,
+        in_savepoint: false,
+        finds_indirect_writes: false,
     };
     sql.statement(statement).await
 }
@@ -70,6 +72,8 @@ async fn counted(world: &World) -> i64 {
         max_bytes: 1_000,
         time: HANG_GUARD,
         run_time: HANG_GUARD,
+        in_savepoint: false,
+        finds_indirect_writes: false,
     };
     let rows = sql.statement(id, statement).await;
     sql.roll_back(id);

@@ -144,8 +144,17 @@ async fn any_error_code_at_any_step_fails_only_its_event() {
             }
         };
         let (time, run_time) = (HANG_GUARD, HANG_GUARD);
-        let statement =
-            Statement { text, parameters: vec![], mode: Mode::Untyped, max_rows: 1, max_bytes: 100, time, run_time };
+        let statement = Statement {
+            text,
+            parameters: vec![],
+            mode: Mode::Untyped,
+            max_rows: 1,
+            max_bytes: 100,
+            time,
+            run_time,
+            in_savepoint: false,
+            finds_indirect_writes: false,
+        };
         match input.sql.unwrap().statement(statement).await {
             Err(StatementError::Failed { text, .. }) => (End::failed("caught", text), unit),
             // The commit reports any other error.

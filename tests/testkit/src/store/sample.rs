@@ -39,6 +39,8 @@ pub fn statement(text: &str, parameters: Vec<sql::Value>) -> Statement {
         max_bytes: 1 << 20,
         time,
         run_time: time,
+        in_savepoint: false,
+        finds_indirect_writes: false,
     }
 }
 

@@ -327,3 +327,17 @@ pub async fn who_gives_up_waiting_takes_no_room(store: &Subject) {
     }
     again.into_iter().for_each(|id| sql.roll_back(id));
 }
+
+pub async fn writes_are_reported_even_without_matching_rows(store: &Subject) {
+    let id = begin(store).await;
+    for (text, expected) in [
+        ("SELECT balance FROM account WHERE name <> 'insert into'", false),
+        ("WITH rich AS (SELECT name FROM account) SELECT name FROM rich", false),
+        ("UPDATE account SET balance = 1 WHERE name = 'nobody'", true),
+        ("INSERT INTO note (id) VALUES (1)", true),
+        ("DELETE FROM note", true),
+    ] {
+        assert_eq!(run(store, id, text, vec![]).await.expect(text).is_write, expected, "{text}");
+    }
+    store.sql().expect("a store with SQL").roll_back(id);
+}

@@ -1,6 +1,6 @@
 //! What database drivers need from a store's SQL: savepoints, results as text, and error fields.
 
-use sprag_core::sql::{ColumnType, Mode, Statement, StatementError, TransactionId, Value};
+use sprag_core::sql::{ColumnType, Mode, SETTINGS_TEXT, Statement, StatementError, TransactionId, Value};
 use sprag_store::{Sql, Suspension, Written};
 
 use super::{
@@ -132,4 +132,48 @@ pub async fn text_results_have_every_column_and_errors_have_fields(store: &Subje
         assert!(fields.contains(&(name.to_owned(), value.to_owned())), "{fields:?}");
     }
     sql(store).roll_back(id);
+}
+
+pub async fn settings_are_available_to_runs_and_queries(store: &Subject) {
+    let request = || Statement { mode: Mode::Settings, ..sample::statement(SETTINGS_TEXT, vec![]) };
+    let id = begin(store).await;
+    let settings = sql(store).statement(id, request()).await.expect("the store has settings");
+    for name in ["server_version", "client_encoding", "DateStyle", "IntervalStyle", "TimeZone"] {
+        assert!(settings.columns.iter().any(|column| column == name), "{name}: {settings:?}");
+    }
+    assert_commits(store, id, 0).await;
+
+    let snapshot = store.snapshot(&sample::endpoint(), sprag_clock::real::instant() + HANG_GUARD).await;
+    let snapshot = snapshot.expect("the store has snapshots").expect("one is free");
+    assert_eq!(snapshot.statement(request()).await, Ok(Some(settings)));
+}
+
+pub async fn binary_parameters_have_the_format_of_their_type(store: &Subject) {
+    let id = begin(store).await;
+    let select = async |ty: &str, bytes: &'static [u8]| {
+        let statement = text_statement(&format!("SELECT $1::{ty}"), &[("", 0)]);
+        match sql(store).statement(id, Statement { parameters: vec![Value::Bytes(bytes.into())], ..statement }).await {
+            Ok(found) => found.rows[0][0].to_literal().expect("it is not null").into_owned(),
+            Err(StatementError::Failed { code, .. }) => code,
+            Err(error) => panic!("{ty}: {error}"),
+        }
+    };
+    assert_eq!(select("bytea", b"\0\xff").await, r"\x00ff");
+    assert_eq!(select("text", "größe".as_bytes()).await, "größe");
+    assert_eq!(select("int", b"\0\0\x01\x02").await, "258");
+    assert_eq!(select("boolean", b"\x01").await, "t");
+    assert_eq!(select("jsonb", b"\x01[1]").await, "[1]");
+    assert_eq!(select("text", b"\xff").await, "22021");
+    assert_eq!(select("int", b"12345").await, "22P03");
+    sql(store).roll_back(id);
+}
+
+pub async fn a_driver_recovers_from_an_error_at_its_own_savepoint(store: &Subject) {
+    let id = begin(store).await;
+    script(store, id, "1; SAVEPOINT outer_one; 2; SAVEPOINT inner_one; 4").await;
+    let failing = Statement { in_savepoint: true, ..text_statement("UPDATE account SET balance = -1", &[]) };
+    let result = sql(store).statement(id, failing).await;
+    assert!(matches!(&result, Err(StatementError::Failed { code, .. }) if code == "23514"), "{result:?}");
+    script(store, id, "ROLLBACK TO inner_one; 8; RELEASE outer_one").await;
+    assert_commits(store, id, 1 + 2 + 8).await;
 }

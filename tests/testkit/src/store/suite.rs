@@ -166,6 +166,7 @@ macro_rules! sql_conformance {
                 sql::a_statement_that_makes_no_sense_is_never_half_done
                 sql::values_come_back_as_they_went
                 sql::results_are_bounded
+                sql::writes_are_reported_even_without_matching_rows
                 sql::parameters_are_counted
                 sql::the_transaction_is_not_the_handlers_to_end
                 sql::the_hosts_tables_are_out_of_reach
@@ -193,6 +194,9 @@ macro_rules! sql_driver_conformance {
                 sql_drivers::savepoints_survive_a_suspension
                 sql_drivers::queries_have_savepoints_and_text
                 sql_drivers::text_results_have_every_column_and_errors_have_fields
+                sql_drivers::settings_are_available_to_runs_and_queries
+                sql_drivers::binary_parameters_have_the_format_of_their_type
+                sql_drivers::a_driver_recovers_from_an_error_at_its_own_savepoint
             );
         }
     };

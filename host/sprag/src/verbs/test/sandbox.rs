@@ -96,7 +96,7 @@ fn load_handlers(config: &Config, variables: Variables, registry: &Arc<Registry>
     for (name, given) in variables {
         let name = name.as_str().into();
         let mut handler = config.handler(&name);
-        handler.env.extend(given);
+        config::override_variables(&mut handler, given);
         settings.handlers.insert(name, handler);
     }
     for handler in settings.handlers.values_mut() {

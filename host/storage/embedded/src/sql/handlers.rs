@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use sprag_core::{
     ids::EndpointName,
-    sql::{Rows, Statement, StatementError, TransactionId},
+    sql::{Mode, Rows, Statement, StatementError, TransactionId},
 };
 use sprag_macros::async_trait;
 use sprag_store::{Sql, Suspension};
@@ -26,6 +26,9 @@ impl Sql for Engine {
     }
 
     async fn statement(&self, id: TransactionId, statement: Statement) -> Result<Rows, StatementError> {
+        if statement.mode == Mode::Settings {
+            return Ok(Rows::default_settings());
+        }
         Arc::clone(&self.inner.transactions).execute(id, statement).await
     }
 

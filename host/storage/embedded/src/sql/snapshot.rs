@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 use sprag_core::{
     ids::EndpointName,
-    sql::{Rows, Statement, StatementError},
+    sql::{Mode, Rows, Statement, StatementError},
     sql_savepoints::{Command, Savepoints},
     time::Timestamp,
 };
@@ -109,6 +109,9 @@ impl Snapshot for ReadSnapshot {
     }
 
     async fn statement(&self, statement: Statement) -> Result<Option<Rows>, StatementError> {
+        if statement.mode == Mode::Settings {
+            return Ok(Some(Rows::default_settings()));
+        }
         let transaction = Arc::clone(&self.0);
         let task = tokio::task::spawn_blocking(move || transaction.lock().execute(&statement));
         task.await.map_err(|error| StatementError::Unavailable(format!("the statement was aborted: {error}")))?

@@ -45,7 +45,7 @@ pub(super) fn write(tx: &Tx<'_>, statement: &Statement) -> Answer {
     let reads = prepared.readonly();
     let rows = run(prepared, statement)?;
     let affected = if reads { rows.affected } else { tx.connection.total_changes() - before };
-    Ok(Rows { affected, ..rows })
+    Ok(Rows { affected, is_write: !reads, ..rows })
 }
 
 fn run(mut prepared: rusqlite::Statement<'_>, statement: &Statement) -> Answer {

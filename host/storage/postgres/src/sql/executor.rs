@@ -1,7 +1,8 @@
 //! Executes a handler's statements in one transaction, as the handlers' role.
 //!
-//! Each statement runs behind a savepoint, so the transaction survives its failure. Commands whose results the handler
-//! does not need, such as `BEGIN` and `RELEASE`, are sent with the next statement.
+//! Each statement runs behind a savepoint, so the transaction survives its failure. In a driver's transaction that is
+//! the driver's savepoint, because each savepoint with a write takes a transaction id. Commands whose results the
+//! handler does not need, such as `BEGIN` and `RELEASE`, are sent with the next statement.
 
 use std::{
     collections::BTreeSet,
@@ -36,8 +37,17 @@ use crate::{
 
 /// The names of the statements that each connection prepares once.
 const EXTEND_PATH: &str = "sprag_extend_path";
+const FIND_WRITE: &str = "sprag_find_write";
 const INSPECT: &str = "sprag_inspect";
 const INSPECT_SQL: &str = "SELECT current_user, pg_catalog.txid_current_if_assigned() IS NOT NULL";
+/// Returns a row if a table is locked for writing. A transaction id is no proof, because `FOR UPDATE` and `nextval`
+/// take one too. Reading `pg_locks` is costly, so it needs that id, or `$1` for a write that may have matched no row.
+const FIND_WRITE_SQL: &str = "SELECT FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid = l.relation \
+    WHERE ($1::boolean OR pg_catalog.txid_current_if_assigned() IS NOT NULL) \
+    AND l.pid = pg_catalog.pg_backend_pid() AND l.mode = 'RowExclusiveLock' AND c.relkind <> 'S' LIMIT 1";
+
+const RELEASE: &str = "RELEASE SAVEPOINT run";
+const ROLL_BACK: &str = "ROLLBACK TO SAVEPOINT run";
 
 /// A driver marks the statements of an ORM's read-only transaction.
 pub(super) fn is_read_only(statement: &Statement) -> bool {
@@ -48,11 +58,15 @@ pub(super) fn is_read_only(statement: &Statement) -> bool {
 pub(crate) enum Request<'a> {
     Savepoint(Command),
     ResetAll,
+    Settings,
     Statement(&'a Statement, Checked<'a>),
 }
 
 impl<'a> Request<'a> {
     pub(crate) fn new(statement: &'a Statement) -> Result<Self, StatementError> {
+        if statement.mode == Mode::Settings {
+            return Ok(Self::Settings);
+        }
         if let Some(command) = Command::of(statement) {
             return Ok(Self::Savepoint(command));
         }
@@ -102,6 +116,7 @@ enum Stage<'a> {
     OwnTimeout(&'static str),
     Handler,
     Inspection,
+    WriteCheck,
 }
 
 /// One try at a statement. The limits are in milliseconds.
@@ -113,6 +128,8 @@ struct Attempt<'a> {
     time: u128,
     lock_time: u128,
     only_describes: bool,
+    /// Otherwise a failure rolls back to the handler's innermost savepoint.
+    has_own_savepoint: bool,
 }
 
 pub(super) struct Executor {
@@ -197,6 +214,7 @@ impl Executor {
         let (statement, checked) = match request {
             Request::Savepoint(command) => return self.apply(lease, command).await.map(|()| Rows::default()),
             Request::ResetAll => return self.reset_all(lease).await.map(|()| Rows::default()),
+            Request::Settings => return Ok(lease.client().settings.clone()),
             Request::Statement(statement, checked) => (statement, checked),
         };
         let is_cacheable = result_cache::is_requested(statement)
@@ -210,13 +228,15 @@ impl Executor {
         let margin = time.div_ceil(10);
         // The lock timeout comes first, so that waiting for a lock is retried as a conflict and does not fail the run.
         let lock_time = time - margin;
-        let attempt = Attempt { lease, statement, checked: &checked, time, lock_time, only_describes: false };
+        // Only a savepoint can end the read-only mode.
+        let has_own_savepoint = !(statement.in_savepoint && statement.mode.is_text())
+            || self.savepoints.is_empty()
+            || is_read_only(statement);
+        let attempt =
+            Attempt { lease, statement, checked: &checked, time, lock_time, only_describes: false, has_own_savepoint };
         let result = match self.attempt(attempt).await {
-            // It bounds each wait, but not their sum. A short attempt without waits shows whether locks took the time.
-            Err(StatementError::Failed { code, .. })
-                if code == SqlState::QUERY_CANCELED.code() && !self.own_timeouts.contains(&STATEMENT_TIMEOUT) =>
-            {
-                self.attempt(Attempt { time: margin + 1, lock_time: 1, ..attempt }).await
+            Err(error) if is_cancelled(&error) && !self.own_timeouts.contains(&STATEMENT_TIMEOUT) => {
+                self.examine_timeout(Attempt { time: margin + 1, lock_time: 1, ..attempt }, error).await
             }
             result => result,
         };
@@ -229,6 +249,26 @@ impl Executor {
             self.changed_settings.extend(checked.settings);
         }
         result
+    }
+
+    /// The lock timeout bounds each wait, but not their sum. A short attempt without waits shows whether locks took
+    /// the time.
+    async fn examine_timeout(
+        &mut self,
+        short: Attempt<'_>,
+        mut timeout: StatementError,
+    ) -> Result<Rows, StatementError> {
+        match self.attempt(short).await {
+            // The first failure has also undone earlier statements, so the run cannot continue with this result.
+            Ok(_) if !short.has_own_savepoint => Err(StatementError::Conflict),
+            Err(error) if is_cancelled(&error) || !short.has_own_savepoint && !is_over(&error) => {
+                if let StatementError::Failed { text, .. } = &mut timeout {
+                    text.push_str(" (limits.sql_time)");
+                }
+                Err(timeout)
+            }
+            result => result,
+        }
     }
 
     async fn apply(&mut self, lease: &Lease, command: Command) -> Result<(), StatementError> {
@@ -284,8 +324,24 @@ impl Executor {
         }
         let signature = Arc::new(self.describe(attempt).await?);
         self.role.signatures.insert(text, Arc::clone(&signature));
-        signature.check_parameters(parameters)?;
-        let response = self.exchange(attempt, Some(&signature)).await?;
+        if !attempt.statement.finds_indirect_writes {
+            return self.exchange_described(attempt, &signature).await;
+        }
+        // A failure must also release the locks from describing, which would later pass for a write.
+        let release = self.deferred.pop();
+        let result = self.exchange_described(attempt, &signature).await;
+        self.deferred.extend(result.is_err().then(|| ROLL_BACK.to_owned()));
+        self.deferred.extend(release);
+        result
+    }
+
+    async fn exchange_described(
+        &mut self,
+        attempt: Attempt<'_>,
+        signature: &Signature,
+    ) -> Result<Rows, StatementError> {
+        signature.check_parameters(&attempt.statement.parameters)?;
+        let response = self.exchange(attempt, Some(signature)).await?;
         // Describing has locked the tables, but a migration can still replace a function.
         if response.is_mispredicted { Err(StatementError::Conflict) } else { Ok(response.into_rows()) }
     }
@@ -312,6 +368,9 @@ impl Executor {
         let unsendable = |error: io::Error| format!("cannot send the statement: {error}");
         let body = self.body(attempt, &response.binary_columns).map_err(unsendable).map_err(StatementError::Refused)?;
         let mut pipeline = self.opening(lease).map_err(unsendable).map_err(StatementError::Aborted)?;
+        if attempt.has_own_savepoint {
+            pipeline.run(Stage::Opening, "SAVEPOINT run", &[]).map_err(unsendable).map_err(StatementError::Aborted)?;
+        }
         pipeline.append(body);
 
         let mut has_role = false;
@@ -320,6 +379,10 @@ impl Executor {
             (Stage::Handler, message) => response.accept(message),
             (Stage::OwnTimeout(name), Message::DataRow(_)) => {
                 self.own_timeouts.push(name);
+                Ok(())
+            }
+            (Stage::WriteCheck, Message::DataRow(_)) => {
+                response.rows.is_write = true;
                 Ok(())
             }
             (Stage::Inspection, Message::DataRow(row)) => {
@@ -341,9 +404,13 @@ impl Executor {
             error => response.rejection.take().or(error),
         };
         if error.is_some() || response.is_mispredicted {
-            lease.connection().batch("ROLLBACK TO SAVEPOINT run").await.map_err(unavailable)?;
+            let undo = match attempt.has_own_savepoint {
+                true => ROLL_BACK.to_owned(),
+                false => Operation::RollBackTo(self.savepoints.depth() - 1).to_string(),
+            };
+            lease.connection().batch(&undo).await.map_err(unavailable)?;
         }
-        self.deferred.push("RELEASE SAVEPOINT run".to_owned());
+        self.deferred.extend(attempt.has_own_savepoint.then(|| RELEASE.to_owned()));
         match error {
             Some(error) if !response.is_mispredicted => Err(error),
             _ => Ok(response),
@@ -359,6 +426,7 @@ impl Executor {
         if !lease.client().is_prepared_for_handlers.swap(true, Relaxed) {
             pipeline.prepare(EXTEND_PATH, &search_path::append("current_user", true))?;
             pipeline.prepare(INSPECT, INSPECT_SQL)?;
+            pipeline.prepare(FIND_WRITE, FIND_WRITE_SQL)?;
         }
         if !self.has_begun {
             pipeline.execute(Stage::Opening, EXTEND_PATH, &[], &[])?;
@@ -366,7 +434,6 @@ impl Executor {
         for command in self.enter_role() {
             pipeline.run(Stage::Opening, &command, &[])?;
         }
-        pipeline.run(Stage::Opening, "SAVEPOINT run", &[])?;
         Ok(pipeline)
     }
 
@@ -408,6 +475,10 @@ impl Executor {
             pipeline.run(Stage::Support, &time_limit, &[])?;
         }
         pipeline.execute(Stage::Inspection, INSPECT, &[], &[])?;
+        if statement.finds_indirect_writes && !checked.is_plain_write && !attempt.only_describes {
+            let may_write = Value::Boolean(checked.may_leave_state || checked.has_cte);
+            pipeline.execute(Stage::WriteCheck, FIND_WRITE, &[may_write], &[])?;
+        }
         Ok(pipeline)
     }
 
@@ -424,7 +495,7 @@ impl Executor {
                 ))
             }
             Stage::Opening => error.to_outage(),
-            Stage::Inspection if !error.has_state(&SqlState::QUERY_CANCELED) => error.to_outage(),
+            Stage::Inspection | Stage::WriteCheck if !error.has_state(&SqlState::QUERY_CANCELED) => error.to_outage(),
             Stage::NameCheck(name) if error.has_state(&SqlState::DIVISION_BY_ZERO) => {
                 StatementError::Refused(system_names::refusal(name))
             }
@@ -441,11 +512,15 @@ impl Executor {
     }
 }
 
+fn is_cancelled(error: &StatementError) -> bool {
+    matches!(error, StatementError::Failed { code, .. } if code == SqlState::QUERY_CANCELED.code())
+}
+
 /// Omits trailing zeros, with which the server would report surplus parameters as being of unknown type.
 fn declared_types(statement: &Statement, checked: &Checked<'_>) -> Vec<u32> {
     let mut types = match &statement.mode {
         Mode::Text { parameter_types } => parameter_types.clone(),
-        Mode::Typed | Mode::Untyped => Vec::new(),
+        Mode::Typed | Mode::Untyped | Mode::Settings => Vec::new(),
     };
     for index in &checked.text_parameters {
         types.resize(types.len().max(index + 1), 0);

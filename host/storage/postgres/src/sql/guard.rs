@@ -42,6 +42,9 @@ pub(crate) struct Checked<'a> {
     pub(super) notifies: bool,
     /// It could take an advisory lock, change a setting or notify.
     pub(super) may_leave_state: bool,
+    /// Its command tag will show that it writes.
+    pub(super) is_plain_write: bool,
+    pub(super) has_cte: bool,
 }
 
 /// The server rejects text with several statements. Savepoint statements are not passed here.
@@ -88,7 +91,8 @@ fn check_beginning(tokens: &[Token<'_>]) -> Result<Checked<'static>, String> {
     let rest = &tokens[first + 1..];
     let is_among = |token: &Token<'_>, words: &[&str]| words.iter().any(|word| token.is_word(word));
     if is_among(keyword, &BEGINNINGS) {
-        return Ok(Checked::default());
+        let is_plain_write = is_among(keyword, &["insert", "update", "delete", "merge"]);
+        return Ok(Checked { is_plain_write, has_cte: keyword.is_word("with"), ..Checked::default() });
     }
     if !is_among(keyword, &COMMANDS) {
         return Err(format!(

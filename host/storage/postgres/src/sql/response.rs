@@ -8,6 +8,9 @@ use tokio_postgres::{fallible_iterator::FallibleIterator as _, types::Type};
 
 use super::{signature::Signature, values};
 
+/// The command tags of writes.
+const WRITES: [&str; 6] = ["INSERT", "UPDATE", "DELETE", "MERGE", "TRUNCATE", "REFRESH"];
+
 pub(super) struct Response<'a> {
     statement: &'a Statement,
     /// Without one, all columns are text.
@@ -64,6 +67,7 @@ impl<'a> Response<'a> {
                 // Tags such as SHOW and SET have no count.
                 let count = body.tag()?.rsplit(' ').next().and_then(|count| count.parse().ok());
                 self.rows.affected = count.unwrap_or(self.rows.rows.len() as u64);
+                self.rows.is_write = body.tag()?.split(' ').next().is_some_and(|command| WRITES.contains(&command));
             }
             _ => {}
         }

@@ -1,5 +1,6 @@
 //! The suite for SQL of runs on PostgreSQL, and what only this database has.
 
+mod drivers;
 mod fixture;
 mod results;
 mod row_security;

@@ -108,6 +108,19 @@ pub(crate) fn check(text: &str, reach: Option<&Reach>) -> Result<Checked, String
     Ok(checked(&tokens))
 }
 
+/// The server reports writes only to administrators. T-SQL's functions cannot write and procedures are refused, so
+/// every write has one of these reserved words.
+pub(crate) fn is_write(text: &str) -> bool {
+    const WRITES: [&str; 5] = ["insert", "update", "delete", "merge", "into"];
+    let to_word = |token| if let Token::Word(word) = token { Some(word.to_ascii_lowercase()) } else { None };
+    let words = Vec::from_iter(tokens(text).into_iter().flatten().filter_map(to_word));
+    // `MERGE JOIN` and `MERGE UNION` are hints.
+    let is_hint = |next: &String| next == "join" || next == "union";
+    words.iter().enumerate().any(|(at, word)| {
+        WRITES.contains(&word.as_str()) && !(word == "merge" && words.get(at + 1).is_some_and(is_hint))
+    })
+}
+
 /// Places are written `@P1`, or `$1` as on the other databases; in a text with the first kind the other is an amount of money.
 fn checked(tokens: &[Token]) -> Checked {
     let ours = tokens.iter().any(|token| matches!(token, Token::Place { dollar: false, .. }));
@@ -274,6 +287,12 @@ mod tests {
             Piece::Place(number) => format!("<{number}>"),
         };
         checked.pieces.iter().map(piece).collect()
+    }
+
+    #[test]
+    fn hints_strings_and_quoted_names_are_no_writes() {
+        assert!(is_write("WITH old AS (SELECT a FROM t) Delete FROM old"));
+        assert!(!is_write("SELECT [update], 'insert into' FROM t WITH (UPDLOCK) INNER MERGE JOIN u ON a = b"));
     }
 
     #[test]

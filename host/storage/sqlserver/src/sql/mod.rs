@@ -80,7 +80,7 @@ impl Role {
 #[async_trait]
 impl HandlerRole for Role {
     fn check(&self, statement: &Statement) -> Result<(), StatementError> {
-        let missing = if statement.mode.is_text() {
+        let missing = if matches!(statement.mode, Mode::Text { .. } | Mode::Settings) {
             "PostgreSQL drivers"
         } else if Command::of(statement).is_some() {
             "savepoints"
@@ -103,7 +103,8 @@ impl HandlerRole for Role {
 #[async_trait]
 impl OpenTransaction for Open {
     async fn statement(&mut self, statement: &Statement) -> Result<Rows, StatementError> {
-        behind_savepoint(self.0.connection(), self.2.query(statement)?, statement, &self.1).await
+        let rows = behind_savepoint(self.0.connection(), self.2.query(statement)?, statement, &self.1).await?;
+        Ok(Rows { is_write: guard::is_write(&statement.text), ..rows })
     }
 
     async fn roll_back(mut self: Box<Self>) {

@@ -299,7 +299,7 @@ impl Translator<'_> {
                 Operand::call("uuid", Kind::Uuid, [&Operand::new("randomblob(16)".to_owned(), Bytes)])
             }
 
-            ("now" | "current_timestamp" | "statement_timestamp" | "transaction_timestamp", []) => {
+            ("now" | "current_timestamp" | "statement_timestamp" | "transaction_timestamp" | "clock_timestamp", []) => {
                 self.bind(Value::Timestamp(self.now), TimestampTz)
             }
             ("localtimestamp", []) => self.bind(Value::Timestamp(self.now), Timestamp),

@@ -5,6 +5,7 @@
 //! anew for SQLite with [`functions`] in place of the operations that differ. Anything else is refused, because passing
 //! it through could give another result than PostgreSQL's.
 
+mod binary;
 mod calls;
 mod changes;
 mod constraints;
@@ -141,6 +142,7 @@ fn execute(connection: &Connection, statement: &Statement, tree: &ast::Statement
     if let Mode::Text { parameter_types } = &statement.mode {
         translator.declare_parameters(parameter_types)?;
         translator.keeps_attempt = true;
+        translator.has_binary_parameters = true;
     }
     let translated = translator.statement(tree)?;
     let attempt = translator.attempt.take();
@@ -163,5 +165,5 @@ fn execute(connection: &Connection, statement: &Statement, tree: &ast::Statement
         rows.column_types = translated.columns.iter().map(|column| column.ty.describe()).collect();
     }
     // Unlike the connection's total, this count leaves out the rows that foreign keys changed.
-    Ok(if prepared.readonly() { rows } else { Rows { affected: connection.changes(), ..rows } })
+    Ok(if prepared.readonly() { rows } else { Rows { affected: connection.changes(), is_write: true, ..rows } })
 }

@@ -264,6 +264,8 @@ impl Translator<'_> {
         self.scopes.push(Scope::default());
         let from = self.tables(" FROM ", &select.from)?;
         let Translated { sql: results, columns } = self.results(&select.projection, hints)?;
+        // SQLite has no empty select list.
+        let results = if select.projection.is_empty() { "NULL".to_owned() } else { results };
         let mut sql = from + &self.filter(" WHERE ", select.selection.as_ref())?;
         let GroupByExpr::Expressions(terms, _) = &select.group_by else { return Err(unsupported("GROUP BY ALL")) };
         for (position, term) in terms.iter().enumerate() {

@@ -37,6 +37,8 @@ pub(super) struct Translator<'a> {
     /// Whether a write sets `attempt`.
     pub(super) keeps_attempt: bool,
     pub(super) attempt: Option<Attempt>,
+    /// Bytes are in the binary format of their parameter's type.
+    pub(super) has_binary_parameters: bool,
     names: usize,
     depth: usize,
     steps: usize,
@@ -115,6 +117,7 @@ impl<'a> Translator<'a> {
             now: i64::try_from(sprag_clock::since_epoch().as_micros()).unwrap_or(i64::MAX),
             keeps_attempt: false,
             attempt: None,
+            has_binary_parameters: false,
             names: 0,
             depth: 0,
             steps: 0,
@@ -196,6 +199,10 @@ impl<'a> Translator<'a> {
         if let Some(index) = parameter {
             self.parameter_types[index].get_or_insert(ty);
         }
+        let value = match value {
+            Value::Bytes(bytes) if self.has_binary_parameters => super::binary::decode(bytes, ty)?,
+            value => value,
+        };
         let mismatch = match value {
             Value::Array(_) if !ty.is_array => Some(format!(
                 "an array is given where the statement needs {ty}; use = ANY($1) for a list, or pass JSON"

@@ -1,0 +1,167 @@
+//! Database addresses, refused statements and requests after writes, in both editions and on both engines.
+
+use sprag_runtime::Edition;
+use sprag_tests::host::guest;
+
+use super::*;
+
+const TABLE: &str = "CREATE TABLE item (n bigint UNIQUE)";
+const INSERT: &str = "INSERT INTO item VALUES (1)";
+const POST: &str = "http POST https://api.invalid/";
+const EMPTY: &str = "expect.sql = [{ query = 'SELECT n FROM item', rows = [] }]\nexpect.http = []";
+const REFUSED: &str = "expect.reply = { error = 'sql-refused' }";
+
+/// Each case is a script and the expectations for its call. `settings` are further keys of the handler.
+fn project_in(edition: Edition, config: &str, settings: &str, cases: &[(&str, &str)]) -> Place {
+    let config = config.replace("limits.time", &format!("{settings}\nlimits.time"));
+    let scenario = |(script, expected): &(&str, &str)| {
+        "faults = []\n[[http]]\nurl = '*'\n".to_owned()
+            + &step("call", script, expected).replace("call = {", "call = { to = 'shop',")
+    };
+    let scenarios = Vec::from_iter(cases.iter().map(scenario));
+    let place = project(&config, TABLE, &Vec::from_iter(scenarios.iter().map(String::as_str)));
+    let module = fs::read(place.handler("script")).expect("the guest is built");
+    let encoder = wit_component::ComponentEncoder::default().module(&module);
+    let mut component = encoder.and_then(|mut encoder| encoder.encode()).expect("the guest has its types");
+    edition.write_into(&mut component);
+    fs::write(place.handler("script"), component).expect("the directory is writable");
+    place
+}
+
+fn reply(lines: &str) -> String {
+    format!("expect.reply = {{ body = {lines:?} }}")
+}
+
+fn failure(kind: &str) -> String {
+    format!("expect.reply = {{ error = '{kind}' }}\n{EMPTY}")
+}
+
+fn pass_on_both_engines(place: &Place) {
+    let server = Server::start();
+    place.sprag(&["test"]).done();
+    server.test(place, server.database.url(), &[]).done();
+}
+
+#[test]
+fn edition_2027_refuses_requests_after_writes_and_fails_after_caught_refusals() {
+    let after_write = failure("request-after-write");
+    let sent = "expect.http = [{ url = 'https://api.invalid/' }]";
+    let cases = [
+        (&*format!("sql embedded {INSERT}\n{POST}"), &*after_write),
+        ("driver DELETE FROM item\nhttp PUT https://api.invalid/", &after_write),
+        (&format!("driver SAVEPOINT a\ntransaction {INSERT}\ndriver ROLLBACK TO a\n{POST}"), &after_write),
+        (&format!("{POST}\ndriver {INSERT}"), sent),
+        (&format!("driver {INSERT}\nhttp GET https://api.invalid/"), sent),
+        (&format!("driver SELECT n FROM item FOR UPDATE\ndriver INSERT INTO missing VALUES (1)\n{POST}"), sent),
+        (&format!("driver {INSERT}\ndriver COMMIT"), &failure("sql-refused")),
+        (&format!("sql other SELECT 1\n{POST}"), &failure("sql-refused")),
+        ("driver SELECT * FROM generate_series(1, 11)", &failure("sql-too-much")),
+        (
+            "driver SELECT '' || array_to_string(ARRAY(SELECT * FROM generate_series(1, 999)), '')",
+            &failure("sql-too-much"),
+        ),
+        (&format!("driver {INSERT}\ndriver {INSERT}\ndriver SELECT 1"), &reply("ok\n23505\nok")),
+        (&format!("driver SAVEPOINT a\ntransaction {INSERT}\ntransaction {INSERT}"), &failure("sql-aborted")),
+        (
+            &format!(
+                "driver SAVEPOINT a\ntransaction {INSERT}\ntransaction {INSERT}\ndriver RELEASE a\n\
+                 driver ROLLBACK TO a\ntransaction {INSERT}"
+            ),
+            &reply("ok\nok\n23505\n25P02\nok\nok"),
+        ),
+    ];
+    pass_on_both_engines(&project_in(
+        Edition::E2027,
+        CONFIG,
+        "limits.sql_rows = 10\nlimits.sql_bytes = '1KiB'",
+        &cases,
+    ));
+
+    let allowed = [(cases[0].0, sent)];
+    project_in(Edition::E2027, CONFIG, "allow_requests_after_writes = true", &allowed).sprag(&["test"]).done();
+}
+
+#[test]
+fn a_step_sends_no_request_after_its_own_write_but_may_follow_another_steps() {
+    let write = format!("{{ execute = '{INSERT}' }}");
+    let send =
+        "{ query = 'WITH found AS (SELECT n FROM item) SELECT n FROM found' }, { post = 'https://api.invalid/' }";
+    let scenario = |body: String, expected: &str| {
+        format!(
+            "faults = []\n[[http]]\nurl = '*'\n[[step]]\ncall = {{ type = 'SqlScript', session = 's', {body} }}\n{expected}"
+        )
+    };
+    let refused = failure("request-after-write") + "\nexpect.events = [{ outcome = 'failed' }]";
+    let one_step = scenario(format!("body = {{ step = 'a', actions = [{write}, {send}] }}"), &refused);
+    let two_steps = scenario(
+        format!("body.seq = [{{ step = 'a', actions = [{write}] }}, {{ step = 'b', actions = [{send}] }}]"),
+        "expect.http = [{ headers.Idempotency-Key = '1' }]",
+    );
+    let place = project(&CONFIG.replace("queries = [\"Read\"]", ""), TABLE, &[&one_step, &two_steps]);
+    let mut component = fs::read(guest("workflows-rust")).unwrap();
+    Edition::E2027.write_into(&mut component);
+    fs::write(place.handler("script"), component).unwrap();
+    pass_on_both_engines(&place);
+}
+
+#[test]
+fn a_caught_statement_timeout_fails_the_run_in_2027() {
+    let endless = "driver WITH RECURSIVE up (n) AS (SELECT 1 UNION ALL SELECT n FROM up) SELECT count(*) FROM up";
+    // Scenarios raise `sql_time`.
+    let place = project_in(Edition::E2027, CONFIG, "limits.sql_time = '200ms'", &[]);
+    let ended = place.sprag(&["invoke", "script", "--type", "Write", "--body", endless]);
+    assert_fails(&ended, "timeout: ");
+    assert_fails(&ended, "limits.sql_time");
+}
+
+#[test]
+fn edition_2026_keeps_caught_refusals_and_lets_no_wrapper_hide_a_limit() {
+    let cases = [
+        ("driver COMMIT", &*reply("refused")),
+        ("driver SELECT * FROM generate_series(1, 11)\nfail own Failed query", &failure("sql-too-much")),
+    ];
+    pass_on_both_engines(&project_in(Edition::E2026, CONFIG, "limits.sql_rows = 10", &cases));
+}
+
+#[test]
+fn a_driver_reaches_only_the_addresses_of_its_endpoints_store() {
+    let config = CONFIG.replace("\"sql:embedded\"", "'sql:main', 'sql:reports'");
+    let config = config.replace("queries =", "store = 'main'\nqueries =").replace(
+        "[handler.script]",
+        "[[endpoint]]\nname = 'reports'\nstore = 'reports'\ninbox.mode = 'transaction'\n[handler.script]",
+    ) + "[store.main]\nkind = 'postgres'\nurl = 'file:db'\nsql_role = 'handlers'\n\
+         [store.reports]\nkind = 'postgres'\nurl = 'file:reports'\nsql_role = 'handlers'";
+    let test = |edition, cases: &[(&str, &str)]| {
+        let place = project_in(edition, &config, "sql_aliases = ['pooler.invalid:6432/shop']", cases);
+        for host in ["db", "reports"] {
+            fs::write(place.path().join(host), format!("postgres://me:hush@{host}.invalid/shop")).unwrap();
+        }
+        place.sprag(&["test"]).done()
+    };
+    let connected = reply("ISO, MDY\nUTC");
+    let cases = [
+        ("connect", &*connected),
+        ("connect db.invalid:5432/shop", &connected),
+        ("connect pooler.invalid:6432/shop", &connected),
+        ("connect reports.invalid:5432/shop only", REFUSED),
+        ("connect db.invalid:5433/shop", REFUSED),
+        ("connect db.invalid:5432/other", REFUSED),
+    ];
+    test(Edition::E2027, &cases);
+
+    let cases = [("connect one.invalid:1/a only", &*connected), ("connect two.invalid:1/a", &reply("refused"))];
+    let ended = test(Edition::E2026, &cases);
+    assert!(ended.stderr.contains("[handler.script] sql_aliases = [\"one.invalid:1/a\"]"), "{ended:?}");
+    assert!(!format!("{ended:?}").contains("hush"), "{ended:?}");
+}
+
+#[test]
+fn a_driver_gets_the_servers_own_settings() {
+    let server = Server::start();
+    let name = server.database.name();
+    let settings =
+        format!("ALTER DATABASE {name} SET DateStyle = 'SQL, DMY'; ALTER DATABASE {name} SET TimeZone = 'Asia/Tokyo'");
+    flow::execute(&server.runtime, &server.client, &settings);
+    let place = project_in(Edition::E2027, CONFIG, "", &[("connect", &reply("SQL, DMY\nAsia/Tokyo"))]);
+    server.test(&place, server.database.url(), &[]).done();
+}
