@@ -88,8 +88,10 @@ pub(super) const SQL: Group = Group {
         },
         Kind {
             name: "sql-refused",
-            meaning: "The database is not granted, or handlers may not run this statement.",
-            advice: "Grant the database to the handler, or replace the statement.",
+            meaning: "The database is not granted, a driver's address is not the store's, or handlers may not run this \
+                      statement.",
+            advice: "Grant the database to the handler, list the address in `sql_aliases` if it means the store, or \
+                     replace the statement.",
         },
         Kind {
             name: "sql-too-much",
@@ -105,8 +107,8 @@ pub(super) const SQL: Group = Group {
         },
         Kind {
             name: "sql-overlap",
-            meaning: "A run's connections were used in a way that their one shared transaction cannot reproduce. For \
-                      example, two of them used the same table while a transaction was open.",
+            meaning: "A statement waited for another connection's transaction, which could not end. In edition 2026, \
+                      two connections used the same table while a transaction was open.",
             advice: "Run the statements on the transaction's connection, or after it has ended. Check for a missing \
                      `await`.",
         },
