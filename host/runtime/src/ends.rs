@@ -16,11 +16,15 @@ use wasmtime_wasi::I32Exit;
 
 use crate::{
     bindings::sprag::handler::types as wit,
+    javascript_stack::Interpreter,
     run_state::{MAX_HANDLES, RunState},
 };
 
 /// The failure kind of a query that tried to write.
 pub const READ_ONLY: &str = "read-only";
+
+/// The JavaScript engine prints this before it aborts a call whose promise is pending, with no job or timer left.
+const EMPTY_EVENT_LOOP: &str = "event loop error, but no exception is pending";
 
 /// Why the host itself stops a run.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +75,8 @@ pub(crate) fn name(mut came: Came, state: &RunState) -> End {
         return End::failed(kind::OUTPUT_LIMIT, text.clone());
     }
     let denied = state.limiter.denied.as_deref();
-    let own = match came {
+    let is_stopped = !matches!(came, Came::Answered(_));
+    let mut own = match came {
         Came::Answered(Ok(_)) if state.faults.awaits_rollback => {
             End::failed(kind::SQL_ABORTED, "a statement failed in a transaction that the handler did not roll back")
         }
@@ -83,7 +88,25 @@ pub(crate) fn name(mut came: Came, state: &RunState) -> End {
         Came::TimedOut => timeout(denied, state),
         Came::Broke(error) => broke(&error, state, denied),
     };
+    if let End::Failed { failure, .. } = &mut own {
+        add_javascript_place(failure, is_stopped, state);
+    }
     state.refusals.conclude(own)
+}
+
+/// Names the place of a failure that the host or the engine has raised. The script's own errors have a stack.
+fn add_javascript_place(failure: &mut Failure, is_stopped: bool, state: &RunState) {
+    let place = match &*failure.kind {
+        kind::MEMORY_LIMIT if state.limiter.denied_at.is_some() => state.limiter.denied_at.clone(),
+        kind::MEMORY_LIMIT | kind::TIMEOUT | kind::STACK_OVERFLOW | kind::TRAP if is_stopped => {
+            state.limiter.interpreter.as_ref().and_then(Interpreter::find_place)
+        }
+        _ => None,
+    };
+    if let Some(place) = place {
+        state.sink.record_backtrace(&place.backtrace);
+        failure.text = clip(&format!("{} ({})", failure.text, place.summary));
+    }
 }
 
 fn explanations(answer: &mut Result<wit::Success, wit::Failure>) -> Vec<&mut String> {
@@ -134,12 +157,13 @@ fn failed(failure: wit::Failure, denied: Option<&str>) -> End {
 fn timeout(denied: Option<&str>, state: &RunState) -> End {
     match denied {
         Some(text) => End::failed(kind::MEMORY_LIMIT, format!("{text}; the handler then timed out")),
-        None => End::failed(kind::TIMEOUT, state.clock.describe_timeout()),
+        None => End::failed(kind::TIMEOUT, state.add_python_place(state.clock.describe_timeout())),
     }
 }
 
 fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>) -> End {
-    if let Some(backtrace) = error.downcast_ref::<WasmBacktrace>() {
+    // An interpreter's own frames say nothing about the script.
+    if let Some(backtrace) = error.downcast_ref::<WasmBacktrace>().filter(|_| state.limiter.interpreter.is_none()) {
         // The frames of a stripped component have no names.
         let names = backtrace.frames().iter().filter_map(wasmtime::FrameInfo::func_name);
         let frames: Vec<_> = names.map(|name| format!("at {:#}", rustc_demangle::demangle(name))).collect();
@@ -197,6 +221,9 @@ fn broke(error: &wasmtime::Error, state: &RunState, denied: Option<&str>) -> End
             End::failed(kind::STACK_OVERFLOW, with_words(text.into(), state))
         }
         Some(Trap::Interrupt) => timeout(denied, state),
+        Some(_) if state.sink.last_words().is_some_and(|words| words.contains(EMPTY_EVENT_LOOP)) => {
+            End::failed(kind::TRAP, "the handler awaits a promise that nothing can resolve")
+        }
         Some(trap) => End::failed(kind::TRAP, with_words(trap.to_string(), state)),
         // The guest was on the stack: it gave the host something that cannot be read, or the host refused the call.
         None if error.is::<WasmBacktrace>() => End::failed(kind::TRAP, with_words(root(&causes), state)),

@@ -58,7 +58,7 @@ use crate::{
     snapshot::{
         MIN_DATA,
         faults::{PageFaults, watch_faults},
-        hash_order::hash_order,
+        hash_order::{find_address, hash_order},
         memory::Image,
     },
     workflow::variables::WorkflowVariables,
@@ -179,6 +179,9 @@ impl Runtime {
             mask: SecretMask::for_handler(&config),
             variables: WorkflowVariables::for_handler(&config),
             is_initialized: mark.is_some(),
+            // Only a timeout's text needs it, so a component with another layout still loads.
+            python_runtime: find_address(&whole, crate::python_stack::RUNTIME_SYMBOL).ok().flatten(),
+            source_lines: crate::javascript_stack::find_source_lines(&whole).map_err(|error| invalid(&error))?,
             sql_warnings: Default::default(),
             config,
             http,

@@ -29,10 +29,12 @@ mod http;
 mod initialization;
 mod input;
 mod instances;
+mod javascript_stack;
 mod keyvalue;
 mod log;
 mod marks;
 mod memo;
+mod python_stack;
 mod random;
 pub mod recording;
 mod refusals;
@@ -65,6 +67,7 @@ pub use self::{
         Anywhere, Destinations, NoState, PendingRequest, ProgressReporter, ResolvedDestination, RunInput, RunOutput,
         RunSql, RunningSteps, StateReader, StepInput, Trace, Unavailable,
     },
+    javascript_stack::add_source_lines,
     memo::RunMemos,
     registry::{Registry, Resolution},
     snapshot::{SnapshotError, replace_snapshot},

@@ -24,6 +24,7 @@ use crate::{
     headroom::{INSTANCES, Usage},
     http::Http,
     input::{ProgressReporter, RunInput},
+    javascript_stack::{Interpreter, Place},
     log::Sink,
     marks::{Marks, StagedWrite},
     memo::Memo,
@@ -32,8 +33,8 @@ use crate::{
     refusals::Refusals,
     run_clock::RunClock,
     shared::Shared,
-    sql_address::SqlAddress,
     snapshot::{handles::HandleRange, memory::GuestMemory},
+    sql_address::SqlAddress,
     workflow::section::WorkflowState,
 };
 
@@ -207,6 +208,7 @@ impl RunState {
     pub(crate) fn begin(&mut self, input: Arc<RunInput>, clock: Arc<RunClock>) {
         self.sink.begin(input.clone(), self.shared.config.limits.log);
         self.limiter.denied = None;
+        self.limiter.denied_at = None;
         self.external = false;
         self.recorder = Recorder::new(&self.shared.config.limits, &input);
         self.generator = None;
@@ -273,6 +275,10 @@ pub(crate) struct Limiter {
     elements: usize,
     max_elements: usize,
     pub(crate) denied: Option<String>,
+    /// Set in a JavaScript instance.
+    pub(crate) interpreter: Option<Interpreter>,
+    /// The code that was first denied memory. The engine unwinds its stack before the run ends.
+    pub(crate) denied_at: Option<Place>,
 }
 
 impl Limiter {
@@ -284,6 +290,8 @@ impl Limiter {
             elements: 0,
             max_elements: limits.tables,
             denied: None,
+            interpreter: None,
+            denied_at: None,
         }
     }
 
@@ -319,6 +327,9 @@ impl ResourceLimiter for Limiter {
         let total = self.memory.saturating_add(desired.saturating_sub(current));
         let counted = total.saturating_sub(self.snapshot);
         if counted > self.max_memory {
+            if self.denied.is_none() {
+                self.denied_at = self.interpreter.as_ref().and_then(Interpreter::find_place);
+            }
             self.denied = Some(format!(
                 "{} of memory were requested, {} are allowed (limits.memory)",
                 size(counted),

@@ -29,6 +29,10 @@ pub(crate) struct Shared {
     pub(crate) variables: Option<WorkflowVariables>,
     /// The component gets its variables when it is loaded, and not through WASI.
     pub(crate) is_initialized: bool,
+    /// The address of CPython's state, in a Python component.
+    pub(crate) python_runtime: Option<usize>,
+    /// In a JavaScript component, the table from the lines of its bundle to those of its sources.
+    pub(crate) source_lines: Option<Arc<[u8]>>,
     /// The warnings about SQL that have been logged.
     pub(crate) sql_warnings: Mutex<HashSet<String>>,
 }

@@ -28,6 +28,9 @@ use self::{
 };
 use crate::{edition, initialization::mark_in};
 
+/// The custom section that maps the lines of a JavaScript bundle to those of its sources.
+pub(crate) const LINES_SECTION: &str = "sprag:componentize-js-0.23-lines";
+
 /// Wasmtime's pool instantiates a component with less data faster than a snapshot engine does.
 pub(crate) const MIN_DATA: usize = 1 << 20;
 /// With these features, running code can change memory and globals but not tables, segments or task state.
@@ -212,11 +215,12 @@ fn inspect(component: &[u8]) -> Result<(wasmparser::types::Types, usize)> {
     bail!("the component is truncated")
 }
 
-/// Leaves out the initialisation mark and the edition, which differ between builds that share their code.
+/// Leaves out the initialisation mark, the edition and the source lines, which differ between builds that share their code.
 pub(crate) fn map_modules(component: &[u8], map: impl Fn(&[u8]) -> Result<Cow<'_, [u8]>>) -> Result<Vec<u8>> {
     let mut output = wasm_encoder::Component::new();
     for (id, section) in sections(component)? {
-        if mark_in(id, section).is_some() || custom_section(edition::SECTION, id, section).is_some() {
+        let is_named = |name: &str| custom_section(name, id, section).is_some();
+        if mark_in(id, section).is_some() || is_named(edition::SECTION) || is_named(LINES_SECTION) {
             continue;
         }
         let data = if id == ComponentSectionId::CoreModule as u8 { map(section)? } else { section.into() };

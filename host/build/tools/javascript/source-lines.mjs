@@ -15,6 +15,13 @@ export const encodeSource = (file, line) =>
 /** The entry of generated code and the prelude. */
 export const NO_SOURCE = encodeSource(0, 0);
 
+/**
+ * For the runtime's javascript_stack.rs, which names the line of the project's own code at which a run was stopped.
+ * @type {(table: SourceLines, libraryFile: RegExp) => string}
+ */
+export const encodeForHost = (table, libraryFile) =>
+  JSON.stringify({ ...table, isOwn: table.files.map((file) => !libraryFile.test(file)) });
+
 /** @type {(table: SourceLines, bundleLine: number) => string | undefined} As `file:line`. */
 export function findSource({ files, lines }, bundleLine) {
   const entry = lines.slice((bundleLine - 1) * WIDTH, bundleLine * WIDTH);

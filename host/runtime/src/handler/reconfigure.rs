@@ -88,6 +88,7 @@ impl Handler {
             engine: self.engine.clone(),
             shared: Arc::new(Shared {
                 name: self.name().clone(),
+                source_lines: self.shared.source_lines.clone(),
                 sql_warnings: Default::default(),
                 config,
                 http,

@@ -15,6 +15,7 @@ use crate::{
     engine::{Mode, Runtime},
     input::{RunInput, nothing},
     instances::Live,
+    javascript_stack::Interpreter,
     log::Sink,
     refusals::Refusals,
     run_clock::RunClock,
@@ -46,6 +47,8 @@ impl Handler {
         store.data_mut().limiter.exclude_snapshot(image.size);
         let reset = instance.get_typed_func(&mut *store, RESET)?;
         let start = image.has_start.then(|| instance.get_typed_func(&mut *store, START)).transpose()?;
+        let interpreter = |source_lines| Interpreter { memory: memory.clone(), source_lines };
+        store.data_mut().limiter.interpreter = self.shared.source_lines.clone().map(interpreter);
         store.data_mut().snapshot = Some(SnapshotInstance { instance, memory, reset, start });
         Everything::new(store, &instance)
     }
