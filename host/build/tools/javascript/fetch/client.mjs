@@ -131,7 +131,10 @@ async function createRequest(input, init) {
 /** @type {(input: RequestInfo | URL, init?: RequestInit) => Promise<Call>} */
 async function prepareCall(input, init) {
   const option = UNSUPPORTED_OPTIONS.find((name) => Object(init)[name]);
-  if (option) throw new TypeError(`fetch has no ${option} option in a handler; remove it`);
+  if (option) {
+    const text = `fetch has no ${option} option in a handler; remove it`;
+    throw new TypeError(Reflect.get(globalThis, Symbol.for("sprag.runtime")).refuse(`fetch:${option}`, text));
+  }
   const request = await createRequest(input, init);
   request.signal.throwIfAborted();
   const url = new URL(request.url);

@@ -14,9 +14,9 @@ let client;
 /** @type {ConstructorParameters<typeof FetchClient>[0]} */
 function open(request) {
   if (hasHttp) return new WasiExchange(request);
-  throw new TypeError(
-    "fetch needs HTTP: add `import wasi:http/outgoing-handler@0.2.0;` to the world in wit/world.wit, and grant the host",
-  );
+  const text =
+    "fetch needs HTTP: add `import wasi:http/outgoing-handler@0.2.0;` to the world in wit/world.wit, and grant the host";
+  throw new TypeError(runtime.refuse(`http:${request.url.host}`, text));
 }
 
 globalThis.fetch = function fetch(/** @type {RequestInfo | URL} */ input, /** @type {RequestInit=} */ init) {
