@@ -26,7 +26,7 @@ pub(crate) fn hash_order(component: &[u8]) -> Result<Option<String>> {
         if id != ComponentSectionId::CoreModule as u8 {
             continue;
         }
-        let Some((library, global)) = find_seed(module)? else { continue };
+        let Some((library, global)) = find_symbol(module, SEED_SYMBOL)? else { continue };
         let digest = match read_seed(module, global) {
             Ok(seed) => Digest::of(&seed),
             Err(reason) => {
@@ -39,27 +39,43 @@ pub(crate) fn hash_order(component: &[u8]) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// The interpreter's library name, and the index of the global that has the seed's address.
-fn find_seed(module: &[u8]) -> Result<Option<(&str, u32)>> {
+/// The address of one of CPython's variables. None for other languages.
+pub(crate) fn find_address(component: &[u8], symbol: &str) -> Result<Option<usize>> {
+    for (id, module) in sections(component)? {
+        if id == ComponentSectionId::CoreModule as u8
+            && let Some((_, global)) = find_symbol(module, symbol)?
+        {
+            return read_address(module, global).map(Some);
+        }
+    }
+    Ok(None)
+}
+
+/// The interpreter's library name, and the index of the global that has the symbol's address.
+fn find_symbol<'a>(module: &'a [u8], symbol: &str) -> Result<Option<(&'a str, u32)>> {
     let Some(exports) = find_section(module, SectionId::Export)? else { return Ok(None) };
     for export in ExportSectionReader::new(exports)? {
         let export = export?;
-        if let Some(library) = export.name.strip_suffix(SEED_SYMBOL) {
+        if let Some(library) = export.name.strip_suffix(symbol) {
             return Ok(Some((library, export.index)));
         }
     }
     Ok(None)
 }
 
-fn read_seed(module: &[u8], index: u32) -> Result<[u8; SEED_BYTES]> {
+fn read_address(module: &[u8], index: u32) -> Result<usize> {
     let Some(globals) = find_section(module, SectionId::Global)? else { bail!("its module has no globals") };
     // This module is instantiated first, so it imports no globals that would shift the index.
     let Some(global) = GlobalSectionReader::new(globals)?.into_iter().nth(index as usize) else {
         bail!("its module has no global {index}");
     };
     let Operator::I32Const { value } = constant(&global?.init_expr)? else { bail!("its address is computed") };
+    Ok(value.cast_unsigned() as usize)
+}
+
+fn read_seed(module: &[u8], index: u32) -> Result<[u8; SEED_BYTES]> {
+    let start = read_address(module, index)?;
     let Some(data) = Data::from_module(module)? else { bail!("its module has no memory") };
-    let start = value.cast_unsigned() as usize;
     ensure!(start != 0 && start + SEED_BYTES <= data.size, "its address {start} is invalid");
 
     // A snapshot omits runs of zeros, so the seed can be in any number of segments.
