@@ -7,15 +7,44 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use sprag_build::{Import, Language, Progress, build, new};
-use sprag_runtime::{HandlerConfig, Limits, Runtime, RuntimeConfig};
+use sprag_core::run::End;
+use sprag_runtime::{HandlerConfig, Limits, RunOutput, Runtime, RuntimeConfig};
 
 use super::{Guest, runtime};
 use crate::builds::new_and_build::toolbox;
 
 const REPORT: &str = r#"
 from sprag import WitWorld, on, publish
-on("Conformance")(lambda message: publish("reports", "Report", json={"results": results()}) and None)
+@on("Conformance")
+def report(message):
+    publish("reports", "Report", json={"results": eval(message.json().get("code", "results()"))})
+def catch(code):
+    try:
+        exec(code)
+    except Exception:
+        return []
+def zähle():
+    while True: sum(range(9))
 "#;
+
+/// Code whose error `catch` ignores, the name of its refusal, and a part of the text.
+const REFUSALS: [(&str, &str, &str); 11] = [
+    ("import smtplib; smtplib.SMTP('mail.invalid', 25)", "socket:mail.invalid:25", "an HTTP API for mail"),
+    ("import socket as s; s.socket(type=s.SOCK_DGRAM).sendto(b'', ('s.invalid', 1))", "socket:s.invalid:1", "UDP"),
+    ("import socket as s; s.socket(s.AF_UNIX).connect('/absent.sock')", "socket:/absent.sock", "a Unix socket"),
+    ("import subprocess; subprocess.run('true')", "subprocess", "call a service"),
+    ("os.system('true')", "subprocess", "os.system is not available"),
+    ("threading.Thread().start()", "thread", "Call the function directly"),
+    ("import tempfile; tempfile.mkdtemp()", "folder:/tmp", "a writable folder at /tmp"),
+    ("pathlib.Path('report.csv').write_text('')", "folder:.", "Use io.BytesIO"),
+    ("placeholders.encode()", "package:imaging", "imaging.codec.encode is not available"),
+    ("placeholders.render()", "package:imaging", "It needs the package imaging"),
+    ("import avatars; avatars.crop()", "package:imaging", "because avatars could not import the package imaging"),
+];
+const PROBES: &str = "import platform, socket, socketserver, uuid
+platform.platform(), uuid.getnode(), socket.getfqdn(), socketserver.UnixStreamServer, hasattr(os, 'fork')
+catch('pathlib.Path(\"~/.cache/a\").expanduser().mkdir(parents=True)')
+catch('import lzma'), catch('open(\"/absent\")'), catch('placeholders.ctypes.CDLL(\"c\")')";
 
 /// A project whose handler is `source`, which defines `results()`.
 fn project(parent: &Path, source: &str) -> PathBuf {
@@ -47,22 +76,39 @@ fn build_and_run(directory: &Path) -> Outcome {
 }
 
 fn load_and_run(component: &[u8], variables: &[(&str, &str)]) -> Result<[Vec<Json>; 2], String> {
+    let guest = load(component, variables, &["package:imaging"], Duration::from_secs(3600))?;
+    let tokio = runtime();
+    Ok([(); 2].map(|()| tokio.block_on(guest.results(guest.input(json!({}))))))
+}
+
+fn evaluate(guest: &Guest, code: &str) -> RunOutput {
+    runtime().block_on(guest.handler.run(guest.input(json!({ "code": code }))))
+}
+
+fn load(component: &[u8], variables: &[(&str, &str)], ignored: &[&str], time: Duration) -> Result<Guest, String> {
     let cache_dir = sprag_runtime::default_cache_dir();
     let host = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 1, ..RuntimeConfig::default() });
     let config = HandlerConfig {
         grant: ["state", "http:localhost"].map(String::from).into(),
         config: Some([].into()),
         env: variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
-        limits: Limits { time: Duration::from_secs(3600), ..Limits::default() },
+        ignore_refusals: ignored.iter().map(|&name| name.to_owned()).collect(),
+        limits: Limits { time, ..Limits::default() },
         ..HandlerConfig::default()
     };
-    let guest = Guest { handler: host.unwrap().load(component, config, |_| {}).map_err(|error| error.to_string())? };
-    let tokio = runtime();
-    Ok([(); 2].map(|()| tokio.block_on(guest.results(guest.input(json!({}))))))
+    Ok(Guest { handler: host.unwrap().load(component, config, |_| {}).map_err(|error| error.to_string())? })
 }
 
 mod builds {
     use super::*;
+
+    const AVATARS: &str = "try:
+    import imaging.codec
+    render = print
+except ImportError:
+    SIZE = 8
+def crop():
+    render()";
 
     #[test]
     fn top_level_code_sees_the_variables_of_each_load_and_listed_packages_fail_on_use() {
@@ -74,12 +120,13 @@ mod builds {
             ("imaging/__init__.py", "FORMATS = ['png']"),
             ("imaging/codec.py", "from ._core import *"),
             ("imaging/_core.cpython-311-x86_64-linux-gnu.so", ""),
-            ("avatars.py", "try:\n    import imaging.codec\n    render = print\nexcept ImportError:\n    SIZE = 8"),
+            ("avatars.py", AVATARS),
             ("mailer.py", "import os\nregion = os.getenv('REGION')"),
         ] {
             fs::write(packages.join(file), text).unwrap();
         }
-        fs::write(directory.join("pyproject.toml"), "[tool.sprag]\nunavailable-packages = ['imaging']").unwrap();
+        let manifest = "[tool.sprag]\nedition = '2027'\nunavailable-packages = ['imaging']";
+        fs::write(directory.join("pyproject.toml"), manifest).unwrap();
         fs::write(directory.join("placeholders.py"), include_str!("cases/python_placeholders.py")).unwrap();
         let Outcome { warnings, component, runs: [first, second], .. } = build_and_run(&directory);
         assert!(warnings.len() == 1 && warnings[0].contains("reads random data"), "{warnings:#?}");
@@ -92,6 +139,15 @@ mod builds {
         assert_eq!(other[..2], [json!(["Zürich", "Zürich", "default"]), first[1].clone()]);
         let error = load_and_run(&component, &[]).unwrap_err();
         assert!(error.contains("KeyError: 'REGION'") && !error.contains("_sprag_"), "{error}");
+
+        let guest = load(&component, &[("REGION", "eu")], &[], Duration::from_secs(3600)).unwrap();
+        for (code, name, part) in REFUSALS {
+            let end = evaluate(&guest, &format!("catch({code:?})")).end;
+            let End::Failed { failure, .. } = end else { panic!("{code}: {end:?}") };
+            let is_explained = failure.text.contains(part) && failure.text.contains(&format!("= [{name:?}]"));
+            assert!(failure.kind == "refused" && is_explained, "{code}: {failure:?}");
+        }
+        assert_eq!(evaluate(&guest, &format!("exec({PROBES:?})")).end, End::Done);
     }
 
     #[test]
@@ -130,6 +186,12 @@ mod builds {
             assert!(warnings.iter().any(is_match), "line {line}: {warnings:#?}");
         }
         assert_eq!(warnings.len(), marked.count(), "{warnings:#?}");
+
+        let output = evaluate(&load(&component, &[], &[], Duration::from_secs(1)).unwrap(), "zähle()");
+        let End::Failed { failure, .. } = output.end else { panic!("{:?}", output.end) };
+        let last_line = fs::read_to_string(directory.join("handler.py")).unwrap().lines().count();
+        assert!(failure.text.ends_with(&format!("(at handler.py:{last_line} in zähle)")), "{failure:?}");
+        assert!(output.unit.log_tail.unwrap().contains(" in report\n"));
     }
 }
 

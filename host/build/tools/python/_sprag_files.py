@@ -20,6 +20,7 @@ from typing import IO, Any
 from _sprag_refusals import report
 
 PROJECT = "/0"
+_DEFAULT_HOME = "/nonexistent"
 _WRITE_FLAGS = os.O_CREAT | os.O_WRONLY
 _MACHINE_CODE = re.compile(r"\.(so(\.\d+)*|pyd|dylib)$")
 
@@ -175,6 +176,10 @@ def _report_write(error: OSError) -> None:
         return
     # The rest of the path can differ between messages.
     folder = "/".join(path.split("/")[:2])
+    # Libraries keep optional caches in the home directory, which a system user on Linux lacks too. The root is only
+    # reached as the parent of another directory.
+    if folder in (_DEFAULT_HOME, "/"):
+        return
     if _find(folder) or (error.filename and "/" not in os.fsdecode(error.filename)):
         folder = "."
     advice = "Use io.BytesIO, or grant the handler a writable folder" + ("" if folder == "." else f" at {folder}")

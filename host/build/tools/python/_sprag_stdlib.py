@@ -45,6 +45,11 @@ def _not_supported(text: str) -> OSError:
     return OSError(errno.ENOTSUP, text)
 
 
+def _missing_function(text: str) -> Exception:
+    """An SDK that cannot report the refusal keeps the error of a missing function, which few programs catch."""
+    return _not_supported(text) if "sprag._refusals" in sys.modules else AttributeError(text)
+
+
 def _process_refusal(error: Callable[[str], Exception], api: str) -> Callable[..., NoReturn]:
     return _refusal("subprocess", error, api, _NO_PROCESSES)
 
@@ -71,7 +76,7 @@ def _patch_os(module: Any) -> None:
     users = "A handler has no operating system user; read settings with sprag.config."
     # Linux, macOS and Windows all have these, so programs call them without testing for them.
     for name in ("system", "execv", "execve", "kill"):
-        _replace_builtin(module, name, _process_refusal(_not_supported, f"os.{name}"))
+        _replace_builtin(module, name, _process_refusal(_missing_function, f"os.{name}"))
     processes = "fork forkpty posix_spawn killpg wait waitpid pipe getppid"
     _explain_attributes(module, {processes: _NO_PROCESSES, "getuid geteuid getgid getegid getlogin chown": users})
 
