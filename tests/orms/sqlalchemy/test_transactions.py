@@ -368,6 +368,20 @@ def test_a_wait_that_cannot_end_fails_the_run(second: Callable[[], Any], timeout
     assert (run.kind, "could not wait" in run.text) == ("sql-overlap", True)
 
 
+def test_polling_for_a_waiting_task_fails_before_the_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    remaining = iter(range(5000, 0, -100))
+    monkeypatch.setattr("sprag.testing._context.remaining", lambda: next(remaining))
+
+    async def code() -> None:
+        async with AsyncSession.begin() as session:
+            await session.execute(text(READ))
+            task = asyncio.create_task(increment_with_session())
+            while not task.done():
+                await asyncio.sleep(0)
+
+    assert deliver(code).kind == "sql-overlap"
+
+
 @pytest.mark.parametrize("second", INCREMENTS)
 def test_a_waiting_task_can_time_out(server: Any, second: Callable[[], Any]) -> None:
     async def code() -> None:

@@ -18,12 +18,15 @@ class _Waiter:
 class WaitQueue:
     def __init__(self) -> None:
         self._waiters: list[_Waiter] = []
+        #: The milliseconds before the time limit at which waits end, so that the run can still report its reason.
+        self._reserve: float = 0
 
     async def wait(self, is_blocked: Callable[[], bool]) -> None:
         """Also returns if the wait cannot end. The caller's statement then fails, and gives the reason."""
         if not is_blocked():
             return
         loop: Any = asyncio.get_running_loop()
+        self._reserve = self._reserve or context.remaining() / 20
         loop.on_idle = self._end_hopeless_wait
         waiter = _Waiter(is_blocked, loop.create_future())
         self._waiters.append(waiter)
@@ -45,7 +48,7 @@ class WaitQueue:
         loop = asyncio.get_running_loop()
         futures = (waiter.future for waiter in self._waiters)
         future = next((it for it in futures if not it.done() and it.get_loop() is loop), None)
-        if future is None or timeout == 0 or (timeout is not None and timeout * 1000 < context.remaining()):
+        if future is None or (timeout is not None and timeout * 1000 + self._reserve < context.remaining()):
             return False
         future.set_result(False)
         return True
