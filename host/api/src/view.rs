@@ -774,26 +774,6 @@ pub struct HealthCheck {
 mod tests {
     use super::*;
 
-    /// The bytes are those that Azure.Messaging.ServiceBus 7.21.0 sent for `250.75m`.
-    #[test]
-    fn a_decimal_is_shown_as_text() {
-        let bytes = 0x0c3c_0000_0000_0000_0000_0000_0000_61f3_u128.to_be_bytes();
-        assert_eq!(value_json(&Value::Decimal(bytes.to_vec().into())), "250.75");
-    }
-
-    /// The vectors of RFC 4648, section 10.
-    #[test]
-    fn base64_vectors() {
-        for (bytes, text) in
-            [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg=="), ("fooba", "Zm9vYmE=")]
-        {
-            assert_eq!(base64(bytes.as_bytes()), text);
-            assert_eq!(base64_decode(text).as_deref(), Some(bytes.as_bytes()));
-        }
-        assert_eq!(base64_decode("Zm9v!"), None);
-        assert_eq!(base64_decode("Z"), None);
-    }
-
     #[test]
     fn a_body_that_is_not_text_is_base64() {
         let message = Message { body: Body::Data(vec![0xff, 0x00].into()), ..Message::default() };

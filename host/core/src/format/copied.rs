@@ -7,7 +7,7 @@
 use std::{borrow::Cow, sync::Arc};
 
 use super::{
-    Format, barewire, cloudevents, dotnet,
+    Format, barewire, cloudevents, detection, dotnet,
     input::{Input, media_type_of, scalar_text},
     masstransit, nimbus, nservicebus, rebus, wolverine,
 };
@@ -164,7 +164,7 @@ pub(super) fn without_copied_headers(message: &Message) -> Cow<'_, Message> {
 /// The type of each framework header that the message has, and that of its envelope.
 pub fn declared_types(message: &Message) -> Vec<EventType> {
     let input = Input::new(message, true);
-    let detected = super::detect_envelope(&input).and_then(|format| super::read(format, &input).ok());
+    let detected = detection::detect_envelope(&input).and_then(|format| detection::read(format, &input).ok());
     let declared = declarations(message).into_iter().map(|declaration| declaration.names);
     declared.chain(detected.map(|it| it.event_types)).filter_map(|names| names.into_iter().next()).collect()
 }
