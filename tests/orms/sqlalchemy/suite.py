@@ -130,6 +130,14 @@ def timeouts_in_the_options() -> object:
 
 
 @case
+def inserts_share_a_transaction_id() -> object:
+    with engine.begin() as connection:
+        for _ in range(100):
+            connection.execute(text("INSERT INTO counters (value) VALUES (7)"))
+        return connection.scalar(text("SELECT count(DISTINCT xmin::text) FROM counters WHERE value = 7"))
+
+
+@case
 def a_caught_limit() -> None:
     with suppress(DBAPIError), Session.begin() as session:
         session.execute(text("SELECT generate_series(1, 100000)"))
