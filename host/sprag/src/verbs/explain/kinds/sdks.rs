@@ -153,7 +153,7 @@ pub(super) const HTTP: Group = Group {
         Kind {
             name: "http-unsupported",
             meaning: "A Python library used a network feature that Sprag's HTTP client lacks, such as its own CA \
-                      certificates or request trailers.",
+                      certificates or request trailers. Edition 2027 reports this as `refused`.",
             advice: "Remove the option. The error names the alternative.",
         },
     ],
