@@ -134,6 +134,9 @@ impl Http {
             upload: Upload::new(limits.memory),
             memo: memos.map(|memos| memos.begin((input.id_seed.clone(), input.attempt), limits.memory)),
         });
+        for refusal in self.memo().map(Memo::refusals).unwrap_or_default() {
+            self.calls.refusals.add(refusal);
+        }
         let is_recorded = limits.recording > 0 || input.environment.is_some();
         self.calls.traffic = is_recorded.then(|| Traffic::new(Budget::new(limits, input), limits.http_bytes));
     }
@@ -274,6 +277,7 @@ impl Calls {
             failure_cause: run.failure_cause.clone(),
             gate: run.gate.clone(),
             stub: run.stub.clone(),
+            memo: run.memo.clone(),
         })
     }
 }
@@ -322,6 +326,7 @@ struct Call {
     failure_cause: Arc<OnceLock<String>>,
     gate: Option<Arc<RequestGate>>,
     stub: Option<Arc<dyn Environment>>,
+    memo: Option<Arc<Memo>>,
 }
 
 impl Call {
@@ -423,7 +428,7 @@ impl Call {
             {
                 let name = Wanted(&Place { host: address.to_string(), ..self.to.clone() }).to_string();
                 let text = self.describe_failure(&format!("{fault}; this address also needs the grant {name:?}"));
-                self.refusals.add(refusals::Refusal { kind: kind::HTTP_DENIED, name, text });
+                self.refuse(refusals::Refusal { kind: kind::HTTP_DENIED, name, text });
                 return error;
             }
             let advice = match &fault {
@@ -498,8 +503,16 @@ impl Call {
     /// A stream's error reaches the handler as a text and nothing else.
     fn response_too_large(&self, why: String) -> Error {
         let text = self.describe_failure(&format!("{why}; request less data, or raise the limit"));
-        self.refusals.add(refusals::Refusal { kind: kind::HTTP_TOO_MUCH, name: "limits.http_bytes".into(), text });
+        self.refuse(refusals::Refusal { kind: kind::HTTP_TOO_MUCH, name: "limits.http_bytes".into(), text });
         Error::InternalError(Some(why))
+    }
+
+    /// A refusal that fails this run also fails its repeat after a conflict, which would not send the request again.
+    fn refuse(&self, refusal: refusals::Refusal) {
+        self.refusals.add(refusal.clone());
+        if let Some(memo) = self.memo.as_ref().filter(|_| self.refusals.fails_run()) {
+            memo.keep_refusal(refusal);
+        }
     }
 }
 

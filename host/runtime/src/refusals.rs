@@ -18,6 +18,7 @@ use crate::{
     shared::Shared,
 };
 
+#[derive(Clone)]
 pub(crate) struct Refusal {
     /// The kind of the run's failure.
     pub(crate) kind: &'static str,

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use sprag_core::{run::End, timer};
 use sprag_runtime::{
     Edition::{self, E2026, E2027},
-    Handler, HandlerConfig, Limits,
+    Handler, HandlerConfig, Limits, RunInput, RunMemos,
 };
 
 use crate::{
@@ -67,6 +67,19 @@ async fn a_run_that_is_going_to_fail_sends_no_further_request() {
     let end = script(&handler, &format!("refuse package:a; get {}", server.url("/text"))).await;
     assert_eq!(failure(end).0, "refused");
     assert_eq!(server.got(), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_repeat_after_a_conflict_keeps_the_refusal_of_a_response() {
+    let server = Server::start().await;
+    let handler = load_as(E2027, "http", granted(&server));
+    let commands = format!("script get {}", server.url("/bytes/2000"));
+    let memos = Arc::new(RunMemos::default());
+    for _ in 0..2 {
+        let output = handler.run(RunInput { memos: Some(Arc::clone(&memos)), ..input(&commands) }).await;
+        assert_eq!(failure(output.end).0, "http-too-much");
+    }
+    assert_eq!(server.got().len(), 1);
 }
 
 #[tokio::test]
