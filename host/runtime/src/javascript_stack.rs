@@ -4,7 +4,7 @@
 //! of its engine's layout, so an upgrade that moves them needs a new section name. The guest controls all of that
 //! memory, so every read is checked.
 
-use std::{fmt, iter, sync::Arc};
+use std::{cell::Cell, fmt, iter, sync::Arc};
 
 use serde::Deserialize;
 use wasm_encoder::{ComponentSection as _, CustomSection};
@@ -20,6 +20,9 @@ const SHOWN_WAITS: usize = 5;
 /// Ends the walk of a list that has a cycle.
 const MAX_FRAMES: usize = 100_000;
 const MAX_NAME_BYTES: usize = 256;
+const MAX_PATH_BYTES: usize = 1024;
+/// The source notes of all frames together. Further frames have the first line of their function.
+const MAX_NOTE_BYTES: usize = 64 << 20;
 
 /// `context` and `rejectedPromises` in the build's `engine-state.mjs`, which keeps two functions on that set.
 const CONTEXT: usize = 2_384_796;
@@ -122,7 +125,8 @@ impl Interpreter {
         let memory = Memory(unsafe { self.memory.contents() });
         let root = memory.word(ROOT)?;
         let bundle = memory.follow(root, &[ROOT_BUNDLE_FUNCTION, FUNCTION_SCRIPT, SCRIPT_SOURCE])?;
-        let reader = Reader { memory, bundle, table: serde_json::from_slice(&self.source_lines).ok()? };
+        let table = serde_json::from_slice(&self.source_lines).ok()?;
+        let reader = Reader { memory, bundle, table, note_bytes_left: Cell::new(MAX_NOTE_BYTES) };
 
         let running: Vec<_> = reader.running_frames().take(SHOWN_FRAMES).collect();
         let mut lines: Vec<_> = running.iter().map(|frame| format!("at {frame}")).collect();
@@ -184,6 +188,7 @@ struct Reader<'a> {
     /// The source object of the bundle. Built-in and evaluated functions have others.
     bundle: usize,
     table: SourceLines<'a>,
+    note_bytes_left: Cell<usize>,
 }
 
 impl Reader<'_> {
@@ -213,7 +218,8 @@ impl Reader<'_> {
         // An object starts with its shape, that with its base shape, and that with the class.
         let generators =
             cells.filter(|&cell| memory.follow(cell, &[0, 0, 0]).is_some_and(|it| GENERATOR_CLASSES.contains(&it)));
-        let mut frames: Vec<_> = generators.filter_map(|generator| self.suspended_frame(generator)).collect();
+        let frames = generators.filter_map(|generator| self.suspended_frame(generator));
+        let mut frames: Vec<_> = frames.take(MAX_FRAMES).collect();
         frames.sort();
         frames.dedup();
         frames
@@ -243,7 +249,7 @@ impl Reader<'_> {
         let [file, line] = [file, line].map(|digits| usize::from_str_radix(digits.trim_start(), 36).ok());
         Some(Frame {
             line: line.filter(|&line| line > 0)?,
-            file: self.table.files.get(file?)?.clone(),
+            file: self.table.files.get(file?).filter(|path| path.len() <= MAX_PATH_BYTES)?.clone(),
             is_own: *self.table.is_own.get(file?)?,
             function: self.function_name(script),
         })
@@ -261,7 +267,9 @@ impl Reader<'_> {
         const END: u8 = 0x80;
         let data = self.data(script)?;
         let length = self.memory.word(data + DATA_CODE_LENGTH).filter(|&length| offset < length)?;
-        let mut notes = self.memory.0.get(data + DATA_CODE + length..data + self.memory.word(data)?)?.iter().copied();
+        let notes = self.memory.0.get(data + DATA_CODE + length..data + self.memory.word(data)?)?;
+        self.note_bytes_left.set(self.note_bytes_left.get().checked_sub(notes.len())?);
+        let mut notes = notes.iter().copied();
         let mut position = 0;
         let mut lines = 0;
         while let Some(note) = notes.next().filter(|&note| note != END) {
