@@ -243,7 +243,7 @@ impl Executor {
         self.is_stateless &= result.is_ok() && (is_cacheable || !checked.may_leave_state);
         if let Ok(rows) = &result {
             // Other runs must not see this transaction's writes, or the effects of its settings.
-            if is_cacheable && self.is_stateless {
+            if is_cacheable && self.is_stateless && !rows.is_write {
                 self.role.results.insert(&statement.text, rows);
             }
             self.changed_settings.extend(checked.settings);
