@@ -90,7 +90,7 @@ fn read_file(node: &Node<'_>, file: &Path) -> Option<BTreeMap<String, String>> {
     let values = BTreeMap::from_iter(node.check(BAD_VALUE, loaded.map_err(invalid))?);
     for (name, written) in text.lines().filter_map(|line| line.split_once('=')) {
         let name = name.trim().trim_start_matches("export ").trim();
-        if let Some(difference) = describe_difference(written.trim()).filter(|_| values.contains_key(name)) {
+        if let Some(difference) = values.get(name).and_then(|value| describe_difference(written.trim(), value)) {
             node.document.warn(format!("{name} in {}: {difference}, but not by every dotenv loader", path.display()));
         }
     }
@@ -98,7 +98,7 @@ fn read_file(node: &Node<'_>, file: &Path) -> Option<BTreeMap<String, String>> {
 }
 
 /// Where the dotenv loaders of Node.js and Python read a value differently from each other or from this one.
-fn describe_difference(written: &str) -> Option<&'static str> {
+fn describe_difference(written: &str, value: &str) -> Option<&'static str> {
     let is_quoted = written.starts_with(['"', '\'']);
     let escaped = match written.chars().next()? {
         '`' => return Some("the backticks are kept"),
@@ -106,12 +106,11 @@ fn describe_difference(written: &str) -> Option<&'static str> {
         '\'' => "\\'",
         _ => "\\'\"$# \t",
     };
-    let pairs = || written.chars().zip(written.chars().skip(1));
-    if pairs().any(|(first, second)| first == '\\' && escaped.contains(second)) {
+    let mut pairs = written.chars().zip(written.chars().skip(1));
+    if pairs.any(|(first, second)| first == '\\' && escaped.contains(second)) {
         return Some("a backslash is read as an escape");
     }
-    let first_hash = pairs().find(|(_, second)| *second == '#').filter(|_| !is_quoted && !written.starts_with('#'));
-    first_hash.is_some_and(|(before, _)| !before.is_whitespace()).then_some("the `#` is kept in the value")
+    (!is_quoted && value.contains('#')).then_some("the `#` is kept in the value")
 }
 
 /// `${NAME}`, `$(command)`, `env:NAME`, or `$NAME` for another variable or as the whole value. A password may have `$`.
@@ -197,6 +196,7 @@ mod tests {
             ("env_file = '.env'", "KEY=env:OTHER", "KEY of [handler.a] looks like a reference"),
             ("env = { KEY = '$OTHER' }", "", "KEY of [handler.a] looks like a reference"),
             ("env_file = '.env'", "KEY=hunter2#3", "the `#` is kept"),
+            ("env_file = '.env'", "NAME=hunter2's # a comment", "the `#` is kept"),
             ("env_file = '.env'", r"SHARE=\\hunter2\a", "a backslash is read as an escape"),
             ("env = { LIMIT = 1_000 }", "", "with its underscores"),
             ("env = { KEY = 'file:.env' }", "\n", "names an empty file"),
