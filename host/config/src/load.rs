@@ -17,6 +17,8 @@ pub enum ReloadError {
     Invalid(#[from] ConfigError),
     #[error("the file for {key} is empty")]
     EmptySecret { key: String },
+    #[error("{key} is no longer in its `env_file`; to remove a variable, restart the host")]
+    MissingVariable { key: String },
 }
 
 impl Config {
@@ -53,9 +55,14 @@ impl Config {
             .map_err(|findings| ConfigError { file, findings })?;
         // A file is empty for a moment while it is being rewritten in place.
         let previous = self.opaque_secrets();
-        for (key, value) in parsed.opaque_secrets() {
-            if value.trim().is_empty() && previous.get(&key).is_some_and(|old| !old.trim().is_empty()) {
-                return Err(ReloadError::EmptySecret { key });
+        let current = parsed.opaque_secrets();
+        for (key, old) in previous {
+            match current.get(&key) {
+                None => return Err(ReloadError::MissingVariable { key }),
+                Some(value) if value.trim().is_empty() && !old.trim().is_empty() => {
+                    return Err(ReloadError::EmptySecret { key });
+                }
+                Some(_) => {}
             }
         }
         Ok(Self { file: self.file.clone(), text: self.text.clone(), ..parsed })
@@ -101,6 +108,21 @@ fn describe_read_error(error: &io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reload_refuses_an_env_file_that_is_partly_written() {
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
+        write(FILE, "[[endpoint]]\nname = 'a'\n[handler.a]\nenv_file = '.env'");
+        write(".env", "A=1\nB=2\n");
+        let config = Config::read(&directory.path().join(FILE), &[], false).unwrap();
+
+        write(".env", "A=3\n");
+        let error = config.reread_secrets(directory.path()).unwrap_err().to_string();
+        assert!(error.starts_with("handler.a.env.B is no longer in its `env_file`"), "{error}");
+        write(".env", "A=3\nB=4\nC=5\n");
+        assert_eq!(config.reread_secrets(directory.path()).unwrap().handler(&"a".into()).env["B"], "4");
+    }
 
     #[test]
     fn an_unset_variable_is_not_reported_as_a_missing_section() {
