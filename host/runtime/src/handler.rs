@@ -329,10 +329,6 @@ impl Handler {
         self.contract_patch
     }
 
-    pub fn edition(&self) -> Edition {
-        self.shared.edition
-    }
-
     /// Whether the component was built against a version of the contract that separates payload and envelope.
     pub fn reads_envelopes(&self) -> bool {
         self.reads_envelopes

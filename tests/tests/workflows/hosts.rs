@@ -7,6 +7,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use sprag_runtime::Edition;
 use sprag_testkit::databases::migrated_database;
 use sprag_tests::{
     flow,
@@ -103,6 +104,24 @@ fn an_unfit_workflow_keeps_its_version_until_it_ends() {
     let database = rusqlite::Connection::open(place.database()).unwrap();
     let count = || database.query_row("SELECT count(DISTINCT id) FROM sprag_component", [], |row| row.get(0));
     until("only their components are left", PATIENCE, || (count() == Ok(10)).then_some(()));
+}
+
+#[test]
+fn a_workflow_keeps_its_edition() {
+    let mut newer = original();
+    Edition::E2027.write_into(&mut newer);
+    let place = project("");
+    let host = place.run();
+    start(&host, &[("old", go())]);
+
+    let report = deploy(&place, &newer, &[]).done().stdout;
+    assert!(report.contains("running workflows: 0 move to this version, 1 stay on their own"), "{report}");
+    assert!(report.contains("the workflow has started on another edition"), "{report}");
+    start(&host, &[("new", go())]);
+    assert_eq!(finishing_version(&host, "old"), digest(&original()));
+
+    sprag(&place, "rollback work").done();
+    assert_eq!(finishing_version(&host, "new"), digest(&newer));
 }
 
 #[test]

@@ -59,6 +59,9 @@ pub struct Definition {
     /// Stands for the order in which the component iterates over a set, if that depends on its build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash_order: Option<String>,
+    /// The component's edition, unless it is the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edition: Option<u32>,
 }
 
 /// Bytes within JSON: a string if they are UTF-8, and Base64 otherwise.

@@ -72,6 +72,9 @@ pub struct PinnedVersion {
     /// As in its definition.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hash_order: Option<String>,
+    /// As in its definition. A workflow never moves to a version of another edition.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub edition: Option<u32>,
     /// `None` if the handler has no environment variables. Another version's closures can capture other values.
     #[serde(default, skip_serializing_if = "is_default")]
     pub baseline: Option<Baseline>,

@@ -34,6 +34,7 @@ fn start(stored: &StoredWorkflow) -> Result<Turn, End> {
         receives: vec!["A".into(), "B".into()],
         unfit: None,
         hash_order: None,
+        edition: None,
         baseline: None,
     };
     let start = Start {

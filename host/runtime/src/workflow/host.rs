@@ -17,6 +17,7 @@ use super::{
 use crate::{
     bindings::sprag::handler::{types, workflow as wit},
     config::size,
+    edition::Edition,
     ends::{Came, Stop},
     input::{ProgressReporter, RunInput},
     run_clock::RunClock,
@@ -33,7 +34,8 @@ impl wit::Host for RunState {
     async fn declare(&mut self, event_type: String, receives: Vec<String>) -> Result<()> {
         ensure!(self.definitions.len() < MAX_DEFINITIONS, "a handler can have at most {MAX_DEFINITIONS} workflows");
         let receives = receives.into_iter().map(EventType::from).collect();
-        self.definitions.push(Definition { event_type: event_type.into(), receives, hash_order: None });
+        let edition = (self.shared.edition != Edition::default()).then(|| self.shared.edition.year());
+        self.definitions.push(Definition { event_type: event_type.into(), receives, hash_order: None, edition });
         Ok(())
     }
 

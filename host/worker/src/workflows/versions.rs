@@ -42,6 +42,9 @@ pub async fn check_fit(
     else {
         return Ok(Fit::Differs(format!("it has no workflow {}", workflow.event_type)));
     };
+    if workflow.version.as_ref().is_some_and(|own| own.edition != version.edition) {
+        return Ok(Fit::Differs("the workflow has started on another edition".to_owned()));
+    }
     let delivery =
         RunInput { endpoint: config.name.clone(), session: Some(workflow.session.clone()), ..RunInput::default() };
     let order = HashOrder::compare(WorkflowRecords(config), handlers, workflow, handler, &version, &delivery).await?;
@@ -74,6 +77,7 @@ pub(super) fn version_of(handler: &dyn Handler, event_type: &EventType) -> Optio
         receives: definition.receives.clone(),
         unfit: None,
         hash_order: definition.hash_order.clone(),
+        edition: definition.edition,
         baseline: None,
     })
 }
@@ -105,7 +109,10 @@ impl WorkflowServices {
             let may_fit = needs_repair || own.unfit.as_ref() != Some(&version.digest);
             if version.digest == own.digest {
                 own.hash_order = version.hash_order;
+                own.edition = version.edition;
                 handler = Some(serving);
+            } else if version.edition != own.edition {
+                own.unfit = Some(version.digest);
             } else if may_fit && self.handlers.is_stored(serving.name(), serving.digest()) {
                 let handlers = &*self.handlers;
                 let order =
@@ -237,7 +244,10 @@ pub(super) async fn moved_version(
         return Ok(None);
     }
     match handlers.stored_version(&moved.handler, &moved.to).await {
-        Ok(handler) => Ok(version_of(&*handler, &workflow.event_type).map(|version| (handler, version))),
+        Ok(handler) => {
+            let version = version_of(&*handler, &workflow.event_type).filter(|it| it.edition == own.edition);
+            Ok(version.map(|version| (handler, version)))
+        }
         Err(VersionError::Store(text)) => Err(WorkflowError::Interrupted { text, store_failed: true }),
         Err(VersionError::Unloadable(error)) => {
             tracing::warn!(

@@ -381,7 +381,8 @@ mod tests {
 
     /// Returns the job that the switch has submitted.
     async fn switch_to(state: &SharedState, digest: &str, revision: u64) -> Option<Job> {
-        let workflows = vec![Definition { event_type: "Order".into(), receives: Vec::new(), hash_order: None }];
+        let workflows =
+            vec![Definition { event_type: "Order".into(), receives: Vec::new(), hash_order: None, edition: None }];
         let mut release = Release::default();
         release.add(StoredVersion { digest: digest.to_owned(), workflows, ..StoredVersion::default() });
         let target = Some(digest.to_owned());

@@ -60,7 +60,7 @@ pub(crate) struct FakeHandlers {
 
 pub(crate) fn definition(event_type: &str, receives: &[&str]) -> Definition {
     let receives = receives.iter().map(|name| (*name).into()).collect();
-    Definition { event_type: event_type.into(), receives, hash_order: None }
+    Definition { event_type: event_type.into(), receives, hash_order: None, edition: None }
 }
 
 impl FakeHandlers {

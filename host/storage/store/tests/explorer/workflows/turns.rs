@@ -88,6 +88,7 @@ fn version(screens: bool) -> PinnedVersion {
         receives,
         unfit: None,
         hash_order: None,
+        edition: None,
         baseline: None,
     }
 }
