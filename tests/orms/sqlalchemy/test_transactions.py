@@ -116,6 +116,43 @@ def in_connection_blocks() -> None:
             connection.execute(text(INSERT.format(key)))
 
 
+def in_sessions_on_a_connection() -> None:
+    with engine.connect() as connection:
+        for key in (10, 11, 12):
+            with Session(bind=connection) as session:
+                session.add(Counter(id=key))
+                publish(key)
+                session.flush()
+                if key != 11:
+                    session.commit()
+
+
+def in_sessions_that_are_savepoints() -> None:
+    with engine.begin() as connection:
+        connect = sessionmaker(connection, join_transaction_mode="create_savepoint")
+        connection.execute(text(INSERT.format(12)))
+        for key in (10, 11):
+            with connect() as session:
+                session.add(Counter(id=key))
+                publish(key)
+                session.flush()
+                if key != 11:
+                    session.commit()
+        with connect() as session:
+            publish(session.get(Counter, 12).id)
+
+
+def after_locking_a_committed_object() -> None:
+    with Session() as session:
+        session.add_all([first := Counter(id=10), Counter(id=12)])
+        session.commit()
+        publish(10)
+        session.refresh(first, with_for_update=True)
+        publish(11)
+        session.rollback()
+        publish(12)
+
+
 def in_psycopg_blocks() -> None:
     with dbapi.connect() as connection, connection.transaction():
         for key in KEYS:
@@ -158,6 +195,9 @@ async def after_concurrent_transactions() -> None:
         after_changing_a_reloaded_object,
         in_sessions_that_an_exception_closes,
         in_connection_blocks,
+        in_sessions_on_a_connection,
+        in_sessions_that_are_savepoints,
+        after_locking_a_committed_object,
         in_psycopg_blocks,
         in_concurrent_tasks,
         after_concurrent_transactions,
@@ -169,7 +209,37 @@ def test_only_the_stored_rows_have_messages(server: Any, code: Callable[[], Any]
 
 
 def test_edition_2026_keeps_the_messages_of_a_rollback() -> None:
-    assert list_published(in_session_blocks, edition=2026) == [10, 1, 12]
+    run = succeed(in_session_blocks, edition=2026)
+    assert [message.json() for message in run.published] == [10, 1, 12]
+    assert any("a rollback has undone only SQL" in line.text for line in run.logs)
+
+
+def test_a_session_that_outlives_its_run_still_drops_messages() -> None:
+    def fail() -> None:
+        session.add(Counter(id=1))
+        publish(1)
+        with pytest.raises(IntegrityError):
+            session.commit()
+
+    with Session() as session:
+        assert list_published(lambda: publish(session.get(Counter, 0).id)) == [0]
+        assert list_published(fail) == []
+
+
+@pytest.mark.parametrize("rolls_back_first", [False, True])
+def test_a_rollback_cannot_drop_the_message_of_a_commit(server: Any, rolls_back_first: bool) -> None:
+    def code() -> None:
+        with Session() as outer:
+            outer.add(Counter(id=11))
+            with Session.begin() as inner:
+                inner.add(Counter(id=10))
+                publish(10)
+                if rolls_back_first:
+                    outer.rollback()
+
+    run = deliver(code)
+    assert (run.kind, "one committed while the other rolled back" in run.text) == ("sql-overlap", True)
+    assert read_counters(server) == [0, 0, 0]
 
 
 def test_a_rollback_drops_every_kind_of_effect() -> None:

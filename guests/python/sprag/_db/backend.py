@@ -17,7 +17,7 @@ from .effect_scopes import EffectScope
 from .exclusive import ExclusiveCoordinator
 from .options import resolve_settings
 from .server import query
-from .statements import Statement, parse_setting_name, split, unquote
+from .statements import Effects, Statement, parse_setting_name, split, unquote
 
 #: The host refuses the writes of a statement that ends with this, also those inside functions.
 READ_ONLY_MARKER = "\n--sprag:read-only"
@@ -126,7 +126,19 @@ class Backend:
     def use_scope(self, scope: EffectScope) -> None:
         self.end_scope(commit=True)
         self._scope = scope
-        scope.change_checks.append(self._has_changes)
+        scope.change_checks.append(self.has_changes)
+
+    def use_savepoint_scope(self, scope: EffectScope) -> None:
+        """For a session whose whole transaction is the newest savepoint."""
+        if transaction := self.transaction:
+            level = transaction.levels[-1]
+            _release_scopes([level])
+            level.scope = scope
+            level.effects = Effects()
+            scope.change_checks.append(partial(self._coordinator.has_changes, transaction, level.effects))
+
+    def has_changes(self) -> bool:
+        return self.transaction is not None and self._coordinator.has_changes(self.transaction)
 
     def end_scope(self, *, commit: bool) -> None:
         if self._scope:
@@ -170,8 +182,11 @@ class Backend:
 
     def end(self, *, commit: bool) -> Result:
         savepoints = self.transaction.levels[1:] if self.transaction else []
+        may_write = self.transaction is not None and self.transaction.effects.may_write
         result = self._end_transaction(commit=commit)
         _release_scopes(savepoints)
+        if self._scope and self._scope.is_open and may_write and result.tag == "COMMIT":
+            self._scope.protect_effects()
         self.end_scope(commit=result.tag == "COMMIT")
         return result
 
@@ -192,9 +207,6 @@ class Backend:
                 settings[name] = coordinator.execute(coordinator.transaction_type({}), statement, send).rows[0][0]
         self.settings = self._initial_settings = settings
         self._has_started = True
-
-    def _has_changes(self) -> bool:
-        return self.transaction is not None and self._coordinator.has_changes(self.transaction)
 
     def _end_transaction(self, *, commit: bool) -> Result:
         transaction = self.transaction

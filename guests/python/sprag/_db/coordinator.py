@@ -44,6 +44,8 @@ class Level:
     start: Any = None
     #: A savepoint's effects. Those of the whole transaction belong to its connection.
     scope: EffectScope | None = None
+    #: Those of the statements since its start. Collected only for the savepoint of a session.
+    effects: Effects | None = None
 
 
 class Transaction:
@@ -64,6 +66,7 @@ class Coordinator(ABC):
 
     def __init__(self) -> None:
         self.scopes: list[EffectScope] = []
+        self.effect_count = 0
         #: The server's own settings, by the addresses that the host has accepted.
         self._connected: dict[Address, dict[str, str]] = {}
         #: Owns the statements of `sprag.sql`. Its settings apply to all connections.
@@ -125,6 +128,7 @@ class Coordinator(ABC):
 
     def prepare_for_effect(self) -> None:
         """Called before each message, change of a timer and write to state."""
+        self.effect_count += 1
         for scope in list(self.scopes):
             scope.prepare_for_effect()
 
@@ -133,9 +137,11 @@ class Coordinator(ABC):
         self._failure = self._failure or failed("sql-overlap", problem)
         return self._failure
 
-    def has_changes(self, transaction: Transaction) -> bool:
-        """Whether it has failed, or has sent a statement that writes, directly or through a database function."""
-        effects = transaction.effects
+    def has_changes(self, transaction: Transaction, effects: Effects | None = None) -> bool:
+        """Whether it has failed, or has sent a statement that writes, directly or through a database function.
+
+        `effects` are those of the statements that count, if not all do."""
+        effects = effects or transaction.effects
         if transaction.has_failed or effects.written or self._failure:
             return True
         with self._exclusively():
@@ -192,6 +198,9 @@ class Coordinator(ABC):
             raise outcome
         owner.settings = owner.settings.update(statement.settings, self._applied)
         owner.effects.add(statement.effects)
+        for level in owner.levels:
+            if level.effects:
+                level.effects.add(statement.effects)
         if statement.effects.may_write:
             self._unsaved = owner
         return outcome

@@ -15,11 +15,20 @@ from .. import log
 
 #: The scopes that the current task has opened, or in which it was created.
 _entered: ContextVar[frozenset["EffectScope"]] = ContextVar("effect scopes", default=frozenset())
+_CONCURRENT_TASK = (
+    "a rollback would also drop the messages or state writes of a concurrent task. Open each task's "
+    "transaction with begin(), and publish inside it or after all transactions have ended"
+)
+_SHARED_EFFECTS = (
+    "a message or state write was made while two transactions were open, and one committed while the other rolled "
+    "back. Commit, roll back or close the first session or connection before the second one begins"
+)
 
 
 class _Run(Protocol):
     #: The open scopes, oldest first.
     scopes: list["EffectScope"]
+    effect_count: int
 
     def record_overlap(self, problem: str) -> BaseException: ...
 
@@ -44,7 +53,12 @@ class EffectScope:
         self._run = run
         self._task = _current_task()
         self._mark: int | None = None
-        self._has_foreign_effects = False
+        #: The numbers of its first and last effect in the run. They apply only while it has a mark.
+        self._first_effect = 0
+        self._last_effect = 0
+        #: Why a rollback or a commit must fail the run, because the other's messages would be lost, or its own are.
+        self._rollback_problem: str | None = None
+        self._commit_problem: str | None = None
         run.scopes.append(self)
         _entered.set(frozenset(scope for scope in _entered.get() if scope.is_open) | {self})
 
@@ -55,19 +69,29 @@ class EffectScope:
 
     def prepare_for_effect(self) -> None:
         if self.is_foreign:
-            self._has_foreign_effects |= self._mark is not None
-        elif self._mark is None and (not self.has_only_reloaded or self._has_changes()):
+            if self._mark is not None:
+                self._rollback_problem = _CONCURRENT_TASK
+            return
+        if self._mark is None and (not self.has_only_reloaded or self._has_changes()):
             self._mark = outgoing.mark()
+            self._first_effect = self._run.effect_count
+        self._last_effect = self._run.effect_count
+
+    def protect_effects(self) -> None:
+        """Its transaction has committed writes, so no other's rollback may silently drop its effects."""
+        self._report(self._commit_problem)
+        for other in self._run.scopes:
+            if other._would_drop_effects_of(self):
+                other._rollback_problem = other._rollback_problem or _SHARED_EFFECTS
 
     def roll_back(self) -> None:
         """Drops its effects, and stays open."""
         if self._mark is None:
             return
-        if self._has_foreign_effects and context.edition() >= 2027:
-            self._run.record_overlap(
-                "a rollback would also drop the messages or state writes of a concurrent task. Open each task's "
-                "transaction with begin(), and publish inside it or after all transactions have ended"
-            )
+        self._report(self._rollback_problem)
+        for later in self._run.scopes[self._run.scopes.index(self) + 1 :]:
+            if self._would_drop_effects_of(later):
+                later._commit_problem = _SHARED_EFFECTS
         outgoing.roll_back(self._mark)
         self._release_mark()
 
@@ -92,6 +116,16 @@ class EffectScope:
         self.change_checks.clear()
         self._run.scopes.remove(self)
 
+    def is_from(self, run: _Run | None) -> bool:
+        return self._run is run
+
+    def _would_drop_effects_of(self, other: "EffectScope") -> bool:
+        return None not in (self._mark, other._mark) and other._last_effect >= self._first_effect
+
+    def _report(self, problem: str | None) -> None:
+        if problem and context.edition() >= 2027:
+            self._run.record_overlap(problem)
+
     def _has_changes(self) -> bool:
         return any(check() for check in self.change_checks)
 
@@ -99,4 +133,4 @@ class EffectScope:
         if self._mark is not None:
             outgoing.release(self._mark)
         self._mark = None
-        self._has_foreign_effects = False
+        self._rollback_problem = None

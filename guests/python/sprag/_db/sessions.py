@@ -7,7 +7,7 @@ from typing import Any
 from weakref import WeakKeyDictionary, ref
 
 from sqlalchemy import event
-from sqlalchemy.engine import Connection, RootTransaction, Transaction
+from sqlalchemy.engine import Connection, NestedTransaction, RootTransaction, Transaction
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, SessionTransactionOrigin
 
 from .._net import traffic
@@ -33,6 +33,7 @@ def get_backend(dbapi_connection: Any) -> Backend | None:
 def install() -> None:
     event.listen(Session, "after_transaction_create", _open_scope, insert=True)
     event.listen(Session, "after_begin", _share_scope, insert=True)
+    event.listen(Session, "before_attach", lambda session, _: _resume_scope(session), insert=True)
     event.listen(Session, "do_orm_execute", _note_query, insert=True)
     event.listen(Session, "after_rollback", _roll_back_session, insert=True)
     event.listen(Session, "after_transaction_end", _release_scope, insert=True)
@@ -69,6 +70,17 @@ def _open_scope(session: Session, transaction: SessionTransaction) -> None:
             outer.has_only_reloaded = False
 
 
+def _resume_scope(session: Session) -> None:
+    """A long-lived session stays in its transaction after the end of a run has closed that."""
+    transaction = session.get_transaction()
+    if transaction is None or not traffic.current():
+        return
+    if transaction not in _scopes or not _scopes[transaction].is_from(transactions.find()):
+        _open_scope(session, transaction)
+        for connection in {entry[0] for entry in transaction._connections.values()}:
+            _share_scope(session, transaction, connection)
+
+
 def _has_pending_changes(reference: "ref[Session]") -> bool:
     session = reference()
     return session is not None and bool(session.new or session.deleted or any(map(session.is_modified, session.dirty)))
@@ -81,16 +93,24 @@ def _share_scope(session: Session, transaction: SessionTransaction, connection: 
         return
     if connection.connection.driver_connection.autocommit:
         scope.release()
-    # The transaction of a connection that the program has bound can outlast the session's.
-    elif transaction.parent is None and connection is not session.bind:
-        backend.use_scope(scope)
+    elif transaction.parent is None:
+        _, joined, is_ended_by_session, is_own_connection = transaction._connections[connection]
+        if is_own_connection:
+            backend.use_scope(scope)
+        # A connection that the program has bound keeps its own scope, which can start earlier and end later.
+        elif is_ended_by_session and isinstance(joined, NestedTransaction):
+            backend.use_savepoint_scope(scope)
+        elif is_ended_by_session:
+            scope.change_checks.append(backend.has_changes)
 
 
 def _note_query(state: Any) -> None:
     """After a commit, reading `invoice.id` begins a transaction. A message about that invoice is not part of it."""
-    is_reload = state.is_select and (state.is_column_load or state.is_relationship_load)
+    is_lock = getattr(state.statement, "_for_update_arg", None) is not None
+    is_reload = state.is_select and (state.is_column_load or state.is_relationship_load) and not is_lock
     if not traffic.current() or (is_reload and state.session.in_transaction()):
         return
+    _resume_scope(state.session)
     if scope := _scopes.get(state.session._autobegin_t()):
         scope.has_only_reloaded = is_reload
 
