@@ -99,6 +99,9 @@ class Connection:
 
     def close(self) -> None:
         """Sends the requests whose response nobody reads, as a real socket would have."""
+        if self._parser.has_partial_line and not self.is_closed:
+            # The report decides the run's result. A close raises nothing, as it can run in a finalizer.
+            not_http(f"socket:{self.name}", f"the protocol spoken to {self.name}", self.place)
         self.is_closed = True
         if self._response:
             self._response.close()

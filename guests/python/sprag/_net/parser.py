@@ -32,6 +32,8 @@ class Parser:
         self._steps = self._parse()
         #: Whether the client waits for `100 Continue` before it sends the current request's body.
         self.expects_continue = False
+        #: Whether the data ends before a first line that could show its protocol.
+        self.has_partial_line = False
 
     def feed(self, data: bytes) -> list[Message]:
         """Returns the requests that this data completes."""
@@ -43,7 +45,9 @@ class Parser:
         while True:
             # Other protocols must fail on their first write, because they then wait for a reply.
             while b"\n" not in self._buffer and _START_OF_REQUEST_LINE.fullmatch(self._buffer):
+                self.has_partial_line = bool(self._buffer)
                 yield None
+            self.has_partial_line = False
             start = _REQUEST_LINE.fullmatch((yield from self._read_line())) if b"\n" in self._buffer else None
             if not start:
                 raise not_http(f"socket:{self._peer}", f"the protocol spoken to {self._peer}")

@@ -28,15 +28,19 @@ def zähle():
 "#;
 
 /// Code whose error `catch` ignores, the name of its refusal, and a part of the text.
-const REFUSALS: [(&str, &str, &str); 11] = [
+const REFUSALS: [(&str, &str, &str); 15] = [
     ("import smtplib; smtplib.SMTP('mail.invalid', 25)", "socket:mail.invalid:25", "an HTTP API for mail"),
     ("import socket as s; s.socket(type=s.SOCK_DGRAM).sendto(b'', ('s.invalid', 1))", "socket:s.invalid:1", "UDP"),
     ("import socket as s; s.socket(s.AF_UNIX).connect('/absent.sock')", "socket:/absent.sock", "a Unix socket"),
+    ("import socket as s; c = s.create_connection(('s.invalid', 1)); c.send(b'a')", "socket:s.invalid:1", "protocol"),
     ("import subprocess; subprocess.run('true')", "subprocess", "call a service"),
     ("os.system('true')", "subprocess", "os.system is not available"),
     ("threading.Thread().start()", "thread", "Call the function directly"),
     ("import tempfile; tempfile.mkdtemp()", "folder:/tmp", "a writable folder at /tmp"),
     ("pathlib.Path('report.csv').write_text('')", "folder:.", "Use io.BytesIO"),
+    ("open(os.path.abspath('app.log'), 'a')", "folder:.", "Use io.BytesIO"),
+    ("os.remove('/uploads/a.png')", "folder:/uploads", "a writable folder at /uploads"),
+    ("import sqlite3; sqlite3.connect('/data/cache.db')", "folder:/data", "unable to open database file"),
     ("placeholders.encode()", "package:imaging", "imaging.codec.encode is not available"),
     ("placeholders.render()", "package:imaging", "It needs the package imaging"),
     ("import avatars; avatars.crop()", "package:imaging", "because avatars could not import the package imaging"),

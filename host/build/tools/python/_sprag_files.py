@@ -160,32 +160,38 @@ def _refuse_writes(modules: list[Any], name: str, is_write: Callable[..., object
         try:
             return original(*args, **options)
         except OSError as error:
-            has_path = isinstance(error.filename, str | bytes | os.PathLike) and options.get("dir_fd") is None
+            has_path = isinstance(error.filename, str | bytes | os.PathLike)
+            has_path = has_path and all(value is None for key, value in options.items() if key.endswith("dir_fd"))
             if error.errno in (errno.ENOENT, errno.EROFS, errno.EPERM) and has_path and is_write(*args, **options):
-                _report_write(error)
+                for file in filter(None, (error.filename, error.filename2)):
+                    # WASI answers a write to a read-only folder with EPERM.
+                    is_read_only = error.errno == errno.EPERM
+                    if text := report_write(file, str(error.strerror), is_read_only, name.endswith("dir")):
+                        error.strerror = text
+                        break
             raise
 
     for module in modules:
-        setattr(module, name, call)
+        # Like a built-in function, a static method does not bind `self` when a class keeps it as an attribute.
+        setattr(module, name, call if name == "open" else staticmethod(call))
 
 
-def _report_write(error: OSError) -> None:
-    path = os.path.abspath(os.fsdecode(error.filename))
-    # WASI answers a write to a read-only folder with EPERM.
-    if path == os.devnull or (error.errno != errno.EPERM and _is_in_granted_folder(path)):
-        return
+def report_write(file: Any, cause: str, is_read_only: bool = False, is_directory: bool = False) -> str | None:
+    """Returns the refusal's text, or None if the write has failed for an ordinary reason."""
+    path = os.path.abspath(os.fsdecode(file))
+    if path == os.devnull or (not is_read_only and _is_in_granted_folder(path)):
+        return None
     # The rest of the path can differ between messages.
     folder = "/".join(path.split("/")[:2])
     # Libraries keep optional caches in the home directory, which a system user on Linux lacks too. The root is only
     # reached as the parent of another directory.
     if folder in (_DEFAULT_HOME, "/"):
-        return
-    if _find(folder) or (error.filename and "/" not in os.fsdecode(error.filename)):
+        return None
+    # The working directory is the root, so `abspath` puts the project's own files there.
+    if _find(folder) or "/" not in os.fsdecode(file) or (folder == path and not is_directory):
         folder = "."
     advice = "Use io.BytesIO, or grant the handler a writable folder" + ("" if folder == "." else f" at {folder}")
-    error.strerror = report(
-        f"folder:{folder}", f"{error.strerror}: a handler can write only to its writable folders. {advice}"
-    )
+    return report(f"folder:{folder}", f"{cause}: a handler can write only to its writable folders. {advice}")
 
 
 def _overlay(modules: list[Any], name: str, embedded: Callable[..., Any]) -> None:
@@ -238,4 +244,5 @@ _overlay([os, posix], "listdir", _listdir)
 _overlay([os, posix], "scandir", _Scandir)
 _refuse_writes([builtins, io, _io], "open", lambda file, mode="r", *_, **__: set(mode) & set("wax+"))
 _refuse_writes([os, posix], "open", lambda path, flags, *_, **__: flags & _WRITE_FLAGS)
-_refuse_writes([os, posix], "mkdir", lambda *_, **__: True)
+for _name in ("mkdir", "rmdir", "remove", "unlink", "rename", "replace"):
+    _refuse_writes([os, posix], _name, lambda *_, **__: True)

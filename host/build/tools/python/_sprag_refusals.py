@@ -6,6 +6,12 @@ It imports no module that could keep a reference to `open`, because `_sprag_file
 import sys
 
 
+def is_enforced() -> bool:
+    """Whether a refusal at this place fails the run."""
+    refusals = sys.modules.get("sprag._refusals")
+    return bool(refusals and refusals.is_enforced())
+
+
 def report(name: str, text: str) -> str:
     """Returns the text for the error. An SDK before contract 0.1.6 cannot report refusals."""
     refusals = sys.modules.get("sprag._refusals")

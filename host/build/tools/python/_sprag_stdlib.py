@@ -18,8 +18,9 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any, NoReturn
 
+from _sprag_files import report_write
 from _sprag_placeholders import explain
-from _sprag_refusals import report
+from _sprag_refusals import is_enforced, report
 
 _NO_THREADS = "Call the function directly, or use asyncio or concurrent.futures.ThreadPoolExecutor."
 _NO_PROCESSES = "Do the work in the handler, or call a service with sprag.http."
@@ -43,11 +44,6 @@ def _refusal(name: str, error: Callable[[str], Exception], api: str, alternative
 
 def _not_supported(text: str) -> OSError:
     return OSError(errno.ENOTSUP, text)
-
-
-def _missing_function(text: str) -> Exception:
-    """An SDK that cannot report the refusal keeps the error of a missing function, which few programs catch."""
-    return _not_supported(text) if "sprag._refusals" in sys.modules else AttributeError(text)
 
 
 def _process_refusal(error: Callable[[str], Exception], api: str) -> Callable[..., NoReturn]:
@@ -74,11 +70,22 @@ def _replace_builtin(module: ModuleType, name: str, function: Callable[..., obje
 def _patch_os(module: Any) -> None:
     _replace_builtin(module, "getpid", lambda: process_id)
     users = "A handler has no operating system user; read settings with sprag.config."
-    # Linux, macOS and Windows all have these, so programs call them without testing for them.
-    for name in ("system", "execv", "execve", "kill"):
-        _replace_builtin(module, name, _process_refusal(_missing_function, f"os.{name}"))
     processes = "fork forkpty posix_spawn killpg wait waitpid pipe getppid"
     _explain_attributes(module, {processes: _NO_PROCESSES, "getuid geteuid getgid getegid getlogin chown": users})
+    missing = module.__getattr__
+
+    def find(name: str) -> Any:
+        """Programs call these without testing for them. They exist only where such a call would fail the run."""
+        if name not in ("system", "execv", "execve", "kill"):
+            return missing(name)
+        if is_enforced():
+            return _process_refusal(_not_supported, f"os.{name}")
+        raise AttributeError(report("subprocess", explain(f"os.{name}", _NO_PROCESSES)))
+
+    module.__getattr__ = find
+    # These would look for `execv` among the module's globals, which `__getattr__` does not serve.
+    for name in ("execl", "execle", "execlp", "execlpe", "execvp", "execvpe"):
+        _replace_builtin(module, name, lambda *_, **__: module.execv())
 
 
 def _patch_time(module: Any) -> None:
@@ -237,6 +244,25 @@ def _patch_hashlib(module: Any) -> None:
     _explain_attributes(module, {"scrypt": "Use hashlib.pbkdf2_hmac instead."})
 
 
+def _patch_sqlite(module: Any) -> None:
+    """SQLite opens its file in C, so `_sprag_files` does not see that."""
+    real_connect = module.connect
+
+    def connect(database: Any, *args: object, **options: object) -> Any:
+        try:
+            return real_connect(database, *args, **options)
+        except module.OperationalError as error:
+            path, query = os.fsdecode(database), ""
+            if options.get("uri"):
+                path, _, query = re.sub("^file:(//[^/]*)?", "", path).partition("?")
+            if error.sqlite_errorcode == module.SQLITE_CANTOPEN and "mode=ro" not in query.split("&"):
+                error.args = (report_write(path, str(error)) or str(error),)
+            raise
+
+    _replace_builtin(module, "connect", connect)
+    _replace_builtin(module.dbapi2, "connect", connect)
+
+
 def _patch_tempfile(module: Any) -> None:
     # Libraries ask for the directory when they are imported, and the build has none of the handler's folders.
     module._get_default_tempdir = lambda: os.environ.get("TMPDIR", "/tmp")
@@ -247,6 +273,7 @@ ON_IMPORT = {
     "concurrent.futures.thread": _patch_thread_pool,
     "hashlib": _patch_hashlib,
     "multiprocessing.context": _patch_multiprocessing,
+    "sqlite3": _patch_sqlite,
     "tempfile": _patch_tempfile,
 }
 
