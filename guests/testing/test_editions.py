@@ -244,6 +244,23 @@ def test_an_unretrieved_exception_fails_the_run_in_2027_and_is_logged_in_2026(yi
     assert result.result == "done" and "KeyError: 'lost'" in get_warnings(result)
 
 
+def test_the_exception_of_a_kept_gather_fails_the_run() -> None:
+    kept = []
+
+    async def fail() -> None:
+        raise KeyError("lost")
+
+    async def start() -> None:
+        kept.append(asyncio.gather(fail()))
+
+    async def cancel() -> None:
+        kept.append(asyncio.gather(asyncio.sleep(3600)))
+        kept[-1].cancel()
+
+    assert deliver(start).text == "KeyError: 'lost'"
+    assert [deliver(start, 2026).result, deliver(cancel).result] == ["done", "done"]
+
+
 def test_only_2026_cancels_a_task_that_keeps_yielding() -> None:
     async def spin() -> None:
         for _ in range(2000):

@@ -24,6 +24,9 @@ _ITERATIONS_IN_2026 = 1000
 
 _end_sleep = asyncio.futures._set_result_unless_cancelled  # type: ignore[attr-defined]
 
+_GatheringFuture = asyncio.tasks._GatheringFuture  # type: ignore[attr-defined]
+_initialize_gathering = _GatheringFuture.__init__
+
 
 class _Timer(asyncio.TimerHandle):
     __slots__ = ("is_due", "task")
@@ -58,6 +61,8 @@ class _HandlerLoop(Loop):
         self._is_2026 = context.edition() == 2026
         # In the order of creation. The references are weak, because a task reports its exception when it is freed.
         self._tasks: WeakKeyDictionary[asyncio.Task[Any], None] = WeakKeyDictionary()
+        #: The other futures that hold the result of work, from `gather` and executors.
+        self.results: WeakKeyDictionary[asyncio.Future[Any], None] = WeakKeyDictionary()
         self._drops_timers = False
         self._is_finishing = False
         self._dropped_timers: list[_Timer] = []
@@ -77,6 +82,11 @@ class _HandlerLoop(Loop):
         task = super().create_task(coro, **options)
         self._tasks[task] = None
         return task
+
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+        future = super().run_in_executor(executor, func, *args)
+        self.results[future] = None
+        return future
 
     def call_later(self, delay: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
         timer = self.call_at(self.time() + delay, callback, *args, context=context)
@@ -111,8 +121,9 @@ class _HandlerLoop(Loop):
         earlier = len(self.errors)
         if self._ready or self._scheduled or self._tasks:
             self._run_remaining_work()
-        unread = [task for task in self._tasks if task._log_traceback]  # type: ignore[attr-defined]
-        self.errors += filter(None, [task.exception() for task in unread])
+        unread = [it.exception() for it in [*self._tasks, *self.results] if it._log_traceback]
+        # A cancelled `gather` has this as its exception.
+        self.errors += [error for error in unread if error and not isinstance(error, asyncio.CancelledError)]
         if self._is_2026:
             for error in self.errors[earlier:]:
                 text = "a task that the handler did not await has failed. In edition 2027, that fails the run"
@@ -172,6 +183,16 @@ class _HandlerLoop(Loop):
                 "the handler returned before these tasks or timers ended, so they were dropped: "
                 f"{', '.join(dict.fromkeys(places))}. Await them, cancel them, or use sprag.set_timer"
             )
+
+
+def _start_gathering(future: asyncio.Future[Any], children: object, *, loop: object) -> None:
+    """`gather` retrieves its tasks' exceptions, and does not create its own future through the loop."""
+    _initialize_gathering(future, children, loop=loop)
+    if isinstance(loop, _HandlerLoop):
+        loop.results[future] = None
+
+
+_GatheringFuture.__init__ = _start_gathering
 
 
 def run(coroutine: Coroutine[Any, Any, Any]) -> Any:
