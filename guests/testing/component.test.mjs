@@ -159,6 +159,16 @@ test("a run finishes its work, or fails and names the place", async (t) => {
   await check("Sleeping", `timeout: .*waiting at ${place("sleeping")}`);
   await check("Effects", "result +completed");
 
+  limit("60s", `isolation = "pooled"`);
+  const step = (type, outcome) => [
+    `[[step]]\nsend = { to = "q", type = "${type}", session = "${type}", body = "${origin}" }`,
+    `expect = { events = [{ type = "${type}", outcome = "${outcome}" }], published = [], http = [] }`,
+  ];
+  const scenario = ["faults = []", ...step("Abandoning", "dead-lettered"), ...step("Following", "completed")];
+  writeFileSync(join(directory, "pooled.toml"), scenario.join("\n"));
+  const pooled = await sprag("test", "--no-build", "pooled.toml");
+  assert.equal(pooled.code, undefined, `the timers of a failed run must not fire in the next: ${pooled.stdout}`);
+
   // The edition is the text at the end of the component.
   const file = join(directory, "handlers/app.wasm");
   const component = readFileSync(file);

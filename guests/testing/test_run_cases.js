@@ -71,6 +71,13 @@ export const cases = {
     return note("first");
   },
   Rejected: (note, origin) => void post(`${origin}/echo`).then(() => JSON.parse("{")),
+  Abandoning(note, origin) {
+    setTimeout(() => post(`${origin}/echo`));
+    setInterval(() => note("interval"), 2);
+    AbortSignal.timeout(2).addEventListener("abort", () => note("signal"));
+    throw new Error("abandoned");
+  },
+  Following: () => sleep(3),
   Polling: function poll() {
     setImmediate(poll);
   },

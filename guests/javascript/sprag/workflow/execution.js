@@ -84,6 +84,7 @@ export class Execution {
       this.#reject = reject;
       // An earlier run of a reused instance may have left some.
       scheduler.takeUnhandledRejections();
+      scheduler.clearLastRun?.();
       hooks.isActive = hasHooks;
       const context = { queues: this.report.queues, jobs: [] };
       this.#completion = withContext(context, () => complete(run, (completion) => (this.#completion = completion)));

@@ -26,6 +26,7 @@
  * @property {(callback: (errors: unknown[]) => void) => void} afterWork Also waits for a step's requests and due
  *   timers. Passes on the errors of the unhandled rejections that fail the step.
  * @property {() => unknown[]} takeUnhandledRejections Returns their errors, and forgets them.
+ * @property {() => void} [clearLastRun] Drops the timers that an earlier run of a reused instance has left behind.
  * @property {() => void} clearStep Drops the timers and HTTP requests that a step has left behind.
  * @property {PromiseHooks} [promiseHooks]
  */

@@ -3,7 +3,14 @@
 
 import { countTasks, engine, hasTasks, queueFirstTask, queueTask } from "./event-loop.mjs";
 import { beforeEachRun, countPromises, forgetUnhandledRejections, takeUnhandledRejections } from "./rejections.mjs";
-import { dropSuspendedTimers, getLastTimerId, hasDueTimers, installTimers, suspendTimers } from "./timers.mjs";
+import {
+  clearTimersOfLastRun,
+  dropSuspendedTimers,
+  getLastTimerId,
+  hasDueTimers,
+  installTimers,
+  suspendTimers,
+} from "./timers.mjs";
 
 /** In edition 2026, the commit waits for this many turns of the event loop in which no request is open. */
 const MAX_TURNS = 1000;
@@ -105,6 +112,7 @@ function resolveAfterWork(value, promisesBefore, lastEarlierTimer) {
  */
 export function runHandler(run, entry, interpret) {
   for (let index = 0; index < beforeEachRun.length; index++) beforeEachRun[index]();
+  clearTimersOfLastRun();
   forgetUnhandledRejections();
   engine.markEntry(entry);
   const promises = countPromises();

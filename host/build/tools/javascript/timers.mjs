@@ -23,6 +23,8 @@ const running = new Map();
 /** @type {Map<number, DelayedTimer> | undefined} Set while the commit waits. */
 let suspended;
 let lastId = 0;
+/** @type {Set<number>} The pending timers that a run has started, as opposed to top-level code. */
+const ofRun = new Set();
 
 /** The commit waits for such a timer, whatever its delay. */
 export const startAwaitedTimer = native.setTimeout;
@@ -50,21 +52,33 @@ function startTimer(isInterval, callback, delay, values) {
   if (host.isLoading || typeof callback !== "function") return start(callback, delay, ...values);
   const milliseconds = delay | 0;
   const id = start(() => {
-    if (!isInterval) running.delete(id);
+    if (!isInterval) forgetTimer(id);
     runCallback(callback, values);
   }, milliseconds);
   lastId = id;
+  if (!host.isRepeatingTopLevel) ofRun.add(id);
   if (!isInterval && milliseconds <= DUE_MILLISECONDS) return id;
   if (suspended) native.clearTimeout(id);
   (suspended ?? running).set(id, { delay: milliseconds, origin: new Error(), isReferenced: true });
   return id;
 }
 
+/** @param {number} id */
+function forgetTimer(id) {
+  running.delete(id);
+  suspended?.delete(id);
+  ofRun.delete(id);
+}
+
 /** @param {unknown} id */
 function clearTimer(id) {
-  running.delete(Number(id));
-  suspended?.delete(Number(id));
+  forgetTimer(Number(id));
   native.clearTimeout(id);
+}
+
+/** A failed run leaves its timers behind. In a reused instance, they would act on behalf of the next message. */
+export function clearTimersOfLastRun() {
+  if (ofRun.size > 0) ofRun.forEach(clearTimer);
 }
 
 /** @param {number} delay */
@@ -72,11 +86,12 @@ function createTimeoutSignal(delay) {
   if (host.isLoading || !(delay >= 0)) return native.signalTimeout(delay);
   const controller = new AbortController();
   const abort = () => {
-    running.delete(id);
+    forgetTimer(id);
     controller.abort(new DOMException("The operation was aborted due to timeout", "TimeoutError"));
   };
   const id = native.setTimeout(abort, Math.min(delay, MAX_DELAY));
   running.set(id, { delay, isReferenced: false });
+  if (!host.isRepeatingTopLevel) ofRun.add(id);
   return controller.signal;
 }
 

@@ -7,6 +7,7 @@
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 import { finishWork } from "./pending-work.mjs";
 import { beforeEachRun, forgetUnhandledRejections, promiseHooks, takeUnhandledRejections } from "./rejections.mjs";
+import { clearTimersOfLastRun } from "./timers.mjs";
 
 const { hasJobs, hasTimers, rejectedPromises } = engine;
 const startTimer = /** @type {(callback: () => void, delay: number) => number} */ (setTimeout);
@@ -71,6 +72,8 @@ Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
   afterWork(callback) {
     finishWork(lastTimer, callback);
   },
+
+  clearLastRun: clearTimersOfLastRun,
 
   clearStep() {
     for (let index = 0; index < beforeEachRun.length; index++) beforeEachRun[index]();
