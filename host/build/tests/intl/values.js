@@ -1,4 +1,4 @@
-// Names, web classes and text in any script. A test compares the results in a handler with those on Node.js.
+// Names, web classes, dates and text in any script. A test compares the results in a handler with those on Node.js.
 
 class Invoice {
   static draft = () => new Invoice();
@@ -133,6 +133,16 @@ async function decompression() {
   return outcomes;
 }
 
+function dates() {
+  const valid = "2026-03-01t10:00:00z|2026-03-01T10:00:00.5z|2026-03-01t10:00:00+01:00|Mar 2026|March, 2026|Sep-2026";
+  const months = "2026/03|2026-3|2026.12|2026 Mar";
+  const invalid = "2026/13|2026-00|2026-13-01t10:00:00z|2026-03-01t|03/2026|";
+  class Deadline extends Date {}
+  return [valid, months, invalid]
+    .flatMap((list) => list.split("|"))
+    .map((text) => [text, Date.parse(text), new Date(text), new Deadline(text).constructor === Deadline]);
+}
+
 const PEOPLE = `Anna สมชาย เกษม กมล แก้ว อรุณ अमित अंकित प्रिया कृष्ण क़मर कमल முருகன் রহিম Արամ ნინო አበበ שָׂרָה שרה مُحَمَّد محمد
   پرویز Ọláyẹ́mí Nguyễn Ωμέγα Юлия 田中 さくら 김민수 សុខា မောင် ສົມ 𝐀𝐧𝐧𝐞 Ｂｏｂ ｻﾄｳ`.split(/\s+/);
 
@@ -174,7 +184,7 @@ function displayNames() {
 /** @type {() => Promise<string[]>} */
 export async function values() {
   const lines = [];
-  for (const group of [names, headers, forms, decompression, text, tags, displayNames]) {
+  for (const group of [names, headers, forms, decompression, dates, text, tags, displayNames]) {
     for (const [index, value] of (await group()).entries())
       lines.push(`${group.name} ${index} ${JSON.stringify(value)}`);
   }

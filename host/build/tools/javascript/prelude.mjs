@@ -2,6 +2,7 @@
 
 /* global SPRAG_HAS_NATIVE_ASYNC, SPRAG_UTIL_SOURCE, spragSourceLines */
 
+import "./dates.mjs";
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 import { runHandler } from "./pending-work.mjs";
 import { findSource } from "./source-lines.mjs";
