@@ -44,6 +44,15 @@ test("a failed request is transient, also inside a library's error", async () =>
   assert.equal(await run(() => new RangeError("unrelated")), "failed RangeError: unrelated");
 });
 
+test("a failure names its root cause, if that has a text", async () => {
+  const run = async (message) => {
+    const cause = Object.assign(new Error(), { message });
+    return (await deliver(() => Promise.reject(new Error("outer", { cause })))).text;
+  };
+  assert.equal(await run("inner"), "Error: outer\ncaused by: inner");
+  for (const message of [undefined, { code: 7 }]) assert.equal(await run(message), "Error: outer");
+});
+
 test("rethrowHttpError finds the status and delay in the errors of common SDKs", async () => {
   const run = (fields) => deliver(() => rethrowHttpError(Object.assign(new Error("down"), fields)));
   const headers = { "retry-after": "7" };

@@ -1,5 +1,6 @@
 // Finds the response or the cause behind an error of a library, and lets the host classify HTTP errors.
 
+// @ts-expect-error: the host provides this module.
 import { classify } from "sprag:handler/context@0.1.6";
 
 import { retryDelay } from "./http-fields.js";
@@ -47,6 +48,7 @@ export function classifyResponse({ status, header, text, error }) {
  * @type {(error: any) => any[]}
  */
 export function withCauses(error) {
+  /** @type {any[]} */
   const chain = [];
   // The AI SDK's RetryError has `lastError`.
   for (let link = error; link && !chain.includes(link); link = link.lastError ?? link.cause) chain.push(link);
@@ -65,8 +67,10 @@ const withoutUrls = (text) => text.replace(/\b[a-z][\w+.-]*:\/\/(?:[^\s/]*@)?([^
  */
 export function describeError(error) {
   const text = `${error.name}: ${error.message}`;
-  const root = withCauses(error).findLast((link) => link instanceof Error);
-  return text.includes(root.message) ? text : `${text}\ncaused by: ${withoutUrls(root.message)}`;
+  const root = withCauses(error).findLast((link) => link instanceof Error) ?? error;
+  // Libraries also put a response's JSON here.
+  const cause = typeof root.message === "string" ? root.message : "";
+  return text.includes(cause) ? text : `${text}\ncaused by: ${withoutUrls(cause)}`;
 }
 
 /** @type {(error: any) => ErrorResponse | undefined} */
