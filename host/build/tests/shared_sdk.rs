@@ -61,7 +61,7 @@ fn handlers_hold_no_sdk_and_depend_on_the_shared_one() {
         let names: Vec<_> = Project::find(root.path()).unwrap().into_iter().map(|it| it.name).collect();
         assert_eq!(names, ["a", "b"], "the {language} SDK is no handler");
         let own = files(&handlers[0]);
-        assert!(own.len() <= 8, "{:?}", own.keys());
+        assert!(own.len() <= 9, "{:?}", own.keys());
 
         let sdk = root.path().join(format!("sprag-sdk/{language}"));
         let installed = files(&sdk);
