@@ -95,15 +95,12 @@ test("a run cannot reach the network, but the test and its stubs can", async (t)
     () => spawn("true"),
     () => exec("true"),
     () => execFileSync("true"),
+    () => new Worker("", { eval: true }),
   ]) {
     const swallowing = async () => void (await Promise.allSettled([Promise.resolve().then(attempt)]));
     await assert.rejects(deliver(swallowing, { edition: 2026 }), /which handlers do not have/, String(attempt));
     assert.equal((await deliver(swallowing)).kind, "refused", String(attempt));
   }
-  await assert.rejects(
-    deliver(() => new Worker("", { eval: true })),
-    /which handlers do not have/,
-  );
   const ignoreRefusals = [`socket:127.0.0.1:${port}`];
   const ignored = await deliver(() => assert.throws(() => net.connect(port, "127.0.0.1")), { ignoreRefusals });
   assert.equal(ignored.result, "done");

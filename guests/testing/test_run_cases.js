@@ -48,7 +48,11 @@ export const effects = {
   "node:child_process.execSync": () => execSync("true"),
   "node:fs.writeFile": () => fs.writeFileSync("a", "b"),
   "node:fs.mkdir": () => fs.promises.mkdir("a"),
-  "node:fs.open": () => fs.openSync("a", "w"),
+  "node:fs.open": () => fs.openSync("a"),
+  "node:fs.readFile": () => fs.promises.readFile("a"),
+  "node:fs.createReadStream": () => fs.createReadStream("a"),
+  Worker: () => new Worker("a.js"),
+  EventSource: () => new EventSource("https://api.invalid"),
   "fetch:dispatcher": () => fetch("https://api.invalid", { dispatcher: {} }),
 };
 
@@ -84,7 +88,7 @@ export const cases = {
   Caught: () => attempt(effects["socket:mail.invalid:25"]).catch(() => {}),
   Effects: async () => void (await Promise.allSettled(Object.values(effects).map(attempt))),
   async Probes() {
-    const probes = [() => fs.readFileSync("a"), () => fs.openSync("a"), () => WebSocket, () => tls.getCiphers()];
+    const probes = [() => fs.statSync("a"), () => fs.accessSync("a"), () => WebSocket, () => tls.getCiphers()];
     await Promise.allSettled(probes.map(attempt));
   },
   Hung: acquire,

@@ -1,23 +1,21 @@
 // Decides which of the missing APIs would do I/O. The host learns of each such call, because jobs often catch errors.
 //
-// Reading a file is not among them: packages look for optional files, and do without. The SDK's test host has
-// a copy of this file, which therefore imports nothing.
+// Asking whether a file exists, as with `stat` or `access`, is a probe and not among them. The SDK's test host has a copy
+// of this file, which therefore imports nothing.
 
 /** The creation of a socket counts, because it throws, so its `connect` or `send` is never reached. */
 const NETWORK = new RegExp(
   String.raw`^node:(net|tls|dgram|https?|http2)\.(connect|request|get|create(Socket|(Secure)?Server)|` +
     "(TLS)?Socket|Stream|Server|ClientRequest)$",
 );
-const FILE_WRITE = new RegExp(
-  String.raw`^node:fs([./]promises)?\.(write|append|copy|cp|mk|rm|rename|unlink|(sym)?link|f?truncate|` +
-    "[fl]?(chmod|chown|utimes)|(create|File)?WriteStream)",
+const FILE = new RegExp(
+  String.raw`^node:fs([./]promises)?\.(open|read(File|dir)|glob|watch|write|append|copy|cp|mk|rm|rename|unlink|` +
+    "(sym)?link|f?truncate|[fl]?(chmod|chown|utimes)|(create|File)?(Read|Write)Stream)",
 );
-const FILE_OPEN = /^node:fs([./]promises)?\.open(Sync)?$/;
-/** `O_WRONLY` and `O_RDWR`. */
-const WRITE_FLAGS = 3;
 const CONNECT = /^node:(net|tls)\.(connect|createConnection)$/;
 const LOOKUP = /^node:dns([./]promises)?\.(lookup|resolve|reverse)/;
-const OTHER = /^node:(child_process\.|cluster\.fork$|dns[./]promises\.Resolver$)|^XMLHttpRequest$/;
+const PROCESS = /^node:(child_process\.|cluster\.fork$|worker_threads\.Worker$)|^Worker$/;
+const OTHER = /^(node:dns[./]promises\.Resolver|XMLHttpRequest|EventSource)$/;
 
 /** @type {(host: unknown, port: unknown) => string} */
 const socketName = (host, port) => `socket:${String(host).includes(":") ? `[${host}]` : host}:${port}`;
@@ -36,10 +34,6 @@ function webSocketName(url) {
   return host && `socket:${host}:${port ?? (scheme === "ws" || scheme === "http" ? 80 : 443)}`;
 }
 
-/** @type {(flags: unknown) => boolean} */
-const opensForWriting = (flags) =>
-  typeof flags === "number" ? (flags & WRITE_FLAGS) !== 0 : typeof flags === "string" && /[wa+]/.test(flags);
-
 /**
  * The call's name for `ignore_refusals`, or undefined if it does no I/O.
  * @type {(api: string, values: unknown[]) => string | undefined}
@@ -48,10 +42,8 @@ export function findEffect(api, values) {
   if (CONNECT.test(api)) return connectionName(values);
   if (LOOKUP.test(api)) return `dns:${values[0]}`;
   if (api.endsWith("WebSocket")) return webSocketName(values[0]) ?? api;
-  if (FILE_WRITE.test(api) || (FILE_OPEN.test(api) && opensForWriting(values[1]))) {
-    return api.replace(/[./]promises|Sync$/, "");
-  }
-  return NETWORK.test(api) || OTHER.test(api) ? api : undefined;
+  if (FILE.test(api)) return api.replace(/[./]promises|Sync$/g, "");
+  return NETWORK.test(api) || PROCESS.test(api) || OTHER.test(api) ? api : undefined;
 }
 
 /**

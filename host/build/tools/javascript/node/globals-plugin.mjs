@@ -7,7 +7,7 @@ import { fileURLToPath } from "node:url";
 
 import { SDK_DIRECTORY } from "../resolution.mjs";
 import { isPackageFile } from "./modules-plugin.mjs";
-import { MISSING_GLOBALS } from "./unsupported.mjs";
+import { EFFECT_CLASSES, MISSING_GLOBALS } from "./unsupported.mjs";
 
 const HERE = dirname(fileURLToPath(import.meta.url));
 
@@ -92,6 +92,8 @@ function rewriteProcess(prefix, isBare, following, isOwnFile) {
   return prefix + (isVisible ? "spragHidden.process" : "globalThis.process");
 }
 
+const NEW_EFFECT = new RegExp(String.raw`(?<=\bnew spragHidden\.)(${EFFECT_CLASSES.join("|")})(?=\()`, "g");
+
 /**
  * Applies the `typeof` rule, and gives the handler's own files their stricter `process`. Keeps the line numbers.
  * @type {(code: string, inputs: object, isOwn: (input: string) => boolean) => string}
@@ -101,7 +103,7 @@ function rewrite(code, inputs, isOwn) {
   // esbuild starts each file's code with a comment that holds its path.
   const pattern =
     /^\/\/ (.+)$|\b(typeof )?spragHidden\.(process|globalProcess)\b|\btypeof spragHidden\.(\w+)(?![\w.[(?])/gm;
-  const marked = withNodeVersion(code).replace(/(?<=\bnew spragHidden\.)(WebSocket|XMLHttpRequest)(?=\()/g, "new$1");
+  const marked = withNodeVersion(code).replace(NEW_EFFECT, "new$1");
   return marked.replace(pattern, (text, input, prefix, name, tested, offset, whole) => {
     if (tested) return `typeof globalThis.${tested}`;
     if (name) {

@@ -13,7 +13,7 @@ const SIGNATURES =
 const ALTERNATIVES = /** @type {[RegExp, string][]} */ ([
   [/^node:fs/, "Import the file so that it is bundled, or keep data in sprag/state.js or sprag/sql.js."],
   [/^node:(net|tls|dgram|dns)|^WebSocket/, SOCKETS],
-  [/^node:http|^XMLHttpRequest/, HTTP],
+  [/^node:http|^XMLHttpRequest|^EventSource/, HTTP],
   [/^node:child_process/, "Run the program as a service, and call it with fetch or a message."],
   [/^node:(worker_threads|cluster)|^(Worker|Atomics|SharedArrayBuffer|\w+Channel)$/, THREADS],
   [/^node:async_hooks/, "Pass the value as an argument, or use a module variable: each message has its own memory."],
@@ -38,9 +38,12 @@ const ALTERNATIVES = /** @type {[RegExp, string][]} */ ([
   [/^WebAssembly/, "Import the .wasm file, so that the build translates it, or use a plain JavaScript package."],
 ]);
 
+/** Creating an instance would do I/O or start a thread. */
+export const EFFECT_CLASSES = ["WebSocket", "XMLHttpRequest", "EventSource", "Worker"];
+
 export const MISSING_GLOBALS = [
-  ...["WebAssembly", "SharedArrayBuffer", "Atomics", "Worker", "BroadcastChannel"],
-  ...["WebSocket", "XMLHttpRequest", "DOMParser", "document"],
+  ...["WebAssembly", "SharedArrayBuffer", "Atomics", "BroadcastChannel", "DOMParser", "document"],
+  ...EFFECT_CLASSES,
 ];
 
 /** @type {(api: string, type?: ErrorConstructor) => Error} */

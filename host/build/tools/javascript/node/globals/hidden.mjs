@@ -1,6 +1,6 @@
 // The globals that `typeof` does not see. The bundle refers to them as members of `spragHidden`.
 
-import { MISSING_GLOBALS, unsupported, unsupportedError } from "../unsupported.mjs";
+import { EFFECT_CLASSES, MISSING_GLOBALS, unsupported, unsupportedError } from "../unsupported.mjs";
 
 const hidden = {};
 Object.defineProperty(globalThis, "spragHidden", { value: hidden });
@@ -27,6 +27,6 @@ for (const name of MISSING_GLOBALS) {
   });
 }
 // Reading one of these may be a test for the feature. The build gives `new` a member of its own.
-for (const name of ["WebSocket", "XMLHttpRequest"]) {
+for (const name of EFFECT_CLASSES) {
   defineHidden(`new${name}`, () => unsupported(name, ReferenceError), name);
 }
