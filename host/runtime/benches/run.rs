@@ -219,6 +219,15 @@ mod bare {
         fn trace(&mut self) -> Option<context::TraceContext> {
             None
         }
+        fn edition(&mut self) -> u32 {
+            2026
+        }
+        fn refuse(&mut self, name: String, _: String) {
+            panic!("the benchmark's handler was refused {name}")
+        }
+        fn classify(&mut self, _: context::RequestError) -> context::ErrorClass {
+            panic!("the bare benchmark host sends no requests")
+        }
     }
     impl envelope::Host for State {
         fn payload(&mut self) -> Option<Vec<u8>> {
@@ -232,6 +241,11 @@ mod bare {
         fn write(&mut self, _: log::Level, _: String) {}
     }
     impl outgoing::Host for State {
+        fn mark(&mut self) -> u32 {
+            panic!("the bare benchmark host has no transactions")
+        }
+        fn roll_back(&mut self, _: u32) {}
+        fn release(&mut self, _: u32) {}
         fn publish(&mut self, _: outgoing::OutgoingMessage) -> Result<String, outgoing::PublishError> {
             Ok(String::new())
         }

@@ -98,7 +98,7 @@ pub fn classify(error: &RequestError) -> ErrorClass {
         RETRY_HEADERS.contains(&(name, value)) || name == "x-amzn-errortype" && is_throttling(value)
     };
     let is_transient = match response.status {
-        ..400 => false,
+        ..=399 => false,
         408 | 425 | 429 | 500.. => true,
         401 | 409 if Run::try_with(|run| run.host.edition).is_some_and(|edition| edition >= 2027) => true,
         403 if is_throttling(&response.text) => true,
