@@ -112,6 +112,7 @@ async fn deliver(handler: &Arc<Handler>, event_type: &str) -> String {
     let output = handler
         .run(RunInput {
             event_type: event_type.into(),
+            attempt: 1,
             destinations: Arc::new(AnyDestination),
             max_body: 4 << 20,
             ..RunInput::default()

@@ -14,7 +14,7 @@ use wasmtime_wasi_http::WasiBody;
 
 pub(crate) use self::exchange::Exchange;
 use self::exchange::RequestHead;
-use crate::refusals::Refusal;
+use crate::refusals::refusal::Refusal;
 
 /// Later readings are not kept, so a repeat gets the current time for them.
 const MAX_READINGS: usize = 10_000;

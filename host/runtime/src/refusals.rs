@@ -3,6 +3,7 @@
 //! Jobs often catch their providers' errors, and would catch a refusal too. It therefore decides the run's result.
 
 pub(crate) mod effects;
+pub(crate) mod refusal;
 
 use std::sync::Arc;
 
@@ -12,27 +13,12 @@ use sprag_core::{
     run::End,
 };
 
+pub(crate) use self::refusal::Refusal;
 use crate::{
     edition::Edition,
     log::{Level, Sink},
     shared::Shared,
 };
-
-#[derive(Clone)]
-pub(crate) struct Refusal {
-    /// The kind of the run's failure.
-    pub(crate) kind: &'static str,
-    /// What `ignore_refusals` calls it.
-    pub(crate) name: String,
-    /// Includes the remedy.
-    pub(crate) text: String,
-}
-
-impl Refusal {
-    fn is_limit(&self) -> bool {
-        kind::LIMITS.contains(&self.kind)
-    }
-}
 
 /// Shared by an instance and its requests in flight.
 pub(crate) struct Refusals {
