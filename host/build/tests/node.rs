@@ -54,7 +54,7 @@ const UNSUPPORTED_WASM: &str = "the WebAssembly module in vectors.wasm cannot ru
 const CASES: &[(&str, &str)] = &[
     ("Selected", "published Node build"),
     ("ReadFile", "node:fs.readFileSync is not available in handlers. Import the file"),
-    ("ReadFileLater", r#"ignore_refusals = ["node:fs.readFile"]"#),
+    ("ReadFileLater", "published node:fs/promises.readFile is not available"),
     ("Request", "node:https.request is not available in handlers. Use fetch"),
     ("Thread", "node:worker_threads.Worker is not available"),
     ("Cipher", "the cipher des-ede3 is not available in handlers. Use createCipheriv with AES"),
@@ -112,7 +112,6 @@ async fn deliver(handler: &Arc<Handler>, event_type: &str) -> String {
     let output = handler
         .run(RunInput {
             event_type: event_type.into(),
-            attempt: 1,
             destinations: Arc::new(AnyDestination),
             max_body: 4 << 20,
             ..RunInput::default()
