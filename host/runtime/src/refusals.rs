@@ -8,10 +8,7 @@ pub(crate) mod refusal;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use sprag_core::{
-    outcome::{clip, kind},
-    run::End,
-};
+use sprag_core::{outcome::clip, run::End};
 
 pub(crate) use self::refusal::Refusal;
 use crate::{
