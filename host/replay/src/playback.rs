@@ -22,8 +22,8 @@ use sprag_macros::async_trait;
 use sprag_runtime::{EMBEDDED, Environment, Handler, HandlerConfig, RunSql, StateReader, Unavailable};
 
 use crate::{
-    FixedState, HttpCall, HttpError, HttpRequest, HttpResponse, REDACTED, Recording, Redactor, Scan, SqlCall,
-    SqlStatement, stand_in, stub::Stubs,
+    FixedState, HttpCall, HttpError, HttpRefusal, HttpRequest, HttpResponse, REDACTED, Recording, Redactor, Scan,
+    SqlCall, SqlStatement, stand_in, stub::Stubs,
 };
 
 /// Bounds the report of a component that reads in a loop.
@@ -217,11 +217,18 @@ impl Environment for Playback {
     }
 
     fn http(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        self.http_with_refusal(request).0
+    }
+
+    fn http_with_refusal(&self, request: &HttpRequest) -> (Result<HttpResponse, HttpError>, Option<HttpRefusal>) {
         let HttpRequest { method, url, body, .. } = request;
         let mut unused = self.unused_http.lock();
         let has_target = |call: &HttpCall| call.request.method == *method && is_same_url(&call.request.url, url);
         let exact = unused.iter().position(|call| has_target(call) && call.request.body == *body);
         let recorded = exact.or_else(|| unused.iter().position(has_target)).map(|index| unused.remove(index));
+        // Once the configuration has lifted a refusal, the run needs a response that was never received.
+        let is_lifted = |refusal: &HttpRefusal| refusal.is_lifted(request, self.stubs.handler.config());
+        let recorded = recorded.filter(|call| !call.refusal.as_ref().is_some_and(is_lifted));
         let mut requests = self.requests.lock();
         requests.unanswered = None;
         let has_response = recorded.as_ref().is_some_and(|call| call.response.is_some());
@@ -229,20 +236,24 @@ impl Environment for Playback {
             && let Some(response) = self.stubs.respond(request)
         {
             requests.stubbed.push(request.clone());
-            return response;
+            return (response, None);
         }
         match recorded {
-            Some(HttpCall { response: Some(response), is_complete, .. }) => {
-                if !is_complete {
+            Some(HttpCall { response: Some(response), is_complete, refusal, .. }) => {
+                let lacks_body = match refusal {
+                    Some(HttpRefusal::TooLarge { is_partly_read, .. }) => is_partly_read,
+                    _ => !is_complete,
+                };
+                if lacks_body {
                     self.report(format!("HTTP response body of {method} {url} (assumed empty)"));
                 }
-                response
+                (response, refusal)
             }
             _ => {
                 // The recorded run may have failed while it waited for this very response.
                 requests.unanswered = recorded.is_none().then(|| format!("{method} {url}"));
                 self.report(format!("HTTP {method} {url} (not sent)"));
-                Err(HttpError::Unavailable)
+                (Err(HttpError::Unavailable), None)
             }
         }
     }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use sprag_core::ids::{Digest, EventType};
 use sprag_runtime::{Environment, Handler, HandlerConfig, Isolation, LoadError, RunInput};
 
-use crate::{HttpError, HttpRequest, HttpResponse, Recording, RunResult, stand_in};
+use crate::{HttpError, HttpRefusal, HttpRequest, HttpResponse, Recording, RunResult, stand_in};
 
 /// A handler that writes no file and no log line, and starts every run in a fresh instance.
 pub struct Sandbox {
@@ -78,7 +78,7 @@ impl Sandbox {
             }
         }
         // A stand-in for a connection string names another database than the store's.
-        config.sql_addresses.unresolved.extend(substituted.iter().cloned());
+        config.sql_addresses.has_stand_ins = !substituted.is_empty();
         let handler = deployed.runtime().load_async(bytes, config, |_| {}).await?;
         let is_new_version = handler.info().event_types.iter().any(|name| deployed.info().event_types.contains(name));
         Ok(Self {
@@ -158,6 +158,10 @@ impl Environment for Collector {
 
     fn http(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         self.environment.http(request)
+    }
+
+    fn http_with_refusal(&self, request: &HttpRequest) -> (Result<HttpResponse, HttpError>, Option<HttpRefusal>) {
+        self.environment.http_with_refusal(request)
     }
 
     fn uses_network(&self) -> bool {

@@ -17,6 +17,7 @@ use wasmtime_wasi::I32Exit;
 use crate::{
     bindings::sprag::handler::types as wit,
     javascript_stack::Interpreter,
+    refusals::{EndSource, StoppedAfterRefusal},
     run_state::{MAX_HANDLES, RunState},
 };
 
@@ -76,6 +77,13 @@ pub(crate) fn name(mut came: Came, state: &RunState) -> End {
     }
     let denied = state.limiter.denied.as_deref();
     let is_stopped = !matches!(came, Came::Answered(_));
+    let source = match &came {
+        // The host puts the memory limit ahead of the handler's text.
+        Came::Answered(Err(wit::Failure::Failed(_))) if denied.is_some() => EndSource::Host,
+        Came::Answered(Err(_)) => EndSource::Handler,
+        Came::Broke(error) if error.is::<StoppedAfterRefusal>() => EndSource::Refusal,
+        _ => EndSource::Host,
+    };
     let mut own = match came {
         Came::Answered(Ok(_)) if state.faults.awaits_rollback => {
             End::failed(kind::SQL_ABORTED, "a statement failed in a transaction that the handler did not roll back")
@@ -91,7 +99,7 @@ pub(crate) fn name(mut came: Came, state: &RunState) -> End {
     if let End::Failed { failure, .. } = &mut own {
         add_javascript_place(failure, is_stopped, state);
     }
-    state.refusals.conclude(own)
+    state.refusals.conclude(own, source)
 }
 
 /// Names the place of a failure that the host or the engine has raised. The script's own errors have a stack.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::recording::{HttpError, HttpRequest, HttpResponse, Recording};
+use crate::recording::{HttpError, HttpRefusal, HttpRequest, HttpResponse, Recording};
 
 /// The outside world of a test or a replay. State and SQL have traits of their own.
 pub trait Environment: Send + Sync + 'static {
@@ -19,6 +19,11 @@ pub trait Environment: Send + Sync + 'static {
 
     /// Responds to a request that the handler's grants and limits allow.
     fn http(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError>;
+
+    /// Like [`Self::http`], for an environment that also reproduces the recorded refusal of an exchange.
+    fn http_with_refusal(&self, request: &HttpRequest) -> (Result<HttpResponse, HttpError>, Option<HttpRefusal>) {
+        (self.http(request), None)
+    }
 
     /// Whether requests go to the network instead of [`Self::http`].
     fn uses_network(&self) -> bool {

@@ -21,6 +21,7 @@ mod linker;
 mod outbound;
 mod pending;
 mod pool;
+mod refusal;
 mod repeat;
 mod simulated;
 mod stub;
@@ -57,18 +58,18 @@ use self::{
     grant::{Access, Refusal, Wanted},
     pending::{Answered, PendingResponse, Worker},
     pool::{Lease, Origin},
+    refusal::Refuser,
     timer::{Expired, Timer},
     upload::Upload,
 };
 pub use self::{gate::RequestGate, grant::HttpGrant, simulated::SimulatedHttp};
 pub(crate) use self::{linker::add_to_linker, outbound::Outbound};
 use crate::{
-    config::size,
     environment::Environment,
     input::{RunInput, Trace},
     log::{Level, Sink},
     memo::Memo,
-    recording::{HttpCall, recorder::Budget},
+    recording::{HttpCall, HttpRefusal, recorder::Budget},
     refusals::{self, Refusals},
     run_clock::RunClock,
     shared::Shared,
@@ -134,9 +135,6 @@ impl Http {
             upload: Upload::new(limits.memory),
             memo: memos.map(|memos| memos.begin((input.id_seed.clone(), input.attempt), limits.memory)),
         });
-        for refusal in self.memo().map(Memo::refusals).unwrap_or_default() {
-            self.calls.refusals.add(refusal);
-        }
         let is_recorded = limits.recording > 0 || input.environment.is_some();
         self.calls.traffic = is_recorded.then(|| Traffic::new(Budget::new(limits, input), limits.http_bytes));
     }
@@ -195,6 +193,7 @@ impl Calls {
         let call = self.admit(&mut request)?;
         let memo = self.run.as_ref().and_then(|run| run.memo.clone());
         let clock = Arc::clone(&call.clock);
+        let refuser = Arc::clone(&call.refuser);
         let compared = memo.clone();
         let send = move |request| {
             if compared.is_some_and(|memo| memo.take_difference()) {
@@ -208,10 +207,10 @@ impl Calls {
             call.carry_out(request, options)
         };
         let Some(traffic) = &mut self.traffic else {
-            return Ok(Box::new(repeat::send_once(memo, clock, request, send)));
+            return Ok(Box::new(repeat::send_once(memo, clock, Some(refuser), request, send)));
         };
-        let (request, capture) = traffic.request(request);
-        let pending = Box::pin(repeat::send_once(memo, clock, request, send));
+        let (request, capture) = traffic.request(request, Arc::clone(&refuser.cause));
+        let pending = Box::pin(repeat::send_once(memo, clock, Some(refuser), request, send));
         Ok(Box::new(async move {
             let (response, worker) = pending.await.inspect_err(|error| capture.error(error))?;
             Ok((capture.response(response), worker))
@@ -267,7 +266,7 @@ impl Calls {
         Ok(Call {
             shared: self.shared.clone(),
             sink: self.sink.clone(),
-            refusals: self.refusals.clone(),
+            refuser: Refuser::new(self.refusals.clone(), to.clone()),
             to,
             access,
             client: Client::take_from(request),
@@ -277,7 +276,6 @@ impl Calls {
             failure_cause: run.failure_cause.clone(),
             gate: run.gate.clone(),
             stub: run.stub.clone(),
-            memo: run.memo.clone(),
         })
     }
 }
@@ -316,7 +314,7 @@ impl fmt::Display for Shown<'_> {
 struct Call {
     shared: Arc<Shared>,
     sink: Arc<Sink>,
-    refusals: Arc<Refusals>,
+    refuser: Arc<Refuser>,
     to: Place,
     access: Access,
     client: Client,
@@ -326,7 +324,6 @@ struct Call {
     failure_cause: Arc<OnceLock<String>>,
     gate: Option<Arc<RequestGate>>,
     stub: Option<Arc<dyn Environment>>,
-    memo: Option<Arc<Memo>>,
 }
 
 impl Call {
@@ -412,6 +409,11 @@ impl Call {
         connected.map_err(|fault| {
             let error = match &fault {
                 Fault::Lookup(problem) => Error::DnsError { rcode: Some(problem.clone()), info_code: None },
+                Fault::Addresses(found) if !found.is_empty() => {
+                    return self
+                        .refuser
+                        .refuse(HttpRefusal::Addresses(found.iter().map(ToString::to_string).collect()));
+                }
                 Fault::Addresses(_) | Fault::NotPublic(_) => Error::DestinationIpProhibited,
                 Fault::Connect(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
                     Error::ConnectionRefused
@@ -423,14 +425,6 @@ impl Call {
                 Fault::Certificate(_) | Fault::Trust(_) => Error::TlsCertificateError,
                 Fault::Tls(_) => Error::TlsProtocolError,
             };
-            if let Fault::Addresses(found) = &fault
-                && let Some(address) = found.first()
-            {
-                let name = Wanted(&Place { host: address.to_string(), ..self.to.clone() }).to_string();
-                let text = self.describe_failure(&format!("{fault}; this address also needs the grant {name:?}"));
-                self.refuse(refusals::Refusal { kind: kind::HTTP_DENIED, name, text });
-                return error;
-            }
             let advice = match &fault {
                 Fault::Certificate(_) => "; to trust another CA, add it to the handler's `ca_files`".to_owned(),
                 _ => String::new(),
@@ -492,27 +486,8 @@ impl Call {
 
     /// Says it in the log, because the handler gets no more than a code.
     fn failed(&self, why: &str, error: Error) -> Error {
-        self.sink.line(Level::Warn, &self.describe_failure(why));
+        self.sink.line(Level::Warn, &format!("a request to {} failed: {why}", Shown(&self.to)));
         error
-    }
-
-    fn describe_failure(&self, why: &str) -> String {
-        format!("a request to {} failed: {why}", Shown(&self.to))
-    }
-
-    /// A stream's error reaches the handler as a text and nothing else.
-    fn response_too_large(&self, why: String) -> Error {
-        let text = self.describe_failure(&format!("{why}; request less data, or raise the limit"));
-        self.refuse(refusals::Refusal { kind: kind::HTTP_TOO_MUCH, name: "limits.http_bytes".into(), text });
-        Error::InternalError(Some(why))
-    }
-
-    /// A refusal that fails this run also fails its repeat after a conflict, which would not send the request again.
-    fn refuse(&self, refusal: refusals::Refusal) {
-        self.refusals.add(refusal.clone());
-        if let Some(memo) = self.memo.as_ref().filter(|_| self.refusals.fails_run()) {
-            memo.keep_refusal(refusal);
-        }
     }
 }
 
@@ -549,8 +524,8 @@ impl Body for Answer {
         };
         let Some(left) = self.left.checked_sub(frame.data_ref().map_or(0, Bytes::len)) else {
             let limit = self.call.shared.config.limits.http_bytes;
-            let why = format!("its response has more than {} (limits.http_bytes)", size(limit));
-            return Poll::Ready(Some(Err(self.call.response_too_large(why))));
+            let cause = HttpRefusal::TooLarge { limit, after_decompression: false, is_partly_read: self.left < limit };
+            return Poll::Ready(Some(Err(self.call.refuser.refuse(cause))));
         };
         self.left = left;
         // Readers may stop at the trailers or the declared length without polling for the end.

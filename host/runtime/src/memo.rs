@@ -14,7 +14,6 @@ use wasmtime_wasi_http::WasiBody;
 
 pub(crate) use self::exchange::Exchange;
 use self::exchange::RequestHead;
-use crate::refusals::refusal::Refusal;
 
 /// Later readings are not kept, so a repeat gets the current time for them.
 const MAX_READINGS: usize = 10_000;
@@ -91,8 +90,6 @@ struct Content {
     needs_restart: bool,
     /// The latest request is new, although an earlier run has sent others that this one has not repeated.
     has_difference: bool,
-    /// The refusals that have ended exchanges, whose replay would give the handler only a catchable error.
-    refusals: Vec<Refusal>,
     readings: Vec<Duration>,
     next_reading: usize,
     /// How many readings preceded the last request.
@@ -185,14 +182,6 @@ impl Memo {
     /// Whether the request that was just looked up takes the place of a different one.
     pub(crate) fn take_difference(&self) -> bool {
         std::mem::take(&mut self.0.lock().has_difference)
-    }
-
-    pub(crate) fn keep_refusal(&self, refusal: Refusal) {
-        self.0.lock().refusals.push(refusal);
-    }
-
-    pub(crate) fn refusals(&self) -> Vec<Refusal> {
-        self.0.lock().refusals.clone()
     }
 
     /// Each earlier response is used once, so a run that polls gets the responses in their order.

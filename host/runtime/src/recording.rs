@@ -2,6 +2,7 @@
 
 mod effects;
 mod finish;
+mod http_refusal;
 mod inputs;
 pub(crate) mod recorder;
 mod redact;
@@ -20,10 +21,11 @@ use sprag_core::{
     time::Timestamp,
 };
 
-pub(crate) use self::redact::SecretMask;
+pub(crate) use self::redact::{STAND_IN_PREFIX, SecretMask};
 use self::value::visit_text;
 pub use self::{
     effects::{Effects, HttpRequest, Published, RunResult, SqlStatement, StateChange, Status},
+    http_refusal::HttpRefusal,
     inputs::{HttpCall, HttpError, HttpResponse, RecordedRows, Scan, SqlCall},
     redact::{REDACTED, Redactor, stand_in},
     value::{Data, Scalar, ScalarType},

@@ -3,7 +3,7 @@
 //! Jobs often catch their providers' errors, and would catch a refusal too. It therefore decides the run's result.
 
 pub(crate) mod effects;
-pub(crate) mod refusal;
+mod refusal;
 
 use std::sync::Arc;
 
@@ -16,6 +16,22 @@ use crate::{
     log::{Level, Sink},
     shared::Shared,
 };
+
+/// Stops a run that asks for another effect after a refusal.
+#[derive(Debug, thiserror::Error)]
+#[error("the run was stopped after the refusal")]
+pub(crate) struct StoppedAfterRefusal;
+
+/// Where a run's own result comes from.
+#[derive(Clone, Copy)]
+pub(crate) enum EndSource {
+    /// The handler has returned this error.
+    Handler,
+    /// The host has stopped the run because of the refusal.
+    Refusal,
+    /// Any other cause, such as a trap or the time limit.
+    Host,
+}
 
 /// Shared by an instance and its requests in flight.
 pub(crate) struct Refusals {
@@ -56,7 +72,7 @@ impl Refusals {
     }
 
     /// The result of a run that would otherwise end as `own`.
-    pub(crate) fn conclude(&self, own: End) -> End {
+    pub(crate) fn conclude(&self, own: End, source: EndSource) -> End {
         let Some(refusal) = self.decisive.lock().take() else { return own };
         let reported = match &own {
             End::Failed { failure, .. } => Some(failure.text.as_str()),
@@ -74,7 +90,11 @@ impl Refusals {
             return own;
         }
         if let Some(reported) = reported.filter(|reported| !reported.contains(&refusal.text)) {
-            text = format!("{text}; the handler reported: {reported}");
+            match source {
+                EndSource::Handler => text = format!("{text}; the handler reported: {reported}"),
+                EndSource::Host => text = format!("{text}; the run then failed: {reported}"),
+                EndSource::Refusal => {}
+            }
         }
         let text = self.shared.mask.as_ref().map_or_else(|| text.clone(), |mask| mask.apply(&text));
         End::failed(kind, clip(&text))

@@ -216,7 +216,7 @@ impl RunState {
             .chain(&*assumed)
             .any(|address| address.matches(given));
         let is_empty = given.host.is_none() && given.port.is_none() && given.database.is_none();
-        if is_empty || is_known {
+        if is_empty || is_known || addresses.is_stand_in(given) {
             return Ok(());
         }
         let address = SqlAddress::complete(given);

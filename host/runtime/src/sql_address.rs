@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use crate::bindings::sprag::handler::sql::Address;
+use crate::{bindings::sprag::handler::sql::Address, recording::STAND_IN_PREFIX};
 
 /// One server and database.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,8 +56,17 @@ pub struct SqlAddresses {
     /// By the store's name, because a handler can serve endpoints with different stores.
     pub stores: BTreeMap<String, Vec<SqlAddress>>,
     pub aliases: Vec<SqlAddress>,
-    /// The references to secrets that a test or a replay runs without. Each stands for one further address of a run.
+    /// The references to secrets that a test runs without. Each stands for one further address of a run.
     pub unresolved: Vec<String>,
+    /// The handler reads [stand-ins](crate::recording::stand_in) for its secrets.
+    pub has_stand_ins: bool,
+}
+
+impl SqlAddresses {
+    /// Whether the address was made from a stand-in, and may therefore mean the store.
+    pub(crate) fn is_stand_in(&self, given: &Address) -> bool {
+        self.has_stand_ins && given.host.iter().chain(&given.database).any(|part| part.contains(STAND_IN_PREFIX))
+    }
 }
 
 #[cfg(test)]

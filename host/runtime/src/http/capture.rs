@@ -5,7 +5,7 @@
 use std::{
     mem::take,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
 };
 
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use wasmtime_wasi_http::{Error, WasiBody};
 
 use super::coding::{self, Coding};
-use crate::recording::{Data, HttpCall, HttpError, HttpRequest, HttpResponse, recorder::Budget};
+use crate::recording::{Data, HttpCall, HttpError, HttpRefusal, HttpRequest, HttpResponse, recorder::Budget};
 
 /// A header's bytes that are not UTF-8 are recorded as this private-use character plus their value.
 const ESCAPED_BYTES: u32 = 0x10_FF00;
@@ -36,6 +36,7 @@ pub(super) struct Capture {
     max_decoded: usize,
     request: HttpRequest,
     response: Mutex<Option<Result<HttpResponse, HttpError>>>,
+    refusal: Arc<OnceLock<HttpRefusal>>,
     /// Indexed by [`Direction`]. Only whole bodies are kept: a secret that is cut in two cannot be recognised.
     bodies: Mutex<[Option<Data>; 2]>,
 }
@@ -51,12 +52,17 @@ impl Traffic {
         Self { budget: Arc::new(Mutex::new(budget)), max_decoded, calls: Vec::new() }
     }
 
-    pub(super) fn request(&mut self, request: Request<WasiBody>) -> (Request<WasiBody>, Arc<Capture>) {
+    pub(super) fn request(
+        &mut self,
+        request: Request<WasiBody>,
+        refusal: Arc<OnceLock<HttpRefusal>>,
+    ) -> (Request<WasiBody>, Arc<Capture>) {
         let capture = Arc::new(Capture {
             budget: self.budget.clone(),
             max_decoded: self.max_decoded,
             request: request_head(&request),
             response: Mutex::default(),
+            refusal,
             bodies: Mutex::default(),
         });
         self.calls.push(capture.clone());
@@ -74,6 +80,7 @@ impl Traffic {
                 request: HttpRequest { body: sent.unwrap_or_default(), ..capture.request.clone() },
                 is_complete: received.is_some() || matches!(head, Some(Err(_))),
                 response: head.map(|head| Ok(HttpResponse { body: received.unwrap_or_default(), ..head? })),
+                refusal: capture.refusal.get().cloned(),
             }
         });
         (calls.collect(), self.budget.lock().was_exceeded)

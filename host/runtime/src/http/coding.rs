@@ -29,7 +29,6 @@ pub(super) enum CodingError {
     TooMany,
     #[error("its response is not valid {}: {}", .0.name(), .1)]
     Corrupt(Coding, String),
-    /// The SDKs recognise this error by the name of the limit.
     #[error("its response has more than {} after decompression (limits.http_bytes)", size(*.0))]
     TooLarge(usize),
 }

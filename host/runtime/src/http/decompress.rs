@@ -18,6 +18,7 @@ use hyper::{
 use wasmtime_wasi_http::{Error, WasiBody};
 
 use super::{Call, client::Client, coding};
+use crate::recording::HttpRefusal;
 
 impl Call {
     /// Errors are reported when the body is read, because only a stream's error reaches the handler with its text.
@@ -44,8 +45,9 @@ impl Call {
             let decode = move || coding::decode(&codings?, encoded, limit);
             let cause = match tokio::task::spawn_blocking(decode).await {
                 Ok(Ok(data)) => return Ok(((!data.is_empty()).then(|| Frame::data(data.into())), trailers)),
-                Ok(Err(error @ coding::CodingError::TooLarge(_))) => {
-                    return Err(self.response_too_large(error.to_string()));
+                Ok(Err(coding::CodingError::TooLarge(limit))) => {
+                    let cause = HttpRefusal::TooLarge { limit, after_decompression: true, is_partly_read: false };
+                    return Err(self.refuser.refuse(cause));
                 }
                 Ok(Err(error)) => error.to_string(),
                 Err(error) => format!("its response could not be decompressed: {error}"),

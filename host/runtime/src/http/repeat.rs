@@ -9,10 +9,13 @@ use http_body_util::BodyExt as _;
 use hyper::Request;
 use wasmtime_wasi_http::WasiBody;
 
-use super::pending::{Answered, Worker};
+use super::{
+    pending::{Answered, Worker},
+    refusal::Refuser,
+};
 use crate::{
     memo::{Exchange, Lookup, Memo},
-    recording::HttpError,
+    recording::{HttpError, HttpRefusal},
     run_clock::RunClock,
 };
 
@@ -38,6 +41,7 @@ impl Drop for InFlight {
 pub(super) fn send_once<F: Future<Output = Answered>>(
     memo: Option<Arc<Memo>>,
     clock: Arc<RunClock>,
+    refuser: Option<Arc<Refuser>>,
     request: Request<WasiBody>,
     send: impl FnOnce(Request<WasiBody>) -> F,
 ) -> impl Future<Output = Answered> {
@@ -50,12 +54,20 @@ pub(super) fn send_once<F: Future<Output = Answered>>(
         let (request, exchange) = match in_flight.memo.look_up(request).await {
             Lookup::Repeated(exchange) => {
                 let worker: Worker = Box::new(async { Ok(()) });
-                return exchange.replay().map(|response| (response.map(|body| with_clock(body, clock)), worker));
+                let rest = match refuser.zip(exchange.refusal()) {
+                    Some((refuser, cause @ HttpRefusal::Addresses(_))) => return Err(refuser.refuse(cause)),
+                    Some((refuser, cause @ HttpRefusal::TooLarge { .. })) => Some(refuser.refused_body(cause)),
+                    None => None,
+                };
+                return exchange.replay(rest).map(|response| (response.map(|body| with_clock(body, clock)), worker));
             }
             Lookup::Diverged => return Err(HttpError::Terminated.into()),
             Lookup::New(request, exchange) => (request, exchange),
         };
         in_flight.exchange = Some(Arc::clone(&exchange));
+        if let Some(refuser) = refuser {
+            exchange.track_refusal(Arc::clone(&refuser.cause));
+        }
         if let Some(run_age) = exchange.cancelled_after() {
             let _pause = clock.stopwatch.pause();
             tokio::time::sleep(run_age + CANCELLATION_MARGIN).await;

@@ -42,7 +42,7 @@ impl<'a> SimulatedHttp<'a> {
             let worker: Worker = Box::new(async { Ok(()) });
             Ok((Response::new(WasiBody::default()), worker))
         };
-        send_once(self.memo.clone(), RunClock::start(Duration::MAX), request(body), respond).await.is_ok()
+        send_once(self.memo.clone(), RunClock::start(Duration::MAX), None, request(body), respond).await.is_ok()
     }
 }
 

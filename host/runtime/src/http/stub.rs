@@ -15,9 +15,8 @@ use super::{
     coding,
 };
 use crate::{
-    config::size,
     environment::Environment,
-    recording::{Data, HttpError, HttpRequest, HttpResponse},
+    recording::{Data, HttpError, HttpRefusal, HttpRequest, HttpResponse},
 };
 
 impl Call {
@@ -25,17 +24,20 @@ impl Call {
         let limits = &self.shared.config.limits;
         let (head, has_body) = (request_head(&request), request.method() != Method::HEAD);
         let sent = read_body(request.into_body(), limits.memory).await?;
-        let HttpResponse { status, headers, body } = environment.http(&HttpRequest { body: sent, ..head })?;
+        let (response, refusal) = environment.http_with_refusal(&HttpRequest { body: sent, ..head });
+        let HttpResponse { status, headers, body } =
+            response.map_err(|error| refusal.clone().map_or(error.into(), |cause| self.refuser.refuse(cause)))?;
         if body.0.len() > limits.http_bytes {
-            let why = format!("the response has more than {} (limits.http_bytes)", size(limits.http_bytes));
-            return Err(self.response_too_large(why));
+            let limit = limits.http_bytes;
+            let cause = HttpRefusal::TooLarge { limit, after_decompression: false, is_partly_read: false };
+            return Err(self.refuser.refuse(cause));
         }
         let mut response = Response::builder().status(status);
         for (name, value) in headers {
             response = response.header(name, unescape_value(&value));
         }
         let mut body = body.0;
-        if let Some(headers) = response.headers_mut().filter(|_| has_body) {
+        if let Some(headers) = response.headers_mut().filter(|_| has_body && refusal.is_none()) {
             // The client reports an unsupported coding, as it does for a server's response.
             if let Some(codings) = coding::applied(headers).ok().filter(|_| !body.is_empty()) {
                 body = coding::encode(&codings, body.into()).into();
@@ -45,7 +47,11 @@ impl Call {
                 length.insert(body.len().into());
             }
         }
-        match response.body(Full::new(body).map_err(Error::from).boxed_unsync()) {
+        let body = match refusal {
+            Some(cause) => self.refuser.refused_body(cause),
+            None => Full::new(body).map_err(Error::from).boxed_unsync(),
+        };
+        match response.body(body) {
             Ok(response) => Ok((response, Box::new(async { Ok(()) }))),
             Err(error) => Err(self.failed(&format!("invalid stub response: {error}"), Error::HttpProtocolError)),
         }

@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll, Waker, ready},
     time::Duration,
 };
@@ -20,6 +20,8 @@ use parking_lot::Mutex;
 use ring::digest::{self, SHA256};
 use tokio::time::{Sleep, sleep, timeout};
 use wasmtime_wasi_http::{Error, WasiBody};
+
+use crate::recording::HttpRefusal;
 
 /// A handler may wait for the response before it ends its body. Such a request cannot be compared, and is sent again.
 const FRAME_WAIT: Duration = Duration::from_secs(2);
@@ -80,6 +82,7 @@ pub(crate) struct Exchange {
     head: RequestHead,
     sent: Mutex<BodyHasher>,
     received: Mutex<Received>,
+    refusal: Mutex<Option<Arc<OnceLock<HttpRefusal>>>>,
     /// The bytes that the run's responses may still take.
     budget: Arc<Mutex<usize>>,
 }
@@ -99,7 +102,13 @@ struct Received {
 
 impl Exchange {
     pub(super) fn new(head: RequestHead, budget: Arc<Mutex<usize>>) -> Arc<Self> {
-        Arc::new(Self { head, sent: Mutex::new(BodyHasher::new()), received: Mutex::default(), budget })
+        Arc::new(Self {
+            head,
+            sent: Mutex::new(BodyHasher::new()),
+            received: Mutex::default(),
+            refusal: Mutex::default(),
+            budget,
+        })
     }
 
     /// `None` unless the request had this head, and its response has not been discarded.
@@ -146,12 +155,22 @@ impl Exchange {
         self.received.lock().head = Some(Err(Box::new(error)));
     }
 
-    pub(crate) fn replay(&self) -> Result<Response<WasiBody>, Error> {
+    /// `cause` is set if the host refuses the request or its response.
+    pub(crate) fn track_refusal(&self, cause: Arc<OnceLock<HttpRefusal>>) {
+        *self.refusal.lock() = Some(cause);
+    }
+
+    pub(crate) fn refusal(&self) -> Option<HttpRefusal> {
+        self.refusal.lock().as_ref()?.get().cloned()
+    }
+
+    /// `rest` follows the part of the body that the earlier run has read.
+    pub(crate) fn replay(&self, rest: Option<WasiBody>) -> Result<Response<WasiBody>, Error> {
         let received = self.received.lock();
         let head = received.head.as_ref().ok_or(Error::ConnectionTerminated)?.as_ref().map_err(|error| error())?;
         let data = received.body.chunks(FRAME_BYTES).map(|chunk| Frame::data(Bytes::copy_from_slice(chunk)));
         let frames = data.chain(received.trailers.clone().map(Frame::trailers)).map(Ok).collect();
-        let rest = (!received.is_complete).then(|| Cutoff(None).boxed_unsync());
+        let rest = rest.or_else(|| (!received.is_complete).then(|| Cutoff(None).boxed_unsync()));
         let body = Buffered { frames, rest, size: SizeHint::default() };
         Ok(Response::from_parts(head.clone(), body.boxed_unsync()))
     }

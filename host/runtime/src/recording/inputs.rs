@@ -5,6 +5,7 @@ use sprag_core::sql::{ColumnType, Rows, StatementError};
 
 use super::{
     effects::{HttpRequest, SqlStatement},
+    http_refusal::HttpRefusal,
     value::{Data, Scalar, Visitor, visit_text},
 };
 
@@ -190,6 +191,9 @@ pub struct HttpCall {
     pub response: Option<Result<HttpResponse, HttpError>>,
     /// False if the response body was left out: it was too large, not decodable, or not read to its end.
     pub is_complete: bool,
+    /// Why the host refused the request or its response. Releases up to 0.5.0 neither write nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<HttpRefusal>,
 }
 
 impl HttpCall {
@@ -203,6 +207,7 @@ impl HttpCall {
             response.headers.iter_mut().for_each(|(_, value)| visit_text(value, visit));
             visit(&mut response.body);
         }
+        self.refusal.iter_mut().for_each(|refusal| refusal.visit(visit));
     }
 }
 

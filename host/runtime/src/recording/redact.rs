@@ -21,6 +21,8 @@ use crate::config::HandlerConfig;
 
 /// Replaces a credential.
 pub const REDACTED: &str = "REDACTED";
+/// Starts the name in every [`stand_in`].
+pub(crate) const STAND_IN_PREFIX: &str = "redacted-";
 const MARKER: &str = "[config:";
 /// Shorter values, such as `1` or `true`, occur in unrelated data.
 const MIN_SECRET: usize = 6;
@@ -187,7 +189,7 @@ impl SecretMask {
 
 /// The value that an untrusted component reads in place of a secret. A URL keeps its origin, which grants must match.
 pub fn stand_in(key: &str, value: &str) -> String {
-    let name = format!("redacted-{}", utf8_percent_encode(key, URL_RESERVED));
+    let name = format!("{STAND_IN_PREFIX}{}", utf8_percent_encode(key, URL_RESERVED));
     let url = value.parse::<hyper::Uri>().unwrap_or_default();
     match (url.scheme_str(), url.host()) {
         (Some(scheme @ ("http" | "https")), Some(host)) => {

@@ -9,7 +9,7 @@ use wasmtime_wasi::p2::bindings::sockets::{
     udp::UdpSocket,
 };
 
-use super::Refusal;
+use super::{Refusal, StoppedAfterRefusal};
 use crate::run_state::RunState;
 
 impl RunState {
@@ -29,8 +29,7 @@ impl RunState {
 
     /// Stops a run that is going to fail, so that it has no further effects.
     pub(crate) fn require_no_refusal(&self) -> wasmtime::Result<()> {
-        wasmtime::ensure!(!self.refusals.fails_run(), "the run was stopped after the refusal");
-        Ok(())
+        if self.refusals.fails_run() { Err(StoppedAfterRefusal.into()) } else { Ok(()) }
     }
 }
 

@@ -2,7 +2,6 @@
 
 use sprag_core::outcome::kind;
 
-#[derive(Clone)]
 pub(crate) struct Refusal {
     /// The kind of the run's failure.
     pub(crate) kind: &'static str,

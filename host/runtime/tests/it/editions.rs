@@ -3,17 +3,21 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_core::{run::End, timer};
+use sprag_http::{connect::Connector, proxy::Settings};
+use sprag_replay::{Recording, Verdict};
 use sprag_runtime::{
     Edition::{self, E2026, E2027},
     Handler, HandlerConfig, Limits, RunInput, RunMemos,
 };
 
 use crate::{
+    fake_network::FakeNetwork,
     http::{Server, with},
+    replay::{assert_reproduced, record, replay},
     support::*,
 };
 
-fn load_as(edition: Edition, name: &str, config: HandlerConfig) -> Arc<Handler> {
+pub(crate) fn load_as(edition: Edition, name: &str, config: HandlerConfig) -> Arc<Handler> {
     let mut bytes = component(name);
     edition.write_into(&mut bytes);
     runtime().load(&bytes, untimed(config), |_| {}).unwrap()
@@ -65,21 +69,101 @@ async fn a_run_that_is_going_to_fail_sends_no_further_request() {
     let server = Server::start().await;
     let handler = load_as(E2027, "http", granted(&server));
     let end = script(&handler, &format!("refuse package:a; get {}", server.url("/text"))).await;
-    assert_eq!(failure(end).0, "refused");
+    let text = "there is no such API; use another. If the handler can do without it: [handler.http] ignore_refusals = \
+                [\"package:a\"]";
+    assert_eq!(failure(end), ("refused".to_owned(), text.to_owned()));
     assert_eq!(server.got(), [""; 0]);
 }
 
 #[tokio::test]
-async fn a_repeat_after_a_conflict_keeps_the_refusal_of_a_response() {
+async fn only_the_handlers_own_error_is_credited_to_it() {
+    let handler = load_as(E2027, "http", with(&["http:a.invalid".into()], Limits::default()));
+    let (_, returned) = failure(script(&handler, "refuse package:a; fail").await);
+    assert!(returned.ends_with("; the handler reported: Failed query"), "{returned}");
+    // The guest panics at an unknown command.
+    let (_, trapped) = failure(script(&handler, "refuse package:a; unknown").await);
+    assert!(trapped.contains("; the run then failed: ") && !trapped.contains("the handler reported"), "{trapped}");
+}
+
+/// A handler for which `local.example` resolves to a loopback address of a fake network.
+fn with_local_name(edition: Edition, grants: &[&str]) -> Arc<Handler> {
+    let network = FakeNetwork::default();
+    network.set_record("local.example", &["127.0.0.1"]);
+    let connector = Connector::with_network(&[], Settings::default(), Arc::new(network)).unwrap();
+    let grants = Vec::from_iter(grants.iter().chain(&["http:local.example:80"]).map(ToString::to_string));
+    load_as(edition, "http", with(&grants, Limits::default())).with_connector(connector).unwrap()
+}
+
+#[tokio::test]
+async fn a_replay_and_a_repeat_reproduce_the_refusals_that_depend_on_the_network() {
     let server = Server::start().await;
-    let handler = load_as(E2027, "http", granted(&server));
-    let commands = format!("script get {}", server.url("/bytes/2000"));
-    let memos = Arc::new(RunMemos::default());
-    for _ in 0..2 {
-        let output = handler.run(RunInput { memos: Some(Arc::clone(&memos)), ..input(&commands) }).await;
-        assert_eq!(failure(output.end).0, "http-too-much");
+    for edition in [E2026, E2027] {
+        for (handler, url, kind) in [
+            (load_as(edition, "http", granted(&server)), server.url("/bytes/2000"), "http-too-much"),
+            (with_local_name(edition, &[]), "http://local.example/".to_owned(), "http-denied"),
+        ] {
+            for (body, is_caught) in [(format!("get {url}"), false), (format!("script get {url}; publish A"), true)] {
+                let memos = Arc::new(RunMemos::default());
+                let mut results = Vec::new();
+                // The second run is the repeat after a conflict.
+                for _ in 0..2 {
+                    let input = RunInput { memos: Some(Arc::clone(&memos)), ..input(&body) };
+                    let report = replay(&handler, &record(&handler, input).await, &body).await;
+                    assert_reproduced(&report);
+                    if is_caught && edition == E2026 {
+                        assert_eq!(report.verdict, Verdict::Unchanged);
+                    } else {
+                        assert!(report.after.detail.starts_with(kind), "{body} in {edition}: {}", report.after);
+                    }
+                    results.push(report.before);
+                }
+                assert_eq!(results[0], results[1], "{body} in {edition}");
+            }
+        }
     }
-    assert_eq!(server.got().len(), 1);
+    assert_eq!(server.got().len(), 4);
+}
+
+#[tokio::test]
+async fn a_replay_applies_the_current_configuration_to_a_recorded_refusal() {
+    let server = Server::start().await;
+    let large = format!("script get {}", server.url("/bytes/2000"));
+    let recording = record(&load_as(E2027, "http", granted(&server)), input(&large)).await;
+    let ignoring = HandlerConfig { ignore_refusals: vec!["limits.http_bytes".into()], ..granted(&server) };
+    let report = replay(&load_as(E2027, "http", ignoring), &recording, &large).await;
+    assert_eq!((report.verdict, report.conclusive), (Verdict::Fixed, true));
+
+    let raised = load_as(E2027, "http", with(&[server.grant("127.0.0.1")], Limits::default()));
+    let report = replay(&raised, &recording, &format!("get {}", server.url("/bytes/2000"))).await;
+    assert_eq!((report.verdict, report.conclusive), (Verdict::GetsFurther, false));
+
+    let local = "get http://local.example/";
+    let recording = record(&with_local_name(E2027, &[]), input(local)).await;
+    let report = replay(&with_local_name(E2027, &["http:127.0.0.1:80"]), &recording, local).await;
+    assert_eq!(report.verdict, Verdict::GetsFurther);
+    assert_eq!(report.unrecorded, ["HTTP GET http://local.example/ (not sent)"]);
+}
+
+#[tokio::test]
+async fn a_large_response_replays_as_refused_although_its_recording_is_truncated() {
+    let server = Server::start().await;
+    let limits = Limits { http_bytes: 1 << 20, ..Limits::default() };
+    let handler = load_as(E2027, "http", with(&[server.grant("127.0.0.1")], limits));
+    let body = format!("script get {}", server.url("/bytes/2000000"));
+    let report = replay(&handler, &record(&handler, input(&body)).await, &body).await;
+    assert!(report.after.detail.starts_with("http-too-much") && report.after == report.before, "{}", report.after);
+    assert!(!report.conclusive);
+}
+
+#[tokio::test]
+async fn a_refusal_adds_one_optional_field_to_a_recorded_request() {
+    let handler = with_local_name(E2027, &[]);
+    let recording = record(&handler, input("get http://local.example/")).await;
+    let field = r#","refusal":{"addresses":["127.0.0.1"]}"#;
+    let released = r#""response":{"Err":"address_prohibited"},"is_complete":true"#;
+    assert!(recording.contains(&format!("{released}{field}}}")), "{recording}");
+    let without = recording.replace(field, "");
+    assert_eq!(serde_json::to_string(&Recording::decode(without.as_bytes()).unwrap()).unwrap(), without);
 }
 
 #[tokio::test]

@@ -152,6 +152,8 @@ async fn a_body_that_cannot_be_decoded_is_an_error() {
     it.serve(200, "Content-Encoding: br", BROTLI_BOMB);
     let (kind, text) = failure(it.end("text").await);
     assert!(kind == "http-too-much" && text.contains("after decompression"), "{kind}: {text}");
+    let command = it.command("text");
+    assert_reproduced(&replay(&it.handler, &record(&it.handler, input(&command)).await, &command).await);
 }
 
 #[tokio::test]

@@ -8,9 +8,12 @@ use serde_json::json;
 use sprag_core::sql::{Rows, Statement, StatementError, Value};
 use sprag_macros::async_trait;
 use sprag_replay::{DecodeError, Recording, Replay, Report, Sandbox, Verdict, stand_in, stub::Stubs};
-use sprag_runtime::{Folder, Handler, HandlerConfig, Isolation, Limits, RunInput, RunSql, Runtime, RuntimeConfig};
+use sprag_runtime::{
+    Edition, Folder, Handler, HandlerConfig, Isolation, Limits, RunInput, RunSql, Runtime, RuntimeConfig,
+};
 
 use crate::{
+    editions::load_as,
     http::{self, Server},
     support::*,
 };
@@ -174,8 +177,7 @@ async fn server_settings_replay_and_a_recording_without_them_gets_the_defaults()
         }
     }
 
-    let grant = ["state", "sql:embedded", "http:api.invalid"].map(String::from).into();
-    let handler = load(&runtime(), "query", HandlerConfig { grant, ..HandlerConfig::default() });
+    let handler = load(&runtime(), "query", query_config());
     let with_sql = |body| RunInput { sql: Some(Arc::new(Tokyo)), ..input(body) };
     // The guest fails before its reply, for which the message has no address.
     let body = "connect\nfail on purpose";
@@ -185,6 +187,75 @@ async fn server_settings_replay_and_a_recording_without_them_gets_the_defaults()
 
     let without = record(&handler, with_sql("fail on purpose")).await;
     assert_reproduced(&replay(&handler, &without, body).await);
+}
+
+#[tokio::test]
+async fn sql_refusals_replay() {
+    struct Failing(StatementError);
+
+    #[async_trait]
+    impl RunSql for Failing {
+        fn database(&self) -> &str {
+            "embedded"
+        }
+
+        async fn statement(&self, _: Statement) -> Result<Rows, StatementError> {
+            Err(self.0.clone())
+        }
+    }
+
+    let handler = load_as(Edition::E2027, "query", query_config());
+    for (error, kind) in [
+        (StatementError::TooMuch("too many rows (limits.sql_rows)".into()), "sql-too-much"),
+        (StatementError::TooMuch("too many bytes (limits.sql_bytes)".into()), "sql-too-much"),
+        (StatementError::Refused("a handler cannot commit".into()), "sql-refused"),
+        (StatementError::failed("57014", "too slow (limits.sql_time)"), "timeout"),
+    ] {
+        let sql: Arc<dyn RunSql> = Arc::new(Failing(error));
+        for body in ["sql embedded SELECT n", "driver SELECT n"] {
+            let recording = record(&handler, RunInput { sql: Some(Arc::clone(&sql)), ..input(body) }).await;
+            let report = replay(&handler, &recording, body).await;
+            assert_reproduced(&report);
+            assert!(report.after.detail.starts_with(kind), "{body}: {}", report.after);
+        }
+    }
+}
+
+fn query_config() -> HandlerConfig {
+    let grant = ["state", "sql:embedded", "http:api.invalid"].map(String::from).into();
+    HandlerConfig { grant, ..HandlerConfig::named("query") }
+}
+
+#[tokio::test]
+async fn an_upload_is_refused_another_database_unless_its_address_comes_from_a_secret() {
+    struct Store;
+
+    #[async_trait]
+    impl RunSql for Store {
+        fn database(&self) -> &str {
+            "embedded"
+        }
+
+        async fn statement(&self, _: Statement) -> Result<Rows, StatementError> {
+            Ok(Rows::default_settings())
+        }
+    }
+
+    let config = Some([("key".to_owned(), "topsecret".to_owned())].into());
+    let settings = HandlerConfig { config, secret_keys: ["key".into()].into(), ..query_config() };
+    let mut bytes = component("query");
+    Edition::E2027.write_into(&mut bytes);
+    let deployed = runtime().load(&bytes, untimed(settings), |_| {}).unwrap();
+    let body = "connect reports.invalid:5432/shop\nfail own error";
+    let recording = record(&deployed, RunInput { sql: Some(Arc::new(Store)), ..input(body) }).await;
+    assert_reproduced(&replay(&deployed, &recording, body).await);
+
+    let upload = Sandbox::load(&deployed, bytes).await.unwrap();
+    let report = upload.replay(request(&recording, body)).await.unwrap();
+    assert_reproduced(&report);
+    assert!(report.after.detail.starts_with("sql-refused"), "{}", report.after);
+    let from_secret = format!("connect {}\nfail own error", stand_in("key", "topsecret"));
+    assert_eq!(upload.replay(request(&recording, &from_secret)).await.unwrap().after.detail, "own: error");
 }
 
 #[tokio::test]

@@ -50,7 +50,7 @@ impl Fixture {
             Ok((Response::new(echo.with_trailers(trailers).boxed_unsync()), worker))
         };
         let request = Request::new(body(text.to_owned().into()));
-        Ok(send_once(Some(Arc::clone(run)), Arc::clone(&self.clock), request, server).await?.0.into_body())
+        Ok(send_once(Some(Arc::clone(run)), Arc::clone(&self.clock), None, request, server).await?.0.into_body())
     }
 }
 
@@ -158,7 +158,7 @@ async fn an_open_request_is_sent_again_at_once_only_if_a_conflict_has_stopped_it
             Err(Error::ConnectionTerminated)
         };
         let request = Request::new(body("open".into()));
-        assert!(send_once(Some(Arc::clone(&run)), Arc::clone(&fixture.clock), request, end_run).await.is_err());
+        assert!(send_once(Some(Arc::clone(&run)), Arc::clone(&fixture.clock), None, request, end_run).await.is_err());
         assert!(timeout(CANCELLATION_MARGIN / 2, fixture.post(&fixture.begin_run(), "open")).await.is_err());
         assert_eq!(fixture.sent.get(), sent);
     }
