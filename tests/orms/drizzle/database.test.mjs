@@ -111,17 +111,34 @@ test("savepoints, aborted commits and disconnections drop messages", async () =>
       await client.end();
     }
   });
-  assert.deepEqual(listPublished(run), ["outer", "inner", "TABLE"]);
+  assert.deepEqual(listPublished(run), ["outer", "inner"]);
 });
 
-test("an open transaction fails the run if it has written", async () => {
+test("an open transaction fails the run, whether or not it has written", async () => {
   const leak = (text, result) => () => pool.query(`BEGIN; ${text}`).then(() => announce("sent") ?? result);
-  const insert = "INSERT INTO notes VALUES ('undone')";
-  assert.equal((await deliver(leak(insert))).kind, "sql-aborted");
-  assert.equal((await deliver(leak(insert, failed("own")))).kind, "own");
-  assert.deepEqual(listPublished(await succeed(leak("TABLE notes"))), ["sent"]);
-  assert.match((await succeed(leak(insert), { edition: 2026 })).logs[0].text, /still open/);
+  for (const text of ["INSERT INTO notes VALUES ('undone')", "TABLE notes", ""]) {
+    assert.equal((await deliver(leak(text))).kind, "sql-aborted", text);
+    assert.equal((await deliver(leak(text, failed("own")))).kind, "own", text);
+    const run = await succeed(leak(text), { edition: 2026 });
+    assert.deepEqual(listPublished(run), ["sent"]);
+    assert.match(run.logs[0].text, /still open/);
+  }
   assert.deepEqual(await readNotes(), []);
+});
+
+test("a transaction that a dropped timer cuts off before its first write publishes nothing", async () => {
+  const transaction = async (tx) => {
+    announce("created");
+    await new Promise((resolve) => setTimeout(resolve, 50));
+    await note("lost", tx);
+  };
+  const run = await deliver(() => void db.transaction(transaction));
+  assert.deepEqual([run.kind, run.published], ["sql-aborted", []]);
+});
+
+test("a transaction that only reads keeps its messages if it commits", async () => {
+  const run = await succeed(() => db.transaction(async (tx) => announce((await tx.select().from(notes)).length)));
+  assert.deepEqual(listPublished(run), ["0"]);
 });
 
 test("the commit waits for the transactions of a caught Promise.all", async () => {

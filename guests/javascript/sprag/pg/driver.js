@@ -112,11 +112,10 @@ export class Driver {
   }
 
   /**
-   * Rolls back where no caller can receive an error. `finish` reports it. A transaction that has only read needs no
-   * commit, so its messages are kept.
+   * Rolls back where no caller can receive an error. `finish` reports it.
    * @type {(transaction: Transaction, dropsMessages?: boolean) => void}
    */
-  abandon(transaction, dropsMessages = this.#needsRollback(transaction)) {
+  abandon(transaction, dropsMessages = true) {
     try {
       this.rollBack(transaction, dropsMessages);
     } catch (error) {
@@ -175,7 +174,8 @@ export class Driver {
   }
 
   /**
-   * Rolls back the open transactions. Returns an error if the run must not commit.
+   * Rolls back the open transactions. Returns an error if the run must not commit. A transaction without writes is no
+   * exception, because it may have been cut off before its first one.
    * @param {boolean} hasFailed The handler's own error then explains any unfinished work.
    */
   finish(hasFailed) {
@@ -190,7 +190,7 @@ export class Driver {
     }
     while (this.#open.length > 0) {
       const transaction = this.#open[this.#open.length - 1];
-      if (!hasFailed && this.#needsRollback(transaction)) this.#reportOpenTransaction();
+      if (!hasFailed) this.#reportOpenTransaction();
       this.abandon(transaction, false);
     }
     return this.#failure;
@@ -198,16 +198,11 @@ export class Driver {
 
   #reportOpenTransaction() {
     if (this.#interleaves) {
-      log.warn(`${STILL_OPEN}, so its writes were rolled back; edition 2027 fails such a run`);
+      log.warn(`${STILL_OPEN}, so its SQL was rolled back; edition 2027 fails such a run`);
     } else {
       const advice = "commit it or roll it back, and check for a missing await";
       this.#failure ??= failed("sql-aborted", `${STILL_OPEN}; ${advice}`);
     }
-  }
-
-  /** @param {Transaction} transaction */
-  #needsRollback(transaction) {
-    return transaction.isFailed || (this.#lazyJournal?.hasWrites(transaction) ?? false);
   }
 
   /** @param {Transaction} transaction */

@@ -33,10 +33,6 @@ export class SavepointStack {
     return this.#levels.length === 0;
   }
 
-  hasWrites() {
-    return this.#statements.some((statement) => statement.mayWrite);
-  }
-
   /** @type {(owner: Transaction | undefined, settings: Values, request: Request) => Outcome} */
   execute(owner, settings, request) {
     this.#executor.prepare(request, this.isEmpty);

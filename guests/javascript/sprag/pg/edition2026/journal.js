@@ -69,11 +69,6 @@ export class Journal {
     return this.#segments.length === 0;
   }
 
-  /** @param {Transaction} owner */
-  hasWrites(owner) {
-    return this.#segments.some((segment) => segment.owner === owner && hasOwnWrite(segment));
-  }
-
   /**
    * Only a statement with an owner can have assignments.
    * @type {(owner: Transaction | undefined, before: Values, request: Request) => Outcome}

@@ -70,8 +70,8 @@ pub(super) const RUNS: Group = Group {
         },
         Kind {
             name: "sql-aborted",
-            meaning: "One of the handler's SQL statements aborted its transaction, or a driver's transaction with \
-                      changes was still open at the end of the run.",
+            meaning: "One of the handler's SQL statements aborted its transaction, or a driver's transaction was \
+                      still open at the end of the run.",
             advice: "Change the statement, or commit or roll back the transaction. Then resubmit the event.",
         },
         Kind {
