@@ -28,25 +28,44 @@ def zähle():
 "#;
 
 /// Code whose error `catch` ignores, the name of its refusal, and a part of the text.
-const REFUSALS: [(&str, &str, &str); 15] = [
+const REFUSALS: [(&str, &str, &str); 31] = [
     ("import smtplib; smtplib.SMTP('mail.invalid', 25)", "socket:mail.invalid:25", "an HTTP API for mail"),
     ("import socket as s; s.socket(type=s.SOCK_DGRAM).sendto(b'', ('s.invalid', 1))", "socket:s.invalid:1", "UDP"),
     ("import socket as s; s.socket(s.AF_UNIX).connect('/absent.sock')", "socket:/absent.sock", "a Unix socket"),
     ("import socket as s; c = s.create_connection(('s.invalid', 1)); c.send(b'a')", "socket:s.invalid:1", "protocol"),
     ("import subprocess; subprocess.run('true')", "subprocess", "call a service"),
     ("os.system('true')", "subprocess", "os.system is not available"),
+    ("os.fork()", "subprocess", "os.fork is not available"),
+    ("import os; os.spawnlp(0, 'true', *['true'])", "subprocess", "os.spawnlp is not available"),
+    ("os.posix_spawnp('true', ['true'], {})", "subprocess", "os.posix_spawnp is not available"),
+    ("os.mkfifo('/tmp/pipe')", "os.mkfifo", "only plain files"),
+    ("import _thread; _thread.start_joinable_thread(print)", "thread", "Call the function directly"),
     ("threading.Thread().start()", "thread", "Call the function directly"),
     ("import tempfile; tempfile.mkdtemp()", "folder:/tmp", "a writable folder at /tmp"),
     ("pathlib.Path('report.csv').write_text('')", "folder:.", "Use io.BytesIO"),
     ("open(os.path.abspath('app.log'), 'a')", "folder:.", "Use io.BytesIO"),
+    ("open(__file__, 'r+')", "folder:.", "Use io.BytesIO"),
+    ("import io; io.FileIO('/out/a', 'w')", "folder:/out", "a writable folder at /out"),
+    ("import io; type('Raw', (io.FileIO,), {})(file='/out/a', mode='a')", "folder:/out", "a writable folder at /out"),
+    ("os.symlink('/in/a', '/out/a')", "folder:/out", "a writable folder at /out"),
+    ("os.link('/in/a', dst='/out/a')", "folder:/out", "a writable folder at /out"),
+    ("os.truncate('/out/a', 0)", "folder:/out", "a writable folder at /out"),
+    ("os.utime('/out/a')", "folder:/out", "a writable folder at /out"),
+    ("import shutil; shutil.rmtree('/out', ignore_errors=True)", "folder:/out", "a writable folder at /out"),
+    ("import shutil; shutil.rmtree('/out/a', onexc=print)", "folder:/out", "a writable folder at /out"),
     ("os.remove('/uploads/a.png')", "folder:/uploads", "a writable folder at /uploads"),
     ("import sqlite3; sqlite3.connect('/data/cache.db')", "folder:/data", "unable to open database file"),
+    ("import sqlite3; sqlite3.Connection('/data/cache.db')", "folder:/data", "unable to open database file"),
+    ("import sqlite3; sqlite3.connect(':memory:').execute(\"ATTACH '/data/a' AS a\")", "folder:/data", "/data/a"),
     ("placeholders.encode()", "package:imaging", "imaging.codec.encode is not available"),
     ("placeholders.render()", "package:imaging", "It needs the package imaging"),
     ("import avatars; avatars.crop()", "package:imaging", "because avatars could not import the package imaging"),
 ];
 const PROBES: &str = "import platform, socket, socketserver, uuid
-platform.platform(), uuid.getnode(), socket.getfqdn(), socketserver.UnixStreamServer, hasattr(os, 'fork')
+platform.platform(), uuid.getnode(), socket.getfqdn(), socketserver.UnixStreamServer
+assert not hasattr(os, 'fork') and getattr(os, 'chown', None) is None
+catch('os.fork'), catch('print(os.spawnl)'), catch('from os import fork'), catch('os.getuid()')
+catch('import io; io.FileIO(\"/absent\")')
 catch('pathlib.Path(\"~/.cache/a\").expanduser().mkdir(parents=True)')
 catch('import lzma'), catch('open(\"/absent\")'), catch('placeholders.ctypes.CDLL(\"c\")')";
 

@@ -21,7 +21,7 @@ from _sprag_refusals import report
 
 PROJECT = "/0"
 _DEFAULT_HOME = "/nonexistent"
-_WRITE_FLAGS = os.O_CREAT | os.O_WRONLY
+_WRITE_FLAGS = os.O_CREAT | os.O_TRUNC | os.O_WRONLY
 _MACHINE_CODE = re.compile(r"\.(so(\.\d+)*|pyd|dylib)$")
 
 _files: dict[str, tuple[int, bytes]] = {}
@@ -78,8 +78,9 @@ def _open(
 ) -> IO[Any]:
     if path in _directories:
         raise _error(errno.EISDIR, path)
-    if set(mode) - set("rbt"):
-        raise _error(errno.EROFS, path)
+    if _is_write_mode(mode):
+        cause = os.strerror(errno.EROFS)
+        raise OSError(errno.EROFS, report_write(path, cause) or cause, path)
     file = io.BytesIO(zlib.decompress(_files[path][1]))
     file.name = path
     return file if "b" in mode else io.TextIOWrapper(file, encoding or "utf-8", errors, newline)
@@ -152,32 +153,55 @@ def _is_in_granted_folder(path: str) -> bool:
     return True
 
 
-def _refuse_writes(modules: list[Any], name: str, is_write: Callable[..., object]) -> None:
-    """Reports a write that fails for want of a writable folder. `is_write` gets the function's arguments."""
-    original = getattr(modules[0], name)
+def _reporting(function: Callable[..., Any], find_written: Callable[..., list[Any]], name: str) -> Callable[..., Any]:
+    """Reports a write that fails for want of a writable folder.
+
+    `find_written` gets the function's arguments, and returns those that name the files to be changed."""
 
     def call(*args: Any, **options: Any) -> Any:
         try:
-            return original(*args, **options)
+            return function(*args, **options)
         except OSError as error:
-            has_path = isinstance(error.filename, str | bytes | os.PathLike)
-            has_path = has_path and all(value is None for key, value in options.items() if key.endswith("dir_fd"))
-            if error.errno in (errno.ENOENT, errno.EROFS, errno.EPERM) and has_path and is_write(*args, **options):
-                for file in filter(None, (error.filename, error.filename2)):
-                    # WASI answers a write to a read-only folder with EPERM.
-                    is_read_only = error.errno == errno.EPERM
-                    if text := report_write(file, str(error.strerror), is_read_only, name.endswith("dir")):
+            # WASI answers a write to a read-only folder with EPERM. A directory's descriptor proves a granted folder.
+            is_read_only = error.errno == errno.EPERM
+            has_directory = any(value is not None for key, value in options.items() if key.endswith("dir_fd"))
+            if is_read_only or (error.errno == errno.ENOENT and not has_directory):
+                cause = str(error.strerror)
+                # WASI also answers an absolute target with EPERM.
+                if name == "symlink" and is_read_only and os.path.isabs(error.filename):
+                    cause += " (a link's target must be relative)"
+                for file in find_written(*args, **options):
+                    if text := report_write(file, cause, is_read_only, name.endswith("dir")):
                         error.strerror = text
                         break
             raise
 
-    for module in modules:
-        # Like a built-in function, a static method does not bind `self` when a class keeps it as an attribute.
-        setattr(module, name, call if name == "open" else staticmethod(call))
+    return call
+
+
+def report_raw_writes(initialize: Callable[..., None]) -> Callable[..., None]:
+    """Wraps `FileIO.__init__`, through which every file object opens its file."""
+
+    def find_written(_: object, file: object, mode: str = "r", *__: object, **___: object) -> list[object]:
+        return [file] if _is_write_mode(mode) else []
+
+    return _reporting(initialize, find_written, "FileIO")
+
+
+def report_tree_removal(path: Any) -> None:
+    """`rmtree` lists a directory first, so it tries no write where there is none to list."""
+    if not os.path.lexists(path):
+        report_write(path, os.strerror(errno.ENOENT), is_directory=True)
+
+
+def _is_write_mode(mode: str) -> bool:
+    return not set(mode).isdisjoint("wax+")
 
 
 def report_write(file: Any, cause: str, is_read_only: bool = False, is_directory: bool = False) -> str | None:
     """Returns the refusal's text, or None if the write has failed for an ordinary reason."""
+    if isinstance(file, int):
+        return None
     path = os.path.abspath(os.fsdecode(file))
     if path == os.devnull or (not is_read_only and _is_in_granted_folder(path)):
         return None
@@ -242,7 +266,14 @@ _overlay([os, posix], "access", _access)
 _overlay([os, posix], "mkdir", _mkdir)
 _overlay([os, posix], "listdir", _listdir)
 _overlay([os, posix], "scandir", _Scandir)
-_refuse_writes([builtins, io, _io], "open", lambda file, mode="r", *_, **__: set(mode) & set("wax+"))
-_refuse_writes([os, posix], "open", lambda path, flags, *_, **__: flags & _WRITE_FLAGS)
-for _name in ("mkdir", "rmdir", "remove", "unlink", "rename", "replace"):
-    _refuse_writes([os, posix], _name, lambda *_, **__: True)
+# These are all the functions of `posix` on WASI that change a file by its path, except `chmod`, which does nothing.
+_WRITTEN_PATHS: dict[str, Callable[..., list[Any]]] = {
+    "open": lambda path, flags, *_, **__: [path] if flags & _WRITE_FLAGS else [],
+    "mkdir rmdir remove unlink truncate utime": lambda path, *_, **__: [path],
+    "rename replace": lambda src, dst, **_: [src, dst],
+    "link symlink": lambda src, dst, *_, **__: [dst],
+}
+for _names, _find_written in _WRITTEN_PATHS.items():
+    for _name in _names.split():
+        # Like a built-in function, a static method does not bind `self` when a class keeps it as an attribute.
+        vars(os)[_name] = vars(posix)[_name] = staticmethod(_reporting(getattr(os, _name), _find_written, _name))

@@ -15,8 +15,8 @@ from types import CodeType, FunctionType
 from typing import Any
 
 _WORD = struct.Struct("n")
-# Offsets in words: `tp_hash` and `tp_iter` of a type, `ob_type` of an object, and the hashes that objects cache.
-_SLOTS = {"__hash__": 15, "__iter__": 27}
+# Offsets in words: the slots of a type, `ob_type` of an object, and the hashes that objects cache.
+_SLOTS = {"__hash__": 15, "__iter__": 27, "__init__": 37}
 _TYPE = 1
 _TUPLE_HASH = 3
 _WEAKREF_HASH = 4
@@ -59,7 +59,7 @@ def make_immortal(objects: list[object]) -> None:
             words[address // 4] = _IMMORTAL
 
 
-def replace(base: type, name: str, method: Callable[[Any], object]) -> None:
+def replace(base: type, name: str, method: Callable[..., object]) -> None:
     """Also affects the subclasses that share the base's implementation."""
     slot = _SLOTS[name]
     original = _read(base, slot)

@@ -4,7 +4,10 @@ import _thread
 import asyncio
 import contextvars
 import errno
+import functools
+import io
 import locale
+import opcode
 import os
 import re
 import signal
@@ -15,16 +18,21 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from importlib.machinery import ModuleSpec, PathFinder
-from types import ModuleType
+from types import FrameType, ModuleType
 from typing import Any, NoReturn
 
-from _sprag_files import report_write
+import _sprag_slots
+from _sprag_files import report_raw_writes, report_tree_removal, report_write
 from _sprag_placeholders import explain
 from _sprag_refusals import is_enforced, report
 
 _NO_THREADS = "Call the function directly, or use asyncio or concurrent.futures.ThreadPoolExecutor."
 _NO_PROCESSES = "Do the work in the handler, or call a service with sprag.http."
 _NO_SIGNALS = "Use limits.time to bound a run, or sprag.set_timer to act later."
+_PLAIN_FILES = "Its folders have only plain files, directories and links, without owners or extended attributes."
+# The functions of `os` that WASI lacks, and that start or signal a process, or change a file as no other function can.
+_PROCESS_EFFECTS = re.compile("system|execve?|fork(pty)?|posix_spawnp?|spawn[lv]p?e?|kill(pg)?")
+_FILE_EFFECTS = re.compile("[fl]?chown|mkfifo|mknod|(set|remove)xattr")
 _POSIX_DIRECTIVES = "aAbBcCdDeFgGhHIjmMnprRsStTuUVwWxXyYzZ%"
 # The directives that glibc accepts after each modifier.
 _DIRECTIVES = {"": f"{_POSIX_DIRECTIVES}klP", "E": "cCnpPrRstTuxXyYzZ%", "O": "bBCdegGhHIjklmMnpPrRsStTuUVwWyzZ%"}
@@ -67,20 +75,36 @@ def _replace_builtin(module: ModuleType, name: str, function: Callable[..., obje
     setattr(module, name, staticmethod(function))
 
 
+def _is_loading_callee(frame: FrameType) -> bool:
+    """Whether the frame looks an attribute up to call it, as in `os.fork()`, and unlike `hasattr(os, "fork")`."""
+    code = frame.f_code.co_code
+    instructions = (code[at : at + 2] for at in range(frame.f_lasti, len(code), 2) if code[at] != opcode.opmap["CACHE"])
+    operation, argument = next(instructions)
+    # A callee is loaded as a method, or is followed by the empty slot for `self`.
+    return opcode.opname[operation] == "LOAD_ATTR" and (
+        bool(argument & 1) or opcode.opname[next(instructions)[0]] == "PUSH_NULL"
+    )
+
+
 def _patch_os(module: Any) -> None:
     _replace_builtin(module, "getpid", lambda: process_id)
     users = "A handler has no operating system user; read settings with sprag.config."
-    processes = "fork forkpty posix_spawn killpg wait waitpid pipe getppid"
-    _explain_attributes(module, {processes: _NO_PROCESSES, "getuid geteuid getgid getegid getlogin chown": users})
+    queries = {"wait waitpid pipe getppid": _NO_PROCESSES, "getuid geteuid getgid getegid getlogin": users}
+    _explain_attributes(module, queries)
     missing = module.__getattr__
 
     def find(name: str) -> Any:
-        """Programs call these without testing for them. They exist only where such a call would fail the run."""
-        if name not in ("system", "execv", "execve", "kill"):
+        """A function with an effect stays absent for a feature test, and a call of it is refused."""
+        if _PROCESS_EFFECTS.fullmatch(name):
+            refusal, text = "subprocess", explain(f"os.{name}", _NO_PROCESSES)
+        elif _FILE_EFFECTS.fullmatch(name):
+            refusal, text = f"os.{name}", explain(f"os.{name}", _PLAIN_FILES)
+        else:
             return missing(name)
-        if is_enforced():
+        # Programs also pass these on, as in `to_thread(os.system, ...)`, and libraries do not test for them.
+        if name in ("system", "execv", "execve", "kill") and is_enforced():
             return _process_refusal(_not_supported, f"os.{name}")
-        raise AttributeError(report("subprocess", explain(f"os.{name}", _NO_PROCESSES)))
+        raise AttributeError(report(refusal, text) if _is_loading_callee(sys._getframe(1)) else text)
 
     module.__getattr__ = find
     # These would look for `execv` among the module's globals, which `__getattr__` does not serve.
@@ -149,8 +173,8 @@ def _patch_threading(module: Any) -> None:
     module.get_native_id = module.get_ident
     module.Thread.native_id = module.Thread.ident
     module.Thread.start = _refusal("thread", RuntimeError, "threading.Thread.start", _NO_THREADS)
-    start_new_thread = _refusal("thread", RuntimeError, "_thread.start_new_thread", _NO_THREADS)
-    _replace_builtin(_thread, "start_new_thread", start_new_thread)
+    for name in ("start_new", "start_new_thread", "start_joinable_thread"):
+        _replace_builtin(_thread, name, _refusal("thread", RuntimeError, f"_thread.{name}", _NO_THREADS))
 
 
 def run_inline(function: Callable[..., object], /, *args: object, **options: object) -> Future[object]:
@@ -245,22 +269,42 @@ def _patch_hashlib(module: Any) -> None:
 
 
 def _patch_sqlite(module: Any) -> None:
-    """SQLite opens its file in C, so `_sprag_files` does not see that."""
-    real_connect = module.connect
+    """SQLite opens its files in C, so `_sprag_files` does not see that."""
+    real_connect = module.Connection.__init__
 
-    def connect(database: Any, *args: object, **options: object) -> Any:
+    def explain_failure(path: str, cause: str, is_uri: bool) -> str:
+        query = ""
+        if is_uri:
+            path, _, query = re.sub("^file:(//[^/]*)?", "", path).partition("?")
+        return cause if "mode=ro" in query.split("&") else report_write(path, cause) or cause
+
+    def connect(connection: object, database: Any, *args: object, **options: object) -> None:
         try:
-            return real_connect(database, *args, **options)
+            real_connect(connection, database, *args, **options)
         except module.OperationalError as error:
-            path, query = os.fsdecode(database), ""
-            if options.get("uri"):
-                path, _, query = re.sub("^file:(//[^/]*)?", "", path).partition("?")
-            if error.sqlite_errorcode == module.SQLITE_CANTOPEN and "mode=ro" not in query.split("&"):
-                error.args = (report_write(path, str(error)) or str(error),)
+            if error.sqlite_errorcode == module.SQLITE_CANTOPEN:
+                error.args = (explain_failure(os.fsdecode(database), str(error), bool(options.get("uri"))),)
             raise
 
-    _replace_builtin(module, "connect", connect)
-    _replace_builtin(module.dbapi2, "connect", connect)
+    def initialize_error(error: Exception, *args: object) -> None:
+        """Only the error of `ATTACH` and `VACUUM INTO` names their file."""
+        if args and (found := re.fullmatch("unable to open database: (.+)", str(args[0]))):
+            error.args = (explain_failure(found[1], found[0], found[1].startswith("file:")),)
+
+    _sprag_slots.replace(module.Connection, "__init__", connect)
+    module.OperationalError.__init__ = initialize_error
+
+
+def _patch_shutil(module: Any) -> None:
+    remove_tree = module.rmtree
+
+    @functools.wraps(remove_tree)
+    def rmtree(path: Any, *args: object, **options: object) -> None:
+        if options.get("dir_fd") is None:
+            report_tree_removal(path)
+        remove_tree(path, *args, **options)
+
+    module.rmtree = rmtree
 
 
 def _patch_tempfile(module: Any) -> None:
@@ -273,6 +317,7 @@ ON_IMPORT = {
     "concurrent.futures.thread": _patch_thread_pool,
     "hashlib": _patch_hashlib,
     "multiprocessing.context": _patch_multiprocessing,
+    "shutil": _patch_shutil,
     "sqlite3": _patch_sqlite,
     "tempfile": _patch_tempfile,
 }
@@ -297,6 +342,7 @@ class _PatchingFinder:
 
 def install() -> None:
     _patch_os(os)
+    _sprag_slots.replace(io.FileIO, "__init__", report_raw_writes(io.FileIO.__init__))
     _patch_time(time)
     _patch_locale(locale)
     _patch_threading(threading)
