@@ -19,7 +19,7 @@ try:
 except ImportError as error:
     error.add_note("Sprag's database drivers need the import sprag:handler/sql in the handler's wit/world.wit.")
     raise
-from ._db import date_styles, other_drivers
+from ._db import date_styles, deadlines, other_drivers
 from ._db.address import Address
 from ._db.backend import Backend
 from ._db.exclusive import ExclusiveCoordinator
@@ -153,10 +153,23 @@ class AsyncConnection(_RunConnection, psycopg.AsyncConnection):
     @classmethod
     async def connect(cls, conninfo: str = "", **options: Any) -> Self:
         """Like `Connection.connect`."""
-        return cls._create(**_combine(conninfo, options))
+        connection = cls._create(**_combine(conninfo, options))
+        connection.pgconn.backend.is_async = True
+        return connection
 
     async def wait(self, gen: Generator[Any, Any, Any], *_: object, **__: object) -> Any:
-        """Runs one of psycopg's operations, after the open transactions of other tasks."""
+        """Runs one of psycopg's operations, after the transactions of other tasks and within this task's timeouts."""
+        try:
+            return await self._run_in_turn(gen)
+        except psycopg.errors.QueryCanceled:
+            deadline = deadlines.find()
+            if deadline is None or deadline.seconds_left > 0:
+                raise
+        if not can_suspend.get():
+            raise deadlines.Expired(deadline)
+        await deadline.cancel_task()
+
+    async def _run_in_turn(self, gen: Generator[Any, Any, Any]) -> Any:
         coordinator = transactions.find()
         if coordinator is None or not can_suspend.get():
             return _complete(gen)

@@ -71,7 +71,7 @@ pub use self::{
     memo::RunMemos,
     registry::{Registry, Resolution},
     snapshot::{SnapshotError, replace_snapshot},
-    sql::EMBEDDED,
+    sql::{EMBEDDED, text_without_timeout},
     sql_address::{SqlAddress, SqlAddresses},
     watch::ControlError,
 };

@@ -43,11 +43,12 @@ impl Resource {
     }
 
     pub(crate) fn of_statement(statement: &Statement) -> Self {
-        let id = statement.parameters.iter().fold(hash(&statement.text), |id, value| match value {
+        let text = sprag_runtime::text_without_timeout(statement);
+        let id = statement.parameters.iter().fold(hash(text), |id, value| match value {
             Value::Bytes(bytes) => hash((id, bytes)),
             other => hash((id, other.to_literal())),
         });
-        Self { id, kind: Kind::Rows(statement.text.to_ascii_lowercase()) }
+        Self { id, kind: Kind::Rows(text.to_ascii_lowercase()) }
     }
 
     /// Like the id, but without a statement's parameters.

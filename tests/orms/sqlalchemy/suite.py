@@ -297,6 +297,18 @@ async def async_session() -> object:
 
 
 @case
+async def an_asyncio_timeout_cancels_a_statement() -> object:
+    with suppress(TimeoutError):
+        async with AsyncSession.begin() as session:
+            await session.execute(add_credit("a", 1))
+            await asyncio.wait_for(session.execute(text("SELECT pg_sleep(3600)")), 0.2)
+        raise AssertionError("the statement has completed")
+    async with asyncio.timeout(3600), AsyncSession.begin() as session:
+        await session.execute(add_credit("b", 1))
+        return (await session.execute(CREDITS)).all()
+
+
+@case
 async def concurrent_tasks() -> object:
     async def deposit(amount: int) -> None:
         async with AsyncSession.begin() as session:

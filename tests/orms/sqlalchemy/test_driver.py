@@ -1,7 +1,8 @@
 """The rules that only Sprag's connections have, on the test host with a real database."""
 
+import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -199,6 +200,59 @@ def test_timeouts_in_the_options_apply(server: Any, setting: str, error: type[Ex
     with server.transaction():
         server.execute(f"{READ} FOR UPDATE")
         succeed(code)
+
+
+async def in_a_group(statement: Awaitable[Any]) -> None:
+    async def gather() -> None:
+        await asyncio.gather(statement)
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(gather())
+
+
+@pytest.mark.parametrize("edition", [2026, 2027])
+@pytest.mark.parametrize("seconds", [0, 0.05])
+@pytest.mark.parametrize("start", [lambda statement: statement, asyncio.ensure_future, asyncio.gather, in_a_group])
+def test_an_asyncio_timeout_cancels_a_statement(
+    server: Any, start: Callable[[Any], Awaitable[Any]], seconds: float, edition: int
+) -> None:
+    async def code() -> None:
+        connection = await dbapi.AsyncConnection.connect(autocommit=True)
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await start(connection.execute(f"{increment(1)}; {increment(0)}"))
+        async with asyncio.timeout(3600):
+            await connection.execute(increment(2))
+        assert db.tuples("SHOW statement_timeout") == [("0",)]
+
+    with server.transaction():
+        server.execute(f"{READ} FOR UPDATE")
+        run = succeed(lambda: asyncio.run(code()), edition=edition)
+    assert read_counters(server) == [0, 0, 1]
+    assert increment(2) in [statement.text for statement in run.statements]
+
+
+def test_a_timeout_that_would_not_cancel_the_task_spares_its_statement(server: Any) -> None:
+    async def code() -> None:
+        connection = await dbapi.AsyncConnection.connect(autocommit=True)
+        write = asyncio.create_task(connection.execute(f"SELECT pg_sleep(0.05); {increment(0)}"))
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0):
+                await asyncio.shield(write)
+        await write
+
+    succeed(lambda: asyncio.run(code()))
+    assert read_counters(server) == [1, 0, 0]
+
+
+def test_a_shorter_statement_timeout_keeps_its_error() -> None:
+    async def code() -> None:
+        connection = await dbapi.AsyncConnection.connect(autocommit=True, options="-c statement_timeout=300")
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            async with asyncio.timeout(3600):
+                await connection.execute("SELECT pg_sleep(3600)")
+
+    succeed(lambda: asyncio.run(code()))
 
 
 @pytest.mark.parametrize("write", [increment(0), f"SELECT run('{increment(0)}')"])

@@ -10,7 +10,7 @@ from wit_world.imports import sql
 
 from .. import _refusals
 from .._net import traffic
-from . import transactions
+from . import deadlines, transactions
 from .address import Address
 from .coordinator import Coordinator, Level, Settings, Transaction
 from .effect_scopes import EffectScope
@@ -87,6 +87,8 @@ class Backend:
         self._address = address
         #: As psycopg2 does, it then replaces any other date style.
         self.prefers_iso_dates = False
+        #: Whether tasks await its statements, so that their timeouts apply.
+        self.is_async = False
         self._has_started = False
         self._transaction: Transaction | None = None
         self._scope: EffectScope | None = None
@@ -311,14 +313,21 @@ class Backend:
         coordinator = transactions.current()
         owner = self.transaction or coordinator.transaction_type(self.settings)
         text = statement.text + READ_ONLY_MARKER if owner.is_read_only else statement.text
+        deadline = deadlines.find() if self.is_async else None
+        directive = deadline.to_directive() if deadline else ""
 
         def send(*, in_transaction: bool = False) -> sql.TextRows:
-            return sql.query_driver(text, parameters, in_transaction)
+            return sql.query_driver(text + directive, parameters, in_transaction)
 
         try:
             found = coordinator.execute(owner, statement, send)
         except Err as error:
             return from_host_error(error.value)
+        # Edition 2026 can repeat the statement later.
+        directive = ""
+        # The embedded engine cannot interrupt a write, so the error undoes it.
+        if deadline and deadline.seconds_left <= 0:
+            return _error("57014", "canceling statement due to statement timeout")
         tag = {"insert": "INSERT 0", "values": "SELECT", "table": "SELECT"}.get(statement.command)
         if tag or statement.command in ("select", "update", "delete", "merge"):
             tag = f"{tag or statement.command.upper()} {found.affected}"

@@ -11,7 +11,7 @@ from sqlalchemy.engine import Connection, NestedTransaction, RootTransaction, Tr
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, SessionTransactionOrigin
 
 from .._net import traffic
-from . import transactions
+from . import deadlines, transactions
 from .backend import Backend
 from .effect_scopes import EffectScope
 from .exclusive import ExclusiveCoordinator
@@ -149,8 +149,11 @@ async def _spawn_in_turn(spawn: Any, is_fetch: bool, function: Any, /, *argument
     token = can_suspend.set(False)
     try:
         return await spawn(function, *arguments, **options)
+    except deadlines.Expired as expired:
+        deadline = expired.deadline
     finally:
         can_suspend.reset(token)
+    await deadline.cancel_task()
 
 
 def _has_transaction(subject: Any) -> bool:

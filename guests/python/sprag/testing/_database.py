@@ -21,6 +21,8 @@ _SETTINGS = """server_version server_encoding client_encoding DateStyle Interval
     standard_conforming_strings"""
 _FIND_WRITE = b"""SELECT FROM pg_locks JOIN pg_class ON pg_class.oid = relation
     WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock' AND relkind <> 'S'"""
+_SHORTEN_TIMEOUT = """SELECT set_config('statement_timeout', %(time)s, true)
+    WHERE current_setting('statement_timeout')::interval NOT BETWEEN '1ms' AND %(time)s::text::interval"""
 _JSON_TYPES = (114, 3802)
 
 
@@ -46,11 +48,22 @@ class Database:
         types = [it.type_oid for it in parameters]
         return self._execute(text, list(map(sql.DriverParameter, values, types)), check_statement(text), True)
 
-    def query_driver(self, text: str, parameters: list[sql.DriverParameter], in_transaction: bool) -> sql.TextRows:
+    def query_driver(
+        self, text: str, parameters: list[sql.DriverParameter], in_transaction: bool, milliseconds: str | None = None
+    ) -> sql.TextRows:
         """A driver's savepoint commands cannot fail, and in a transaction it recovers from an error itself."""
         is_savepoint_command = check_statement(text)
         needs_savepoint = text.endswith(READ_ONLY_MARKER) or not (in_transaction or is_savepoint_command)
-        return self._execute(text, parameters, is_savepoint_command, needs_savepoint)
+        if milliseconds is None or "statement_timeout" in split(text)[0].settings:
+            return self._execute(text, parameters, is_savepoint_command, needs_savepoint)
+        previous = self._connection.execute("SHOW statement_timeout").fetchall()[0][0]
+        self._connection.execute(_SHORTEN_TIMEOUT, {"time": f"{milliseconds}ms"})
+        try:
+            return self._execute(text, parameters, is_savepoint_command, needs_savepoint)
+        finally:
+            # Otherwise the driver's rollback restores it.
+            if self._connection.pgconn.transaction_status != pq.TransactionStatus.INERROR:
+                self._connection.execute("SELECT set_config('statement_timeout', %s, true)", [previous])
 
     def _execute(
         self, text: str, parameters: list[sql.DriverParameter], is_savepoint_command: bool, needs_savepoint: bool

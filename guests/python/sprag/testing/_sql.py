@@ -7,6 +7,7 @@ from componentize_py_types import Err
 from wit_world.imports import log, sql
 
 from .._arguments import wrong_type
+from .._db.deadlines import TIMEOUT_DIRECTIVE
 from .._db.statements import split
 from .._sql_values import from_typed, to_typed
 from ..sql import _from_value, _to_value
@@ -102,8 +103,10 @@ def _matches(given: sql.Address, host: str, port: int, database: str | None) -> 
 def query_driver(text: str, parameters: list[sql.DriverParameter], in_transaction: bool) -> sql.TextRows:
     if current_for("use SQL").host.database is None:
         raise Err(sql.TextError(sql.SqlError_Refused(_NO_DATABASE), []))
+    timeout = re.search(rf"{TIMEOUT_DIRECTIVE}(\d+)\Z", text)
+    text = text[: timeout.start()] if timeout else text
     statement = Statement("embedded", text, [getattr(it.value, "value", None) for it in parameters])
-    return _call_database("query_driver", statement, parameters, in_transaction)
+    return _call_database("query_driver", statement, parameters, in_transaction, timeout and timeout[1])
 
 
 def query_text(database: str, text: str, parameters: list[sql.TextParameter]) -> sql.TextRows:

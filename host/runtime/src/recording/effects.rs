@@ -187,7 +187,8 @@ impl From<&sprag_core::sql::Statement> for SqlStatement {
             Mode::Untyped | Mode::Typed | Mode::Settings => None,
         };
         let typed = statement.mode == Mode::Typed;
-        let recorded = Self { text: statement.text.clone(), parameters: Vec::new(), typed, parameter_types };
+        let text = crate::text_without_timeout(statement).to_owned();
+        let recorded = Self { text, parameters: Vec::new(), typed, parameter_types };
         Self { parameters: recorded.scalars(&statement.parameters), ..recorded }
     }
 }

@@ -177,3 +177,17 @@ pub async fn a_driver_recovers_from_an_error_at_its_own_savepoint(store: &Subjec
     script(store, id, "ROLLBACK TO inner_one; 8; RELEASE outer_one").await;
     assert_commits(store, id, 1 + 2 + 8).await;
 }
+
+pub async fn a_drivers_timeout_cancels_only_its_statement(store: &Subject) {
+    let endless = "WITH RECURSIVE up (n) AS (SELECT 1 UNION ALL SELECT n FROM up) SELECT count(*) FROM up";
+    let statement = text_statement(&format!("{endless}\n--sprag:timeout=20"), &[]);
+    let id = begin(store).await;
+    // Before and after the transaction's first write.
+    for amount in [1, 2] {
+        let result = sql(store).statement(id, statement.clone()).await;
+        let Err(StatementError::Failed { code, text, .. }) = &result else { panic!("{result:?}") };
+        assert_eq!((&**code, &**text), ("57014", "canceling statement due to statement timeout"));
+        transfer(store, id, amount).await;
+    }
+    assert_commits(store, id, 1 + 2).await;
+}

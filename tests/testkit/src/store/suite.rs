@@ -197,6 +197,7 @@ macro_rules! sql_driver_conformance {
                 sql_drivers::settings_are_available_to_runs_and_queries
                 sql_drivers::binary_parameters_have_the_format_of_their_type
                 sql_drivers::a_driver_recovers_from_an_error_at_its_own_savepoint
+                sql_drivers::a_drivers_timeout_cancels_only_its_statement
             );
         }
     };

@@ -10,6 +10,7 @@ mod read_set;
 mod results;
 pub(crate) mod snapshot;
 mod statement;
+mod timeout;
 pub(crate) mod transaction;
 mod typed;
 

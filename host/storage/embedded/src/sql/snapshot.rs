@@ -15,7 +15,7 @@ use sprag_macros::async_trait;
 use sprag_store::{Error, Versioned, snapshot::Snapshot};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{guard::Guard, statement};
+use super::{guard::Guard, timeout};
 use crate::{error::ReadFailure, shared::Shared, state, tracking};
 
 pub(crate) struct ReadSnapshot(Arc<Mutex<ReadTransaction>>);
@@ -78,9 +78,7 @@ impl ReadTransaction {
         let guard = Guard::default();
         guard.watch(connection).map_err(|error| StatementError::Unavailable(error.to_string()))?;
         let now = sprag_clock::since_epoch();
-        guard
-            .during(sprag_clock::real::instant() + statement.time, || statement::read(connection, statement, now))
-            .transpose()
+        timeout::read(&guard, connection, statement, now, statement.time).transpose()
     }
 }
 

@@ -35,7 +35,7 @@ use tokio::{
     time::Sleep,
 };
 
-use super::{guard::Guard, read_set::ReadSet, statement};
+use super::{guard::Guard, read_set::ReadSet, statement, timeout};
 use crate::{
     error::Stop,
     index::Pin,
@@ -329,7 +329,7 @@ impl Reader {
     }
 
     fn read(&self, statement: &Statement, now: Duration) -> Option<Result<Rows, StatementError>> {
-        self.guard.during(real::instant() + statement.time, || statement::read(&self.connection, statement, now))
+        timeout::read(&self.guard, &self.connection, statement, now, statement.time)
     }
 }
 
@@ -412,7 +412,9 @@ impl Turn {
             tx.execute("SAVEPOINT statement", [])?;
         }
         let deadline = real::instant() + remaining;
-        let result = self.guard.during(deadline, || statement::write(tx, statement));
+        let result = timeout::of(statement)
+            .and_then(|_| timeout::read(&self.guard, tx.connection, statement, sprag_clock::since_epoch(), remaining))
+            .unwrap_or_else(|| self.guard.during(deadline, || statement::write(tx, statement)));
         // SQLite rolls the whole group back to stop a statement that takes too long, or when the disk is full.
         let is_rolled_back = tx.connection.is_autocommit();
         if statement.mode != Mode::Untyped && !is_rolled_back {

@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeSet,
     io,
+    num::NonZeroU32,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
@@ -51,7 +52,13 @@ const ROLL_BACK: &str = "ROLLBACK TO SAVEPOINT run";
 
 /// A driver marks the statements of an ORM's read-only transaction.
 pub(super) fn is_read_only(statement: &Statement) -> bool {
-    statement.mode.is_text() && statement.text.ends_with("\n--sprag:read-only")
+    statement.mode.is_text() && split_timeout(statement).0.ends_with("\n--sprag:read-only")
+}
+
+/// The text before the directive `--sprag:timeout`, and its milliseconds.
+fn split_timeout(statement: &Statement) -> (&str, Option<NonZeroU32>) {
+    let parts = statement.text.rsplit_once("\n--sprag:timeout=").filter(|_| statement.mode.is_text());
+    parts.and_then(|(text, value)| Some((text, Some(value.parse().ok()?)))).unwrap_or((&statement.text, None))
 }
 
 /// A statement that has passed the guard.
@@ -462,6 +469,13 @@ impl Executor {
         for name in timeouts.into_iter().filter(|name| self.changed_settings.contains(*name)) {
             pipeline.run(Stage::OwnTimeout(name), settings::APPLY_TIMEOUT, &[Value::Text(name.to_owned())])?;
         }
+        // A statement that changes the setting must not save this value as its own.
+        let sets_timeout = checked.settings.contains(STATEMENT_TIMEOUT);
+        let timeout = split_timeout(statement).1.filter(|it| u128::from(it.get()) < time && !sets_timeout);
+        if let Some(timeout) = timeout {
+            let value = Value::Text(format!("{timeout}ms"));
+            pipeline.run(Stage::OwnTimeout(STATEMENT_TIMEOUT), settings::SHORTEN_TIMEOUT, &[value])?;
+        }
         pipeline.describe(&checked.text, declared_types(statement, checked))?;
         if attempt.only_describes {
             pipeline.run(Stage::Handler, "", &[])?;
@@ -471,7 +485,7 @@ impl Executor {
                 pipeline.run(Stage::Support, settings::SAVE_TIMEOUT, &[Value::Text(name.to_owned())])?;
             }
         }
-        if self.changed_settings.contains(STATEMENT_TIMEOUT) || checked.settings.contains(STATEMENT_TIMEOUT) {
+        if self.changed_settings.contains(STATEMENT_TIMEOUT) || sets_timeout || timeout.is_some() {
             pipeline.run(Stage::Support, &time_limit, &[])?;
         }
         pipeline.execute(Stage::Inspection, INSPECT, &[], &[])?;

@@ -25,6 +25,10 @@ pub(super) const APPLY_TIMEOUT: &str = "SELECT pg_catalog.set_config($1, saved, 
     FROM pg_catalog.current_setting('sprag.' || $1, true) AS saved \
     WHERE nullif(nullif(saved, ''), '0')::interval < pg_catalog.current_setting($1)::interval";
 
+/// Applies `$1` as the statement timeout and returns a row, if it is shorter than the current one.
+pub(super) const SHORTEN_TIMEOUT: &str = "SELECT pg_catalog.set_config('statement_timeout', $1, true) \
+    WHERE $1::pg_catalog.text::interval < pg_catalog.current_setting('statement_timeout')::interval";
+
 /// Returns an allowed name in lower case.
 fn check_name(name: &str) -> Result<String, String> {
     let name = name.to_ascii_lowercase();
