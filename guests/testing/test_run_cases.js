@@ -42,6 +42,10 @@ export const effects = {
   "socket:mail.invalid:25": () => connect(25, "mail.invalid"), // socket
   "socket:mail.invalid:465": () => tls.connect({ host: "mail.invalid", port: 465 }),
   "socket:chat.invalid:443": () => new WebSocket("wss://chat.invalid/room"),
+  "socket:alias.invalid:80": () => Reflect.construct(WebSocket, ["ws://alias.invalid"]),
+  "socket:global.invalid:80": () => new globalThis.WebSocket("ws://global.invalid"),
+  "socket:computed.invalid:80": () => new globalThis[["Web", "Socket"].join("")]("ws://computed.invalid"),
+  "socket:subclass.invalid:80": () => new (class extends WebSocket {})("ws://subclass.invalid"),
   "dns:mail.invalid": () => lookup("mail.invalid"),
   "node:dgram.createSocket": () => createSocket("udp4"),
   "node:https.request": () => request("https://api.invalid"),
@@ -90,6 +94,12 @@ export const cases = {
   async Probes() {
     const probes = [() => fs.statSync("a"), () => fs.accessSync("a"), () => WebSocket, () => tls.getCiphers()];
     await Promise.allSettled(probes.map(attempt));
+    const types = [typeof WebSocket, typeof globalThis.WebSocket, typeof self.WebSocket, typeof XMLHttpRequest];
+    if (types.some((type) => type !== "undefined")) throw new Error(`a package would not take its fallback: ${types}`);
+    // Node.js lacks these too, so packages install their own.
+    if (globalThis.EventSource ?? globalThis.XMLHttpRequest ?? globalThis.Worker) throw new Error("a global exists");
+    globalThis.WebSocket = class {};
+    if (typeof WebSocket !== "function") throw new Error("the handler's own WebSocket is hidden");
   },
   Hung: acquire,
   Pending: () => new Promise(() => {}), // pending

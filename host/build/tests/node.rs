@@ -65,7 +65,7 @@ const CASES: &[(&str, &str)] = &[
     ("UnknownWasm", "a handler cannot compile WebAssembly while it runs"),
     ("UnsupportedWasm", UNSUPPORTED_WASM),
     ("WasmExport", "published 6"),
-    ("Socket", "ReferenceError: WebSocket is not available"),
+    ("Socket", "WebSocket is not available in handlers. There are no sockets"),
     ("Jsx", "published automatic a,b,i"),
     ("Addon", "addon.resize is not available in handlers. The package needs a native addon"),
     ("AddonFallback", "published plain"),
@@ -179,5 +179,7 @@ fn names_in_strings_and_local_variables_include_no_polyfill() {
     fs::write(&source, fs::read_to_string(&source).unwrap() + addition).unwrap();
     // The snapshot holds the bundle's text.
     let text = String::from_utf8_lossy(&build_project(&project).0).into_owned();
-    assert!(text.contains("/prelude.mjs") && !text.contains("/node/globals/"));
+    assert!(text.contains("/prelude.mjs"));
+    // Every handler has `WebSocket`.
+    assert!(!text.replace("/node/globals/web-socket.mjs", "").contains("/node/globals/"));
 }

@@ -37,8 +37,8 @@ const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?$
  * An addition to the engine. A directory with a package.json and a lock file gets its own node_modules.
  * @typedef {object} Extension
  * @property {object[]} [plugins] esbuild plugins.
- * @property {(code: string) => string[] | Promise<string[]>} [polyfills] Given the bundled code, returns the modules
- *   to evaluate before the handler. The bundle is rebuilt until no extension names a new one.
+ * @property {(code: string, edition: number) => string[] | Promise<string[]>} [polyfills] Given the bundled code,
+ *   returns the modules to evaluate before the handler. The bundle is rebuilt until no extension names a new one.
  */
 
 /** @type {Extension[]} */
@@ -77,7 +77,7 @@ export async function bundle(entry, outfile, sdk, withPrelude, edition) {
     sourcesContent: false,
     write: false,
   };
-  const result = await (withPrelude ? buildWithPrelude(options) : build(options)).catch(explain);
+  const result = await (withPrelude ? buildWithPrelude(options, edition) : build(options)).catch(explain);
   const { outputFiles, metafile, warnings } = result;
   const map = new SourceMap(JSON.parse(outputFiles[0].text));
   const mapped = withPrelude ? rewriteArrayLoops(outputFiles[1].text, map) : outputFiles[1].text;
@@ -96,8 +96,8 @@ export async function bundle(entry, outfile, sdk, withPrelude, edition) {
   return [inputs, (text) => text.replace(/[./]*bundle\.js:(\d+)(?::\d+)?/g, locate)];
 }
 
-/** @type {(base: { entryPoints: string[], plugins: object[] }) => Promise<any>} */
-async function buildWithPrelude({ entryPoints: [entry], ...base }) {
+/** @type {(base: { entryPoints: string[], plugins: object[] }, edition: number) => Promise<any>} */
+async function buildWithPrelude({ entryPoints: [entry], ...base }, edition) {
   const util = await readFile(resolve(TOOLS, "../node_modules/node-inspect-extracted/dist/inspect.js"), "utf8");
   const options = {
     ...base,
@@ -108,7 +108,7 @@ async function buildWithPrelude({ entryPoints: [entry], ...base }) {
   const buildAs = (hasNativeAsync) => {
     const constants = `SPRAG_HAS_NATIVE_ASYNC = ${hasNativeAsync}, SPRAG_UTIL_SOURCE = ${JSON.stringify(util)}`;
     const banner = { js: `var Promise = globalThis.Promise, ${constants};\n${ARRAY_LOOP_HELPER}` };
-    return buildWithPolyfills(entry, { ...options, banner, supported: { "async-await": hasNativeAsync } });
+    return buildWithPolyfills(entry, { ...options, banner, supported: { "async-await": hasNativeAsync } }, edition);
   };
   try {
     // A compiled async function creates its promise with `new Promise`, so it counts as pending work.
@@ -139,8 +139,8 @@ async function withCompiledAsync(result) {
   return result;
 }
 
-/** @type {(entry: string, options: Record<string, any>) => Promise<any>} */
-async function buildWithPolyfills(entry, options) {
+/** @type {(entry: string, options: Record<string, any>, edition: number) => Promise<any>} */
+async function buildWithPolyfills(entry, options, edition) {
   const polyfills = EXTENSIONS.map(() => new Set());
   const list = () => polyfills.flatMap((modules) => [...modules]);
   for (;;) {
@@ -150,7 +150,7 @@ async function buildWithPolyfills(entry, options) {
     const result = await buildWithMissingExports(build, { ...options, stdin });
     const code = result.outputFiles[1].text.slice(options.banner.js.length);
     for (const [index, extension] of EXTENSIONS.entries()) {
-      for (const module of (await extension.polyfills?.(code)) ?? []) polyfills[index].add(module);
+      for (const module of (await extension.polyfills?.(code, edition)) ?? []) polyfills[index].add(module);
     }
     if (list().length === included.length) return result;
   }

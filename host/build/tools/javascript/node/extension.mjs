@@ -1,13 +1,14 @@
-// Gives handlers Node's modules and globals. Everything here is bundled only if the handler's code refers to it.
+// Gives handlers Node's modules and globals. Except for `WebSocket`, each is bundled only if the code refers to it.
 
 import { modulesPlugin } from "./modules-plugin.mjs";
 import { globalsPlugin, neededGlobals } from "./globals-plugin.mjs";
 import { placeholdersPlugin } from "./placeholders-plugin.mjs";
 
-/** @type {(code: string) => string[]} */
-function polyfills(code) {
+/** @type {(code: string, edition: number) => string[]} */
+function polyfills(code, edition) {
   const usesCiphers = code.includes("sprag-node:crypto") && /(?<!")\bcreate(C|Dec)ipheriv\b/.test(code);
-  return [...neededGlobals(code), ...(usesCiphers ? ["./node/ciphers.mjs"] : [])];
+  const webSocket = edition >= 2027 ? ["./node/globals/web-socket.mjs"] : [];
+  return [...webSocket, ...neededGlobals(code), ...(usesCiphers ? ["./node/ciphers.mjs"] : [])];
 }
 
 export const node = { plugins: [modulesPlugin, placeholdersPlugin, globalsPlugin], polyfills };

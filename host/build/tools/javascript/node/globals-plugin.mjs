@@ -25,6 +25,9 @@ const DEFINE = {
   ...Object.fromEntries(HIDDEN.map((name) => [name, `spragHidden.${name}`])),
   "globalThis.process": "spragHidden.globalProcess",
   "global.process": "spragHidden.globalProcess",
+  "globalThis.WebSocket": "spragHidden.globalWebSocket",
+  "global.WebSocket": "spragHidden.globalWebSocket",
+  "self.WebSocket": "spragHidden.globalWebSocket",
   // A constant lets esbuild drop a package's development build.
   "process.env.NODE_ENV": '"production"',
   "import.meta.url": '"file:///handler.js"',
@@ -93,6 +96,7 @@ function rewriteProcess(prefix, isBare, following, isOwnFile) {
 }
 
 const NEW_EFFECT = new RegExp(String.raw`(?<=\bnew spragHidden\.)(${EFFECT_CLASSES.join("|")})(?=\()`, "g");
+const TYPEOF_WEB_SOCKET = "typeof (globalThis.WebSocket?.spragIsRefused ? void 0 : globalThis.WebSocket)";
 
 /**
  * Applies the `typeof` rule, and gives the handler's own files their stricter `process`. Keeps the line numbers.
@@ -105,6 +109,7 @@ function rewrite(code, inputs, isOwn) {
     /^\/\/ (.+)$|\b(typeof )?spragHidden\.(process|globalProcess)\b|\btypeof spragHidden\.(\w+)(?![\w.[(?])/gm;
   const marked = withNodeVersion(code).replace(NEW_EFFECT, "new$1");
   return marked.replace(pattern, (text, input, prefix, name, tested, offset, whole) => {
+    if (tested === "WebSocket" || tested === "globalWebSocket") return TYPEOF_WEB_SOCKET;
     if (tested) return `typeof globalThis.${tested}`;
     if (name) {
       const end = offset + text.length;

@@ -3,7 +3,7 @@
 import { findEffect, refuseEffect } from "./effects.mjs";
 
 const HTTP = "Use fetch or sprag/http.js (they need the http import), or the package's fetch-based client.";
-const SOCKETS = "There are no sockets. Use fetch with the service's HTTP API, or sprag/sql.js for SQL.";
+export const SOCKETS = "There are no sockets. Use fetch with the service's HTTP API, or sprag/sql.js for SQL.";
 const THREADS = "A handler has one thread. Do the work in the handler, or publish a message for it.";
 const CIPHERS = "Use createCipheriv with AES in GCM, CBC or CTR mode, or a JavaScript package such as @noble/ciphers.";
 const SIGNATURES =
