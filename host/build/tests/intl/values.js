@@ -125,6 +125,10 @@ async function decompression() {
       changed: [bytes.with(-6, bytes.at(-6) ^ 1)],
       nothing: [await pipe([], new CompressionStream(format))],
     };
+    if (format === "gzip") {
+      const joined = Uint8Array.of(...bytes, ...inputs.nothing[0], ...bytes);
+      Object.assign(inputs, { members: [bytes, bytes], joined: [joined], truncatedMember: [joined.slice(0, -1)] });
+    }
     for (const [name, chunks] of Object.entries(inputs)) {
       const output = await pipe(chunks, new DecompressionStream(format)).catch(() => undefined);
       outcomes.push([format, name, output?.length ?? "error"]);

@@ -1,6 +1,6 @@
-// The engine's DecompressionStream ends without an error if its input is truncated.
+// The engine's DecompressionStream ends without an error if its input is truncated, and reads only one gzip member.
 
-import { inflateRawSync, inflateSync } from "node:zlib";
+import { gunzipSync, inflateRawSync, inflateSync } from "node:zlib";
 
 import "../node/globals/web-streams.mjs";
 
@@ -15,35 +15,61 @@ function toBytes(chunk) {
   throw new TypeError("DecompressionStream takes only an ArrayBuffer or a view of one");
 }
 
+/** @type {(decompress: (input: Uint8Array) => Uint8Array, chunks: Uint8Array[]) => Uint8Array} */
+function decompressAll(decompress, chunks) {
+  try {
+    return new Uint8Array(decompress(Buffer.concat(chunks)));
+  } catch (cause) {
+    throw new TypeError(`DecompressionStream: ${/** @type {Error} */ (cause).message}`, { cause });
+  }
+}
+
 /**
  * The engine's compiled code is much faster than `zlib`, and verifies the checksum if it gets that far. A complete
  * file ends with the length of its content, which shows that it has.
+ *
+ * The engine fails on a second member as it does on corrupt data. `zlib` then reads the whole input again, and gives
+ * either the rest of the output or the error.
  * @type {() => ReadableWritablePair}
  */
 function gunzip() {
+  /** @type {Uint8Array[]} */
+  const chunks = [];
   let inputLength = 0;
   let outputLength = 0;
   let lastFourBytes = 0;
-  const input = new TransformStream({
-    transform(chunk, controller) {
-      const bytes = toBytes(chunk);
+  let hasEngineFailed = false;
+  const noteFailure = () => void (hasEngineFailed = true);
+  const engine = new EngineStream("gzip");
+  const writer = engine.writable.getWriter();
+  /** @type {Promise<void>} */
+  let forwarded;
+  return new TransformStream({
+    start(controller) {
+      const write = (/** @type {Uint8Array} */ bytes) => {
+        outputLength += bytes.length;
+        controller.enqueue(bytes);
+      };
+      forwarded = engine.readable.pipeTo(new WritableStream({ write })).catch(noteFailure);
+    },
+    transform(chunk) {
+      const bytes = toBytes(chunk).slice();
+      chunks.push(bytes);
       inputLength += bytes.length;
       for (const byte of bytes.subarray(-4)) lastFourBytes = (lastFourBytes >>> 8) | (byte << 24);
-      controller.enqueue(bytes);
+      return writer.write(bytes).catch(noteFailure);
+    },
+    async flush(controller) {
+      await writer.close().catch(noteFailure);
+      await forwarded;
+      if (hasEngineFailed) {
+        const rest = decompressAll(gunzipSync, chunks).slice(outputLength);
+        if (rest.length > 0) controller.enqueue(rest);
+      } else if (inputLength < SHORTEST_GZIP || lastFourBytes !== (outputLength | 0)) {
+        throw new TypeError("DecompressionStream: the gzip data is truncated or corrupt");
+      }
     },
   });
-  const output = new TransformStream({
-    transform(bytes, controller) {
-      outputLength += bytes.length;
-      controller.enqueue(bytes);
-    },
-    flush() {
-      if (inputLength >= SHORTEST_GZIP && lastFourBytes === (outputLength | 0)) return;
-      throw new TypeError("DecompressionStream: the gzip data is truncated or corrupt");
-    },
-  });
-  const readable = input.readable.pipeThrough(new EngineStream("gzip")).pipeThrough(output);
-  return { readable, writable: input.writable };
 }
 
 /** @type {(decompress: (input: Uint8Array) => Uint8Array) => ReadableWritablePair} These formats state no length. */
@@ -53,12 +79,7 @@ function inflate(decompress) {
   return new TransformStream({
     transform: (chunk) => void chunks.push(toBytes(chunk).slice()),
     flush(controller) {
-      let bytes;
-      try {
-        bytes = new Uint8Array(decompress(Buffer.concat(chunks)));
-      } catch (cause) {
-        throw new TypeError(`DecompressionStream: ${/** @type {Error} */ (cause).message}`, { cause });
-      }
+      const bytes = decompressAll(decompress, chunks);
       if (bytes.length > 0) controller.enqueue(bytes);
     },
   });
