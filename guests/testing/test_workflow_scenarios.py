@@ -18,7 +18,8 @@ from test_workflows import NOW, empty_handler  # noqa: F401 (a fixture)
 Table = dict[str, Any]
 
 SUITE = Path(os.environ["WORKFLOW_SUITE"])
-SCENARIOS = {f"{path.parent.name}/{path.stem}": path for path in sorted(SUITE.glob("scenarios/*/*.toml"))}
+PATHS = [*SUITE.glob("scenarios/both/*/*.toml"), *SUITE.glob("scenarios/2026/*/*.toml")]
+SCENARIOS = {f"{path.parent.name}/{path.stem}": path for path in sorted(PATHS)}
 WORKFLOWS = ("Script", "Other")
 UNITS = {"ms": "milliseconds", "s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 SKIPS = tomllib.loads((SUITE / "skipped-scenarios.toml").read_text(encoding="utf-8"))["skip"]

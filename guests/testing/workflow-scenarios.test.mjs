@@ -21,7 +21,8 @@ const UNITS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 function readSuite() {
   const script = `import json, pathlib, tomllib
 read = lambda path: tomllib.loads(pathlib.Path(path).read_text("utf-8"))
-scenarios = {str(path)[:-5]: read(path) for path in sorted(pathlib.Path().rglob("*.toml"))}
+paths = sorted(path for edition in ("both", "2026") for path in pathlib.Path(edition).rglob("*.toml"))
+scenarios = {f"{path.parent.name}/{path.stem}": read(path) for path in paths}
 print(json.dumps({"scenarios": scenarios, "skips": read("../skipped-scenarios.toml")["skip"]}))`;
   const cwd = new URL("../workflows/scenarios", import.meta.url);
   return JSON.parse(execFileSync("python3", ["-c", script], { cwd }));

@@ -12,7 +12,8 @@ use serde_json::Value;
 #[test]
 fn the_test_host_passes_the_shared_scenarios() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
-    let directories = fs::read_dir(&root).unwrap().map(|entry| entry.unwrap().path());
+    let topics = ["both", "2026"].into_iter().flat_map(|edition| fs::read_dir(root.join(edition)).unwrap());
+    let directories = topics.map(|entry| entry.unwrap().path());
     let mut files: Vec<_> = directories.flat_map(|it| fs::read_dir(it).unwrap()).map(|it| it.unwrap().path()).collect();
     files.sort();
     let skips: Value = toml::from_str(&fs::read_to_string(root.join("../skipped-scenarios.toml")).unwrap()).unwrap();
@@ -23,7 +24,7 @@ fn the_test_host_passes_the_shared_scenarios() {
         let reason = skip["reason"].as_str().unwrap();
         for name in skip["scenarios"].as_array().unwrap() {
             let name = name.as_str().unwrap();
-            let position = files.iter().position(|file| *file == root.join(name).with_extension("toml"));
+            let position = files.iter().position(|file| file.ends_with(format!("{name}.toml")));
             files.remove(position.unwrap_or_else(|| panic!("{name} is listed as skipped, but does not exist")));
             println!("skipping {name}: {reason}");
         }
