@@ -3,6 +3,8 @@
 //! A [`Turn`] changes a workflow's [`Workflow`] record within one delivery. For a start or a wake, a [`TurnRun`] chooses
 //! what happens next. The worker runs the function and reads the store; every decision is made here.
 //!
+//! Edition 2027 has its rules in `scopes` and `scoped_agenda`.
+//!
 //! From the bottom up, the layers are: `protocol` and `keys`; `control` and `journal`; `record`; `turn` and `history`;
 //! `mailbox`; `agenda`; `messages`, `operations`, `cancellation`, `tries` and `calls`; `run`. `settings` decides
 //! whether a workflow can continue with changed environment variables.
@@ -24,6 +26,8 @@ mod protocol;
 mod record;
 mod recovery;
 mod run;
+mod scoped_agenda;
+mod scopes;
 mod settings;
 mod slots;
 #[cfg(test)]
@@ -43,10 +47,10 @@ pub use self::{
     operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS, notes_failed_try, quotes_error},
     position::JournalPosition,
     protocol::{
-        Attention, Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, ErrorDetails, Operation,
-        OperationId, Preview, Resolution, RunningStep, StepLimits, StoredMessage, kind,
+        Attention, Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, ErrorDetails, Membership, Operation,
+        OperationId, Preview, Resolution, RunningStep, StepLimits, StoredMessage, WORKFLOW_SCOPE, kind,
     },
-    record::{Caller, OpenOperation, Phase, PinnedVersion, StoredWorkflow, Wait, Workflow, WorkflowStatus},
+    record::{Caller, OpenOperation, Phase, PinnedVersion, ScopeWait, StoredWorkflow, Wait, Workflow, WorkflowStatus},
     recovery::{CALL_REMOVED, answered_call},
     run::{
         Action, Event, FunctionError, InputBacklog, JournalPart, Repair, Replayed, RunningSteps, StepTicket, Trial,

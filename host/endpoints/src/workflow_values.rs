@@ -108,7 +108,7 @@ impl<'a> MaskedValues<'a> {
             }
             Entry::Finished { resolution: Resolution::Cancelled(reason), .. } => self.add_cancellation(&reason),
             Entry::Opened { name, .. } => _ = self.operation_names.insert(name),
-            Entry::Abandoned { .. } | Entry::Finished { .. } => {}
+            Entry::Abandoned { .. } | Entry::Cancelled { .. } | Entry::Finished { .. } => {}
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use super::{
     mailbox::SignalSlot,
-    protocol::{Attention, OperationId},
+    protocol::{Attention, OperationId, WORKFLOW_SCOPE},
     record::{OpenOperation, Receipt, Wait, Workflow},
 };
 use crate::time::Timestamp;
@@ -20,6 +20,12 @@ pub enum Source {
     Signal(SignalSlot),
     Answer,
     Cancellation,
+    /// The workflow's cancellation takes effect. This and the following belong to edition 2027.
+    CancelRequest,
+    /// A call is cancelled, and its callee has not been told.
+    Callee,
+    /// Nothing is open in a closed scope.
+    ScopeEnd,
 }
 
 /// An operation that can end, or a step that can be tried.
@@ -44,6 +50,11 @@ impl Due {
 
     fn of_message(id: OperationId, operation: &OpenOperation, receipt: Receipt, source: Source) -> Self {
         Self { position: receipt.position, ..Self::new(id, operation, receipt.at, source) }
+    }
+
+    pub(super) fn of_cancel_request(Receipt { at, position }: Receipt) -> Self {
+        let attention = Attention::Awaited;
+        Self { id: WORKFLOW_SCOPE, at, arrived_at: at, position, attention, source: Source::CancelRequest }
     }
 
     /// The session's order of two messages. For the same message, the precedence of the operations that can take it.
@@ -103,12 +114,17 @@ impl Workflow {
         let timer = timer.filter(|timer| messages().all(|message| !message.precedes(timer)));
         let wait = timer.or_else(|| messages().min_by(|a, b| a.compare_messages(b)));
         let earliest = step.into_iter().chain(wait).min_by_key(|due| due.order());
-        earliest.filter(|due| due.has_arrived(horizon)).cloned().or_else(|| self.failure_to_offer_again())
+        let earliest = earliest.filter(|due| due.has_arrived(horizon)).cloned();
+        if self.has_scopes() {
+            return self.first_in_scopes(all, earliest);
+        }
+        earliest.or_else(|| self.failure_to_offer_again())
     }
 
     /// Whether the function waits for the dismissal of a callee on whose failure it is about to act.
     pub(super) fn is_held(&self) -> bool {
         self.operations.values().any(OpenOperation::holds_function)
+            || (self.is_concluding() && self.has_cancelled_callee())
     }
 
     /// The attention that an operation needs to take a pending cancellation.
@@ -121,6 +137,9 @@ impl Workflow {
     /// All open operations must be untried steps. Nothing that waits in the session's queue can then change which is
     /// next: a signal and an answer have no operation to end, and a cancellation does not end an untried step.
     pub fn next_step_ahead(&self) -> Option<Due> {
+        if self.has_scopes() {
+            return self.all_due().into_iter().find(Due::is_try).filter(|_| self.has_only_local_work());
+        }
         let is_untried = |operation: &OpenOperation| matches!(&operation.wait, Wait::Step(step) if step.is_untried());
         if self.journal.is_behind || self.is_interrupted || !self.operations.values().all(is_untried) {
             return None;
@@ -167,6 +186,9 @@ impl Workflow {
     }
 
     pub(super) fn all_due(&self) -> Vec<Due> {
+        if self.has_scopes() {
+            return self.all_due_in_scopes();
+        }
         let foremost = self.foremost_attention();
         let due =
             |(id, operation): (&OperationId, &OpenOperation)| self.due(*id, operation, operation.attention <= foremost);
@@ -197,7 +219,8 @@ impl Workflow {
 
     /// An untried step that `due` would cancel.
     pub(super) fn step_cancelled_by(&self, due: &Due) -> Option<Due> {
-        if self.is_interrupted || self.pending_cancellation().is_none() || !self.raises_cancellation(due) {
+        let is_pending = self.pending_cancellation().is_some() && !self.has_scopes();
+        if self.is_interrupted || !is_pending || !self.raises_cancellation(due) {
             return None;
         }
         self.all_due().into_iter().filter(|due| due.source == Source::FirstTry).min_by_key(Due::order)
@@ -227,7 +250,7 @@ impl Workflow {
         }
     }
 
-    fn due(&self, id: OperationId, operation: &OpenOperation, takes_cancellation: bool) -> Option<Due> {
+    pub(super) fn due(&self, id: OperationId, operation: &OpenOperation, takes_cancellation: bool) -> Option<Due> {
         let is_idle = self.is_idle(operation);
         let timed = |at, source| Due::new(id, operation, at, source);
         let message = |receipt, source| Due::of_message(id, operation, receipt, source);
@@ -241,6 +264,7 @@ impl Workflow {
                 (None, None) => timed(operation.opened_at, Source::FirstTry),
             }),
             Wait::Sleep { until } => Some(timed(*until, Source::Timer)),
+            Wait::Scope(_) => None,
             Wait::Receive { until, cursors, .. } => {
                 for (event_type, cursor) in cursors.iter().filter(|_| !is_idle) {
                     let slot = SignalSlot { event_type: event_type.clone(), number: cursor.number };
@@ -259,7 +283,7 @@ impl Workflow {
         };
         // The function may yet race it with a receive, and a signal that was in time must win then.
         own_time.take_if(|due| is_idle && due.source == Source::Timer && !self.signals.is_empty());
-        if let Some(cancellation) = &self.cancellation {
+        if let Some(cancellation) = self.cancellation.as_ref().filter(|_| !self.has_scopes()) {
             let due = message(Receipt { at: cancellation.at, position: cancellation.position }, Source::Cancellation);
             if operation.is_cancelled && (operation.wait.is_interruptible() || matches!(operation.wait, Wait::Step(_)))
             {
@@ -281,6 +305,7 @@ impl Wait {
             Self::Step(step) => step.is_cancellable && step.retry.is_some() && step.failure.is_none(),
             Self::Sleep { .. } | Self::Receive { .. } => true,
             Self::Call(call) => call.sent.is_none() && call.answered_at.is_none(),
+            Self::Scope(_) => false,
         }
     }
 }

@@ -112,9 +112,16 @@ impl Turn {
             Some(destination) => destination.clone(),
             None => Err("it has no destination".to_owned()),
         };
+        let workflow = &self.workflow;
+        let Some(operation) = workflow.operations.get(&id) else { return };
         let mut wait = CallWait { is_cancellable: call.is_cancellable, ..CallWait::default() };
+        let mut is_cancelled = call.is_cancellable && workflow.pending_cancellation().is_some();
+        if workflow.has_scopes() {
+            wait.is_cancellable = !workflow.is_shielded(operation);
+            is_cancelled = workflow.cancellation_of(operation).is_some() || workflow.is_overtaken(operation);
+        }
         match destination {
-            _ if call.is_cancellable && self.workflow.pending_cancellation().is_some() => {}
+            _ if is_cancelled => {}
             Ok(entity) => wait.sent = Some(self.send_to(entity, call, token, routes.seal)),
             Err(text) => {
                 wait.answered_at = Some(self.workflow.clock);
@@ -235,7 +242,11 @@ impl Turn {
             Some(OpenOperation { wait: Wait::Call(CallWait { failure: Some(answer), .. }), .. }) => {
                 Ok(Resolution::Failed(Problem { data: answer.data.clone(), ..answer.failure.clone().into() }))
             }
-            _ => Err(self.workflow.data_keys().answer(id)),
+            _ => {
+                let key = self.workflow.data_keys().answer(id);
+                // The store does not have a result that this turn has kept.
+                self.written::<CallAnswer>(&key).map(|answer| Resolution::Returned(answer.reply)).ok_or(key)
+            }
         }
     }
 
@@ -356,13 +367,16 @@ impl Turn {
                 self.retract_provisional(id);
             }
         }
+        self.send_cancellations(|_, call| call.is_cancellable);
+    }
+
+    pub(super) fn send_cancellations(&mut self, selects: impl Fn(OperationId, &CallWait) -> bool) {
         let mut callees = Vec::new();
-        for operation in self.workflow.operations.values_mut() {
+        for (id, operation) in &mut self.workflow.operations {
             let Wait::Call(call) = &mut operation.wait else { continue };
-            let may_continue = call.answered_at.is_none() || call.is_repairable();
             if let Some(sent) = &call.sent
-                && may_continue
-                && call.is_cancellable
+                && call.may_continue()
+                && selects(*id, call)
                 && !operation.is_cancelled
             {
                 callees.push(sent.clone());

@@ -96,8 +96,11 @@ impl Turn {
             return false;
         }
         self.set_cancellation(reason, durable_at.min(self.now));
-        self.cancel_calls();
-        self.dismiss_obstacles(seal);
+        // With scopes, it reaches the callees when the agenda comes to it.
+        if !self.workflow.has_scopes() {
+            self.cancel_calls();
+            self.dismiss_obstacles(seal);
+        }
         self.note(format!("cancelling workflow {}", self.workflow.event_type));
         // A new wake also continues a workflow whose wake an operator has removed from the queue.
         self.send_wake(self.now);
@@ -113,15 +116,24 @@ impl Turn {
 
     fn set_cancellation(&mut self, reason: &str, at: Timestamp) {
         let position = self.workflow.next_position();
-        self.workflow.cancellation =
-            Some(Cancellation { at, reason: clip(reason), is_raised: false, position, dismissed: None });
+        self.workflow.cancellation = Some(Cancellation {
+            at,
+            reason: clip(reason),
+            is_raised: false,
+            position,
+            dismissed: None,
+            is_concluding: false,
+        });
     }
 
     /// Replaces the failed wake of a workflow whose cancellation is about to arrive.
     pub(crate) fn interrupt(&mut self) {
         self.workflow.is_interrupted = true;
         self.forget_unfinished_tries();
+        let raised = self.workflow.raised_error.clone().filter(|_| self.workflow.has_scopes());
         self.withdraw_failure();
+        // If the function raises it again, the cancellation has found nothing to end.
+        self.workflow.raised_error = raised;
         self.send_wake(self.now);
     }
 
@@ -134,7 +146,10 @@ impl Turn {
             self.clear_wake();
             return self.end_as_dismissed(error);
         }
+        let has_scopes = self.workflow.has_scopes();
+        let signal = self.workflow.suspect_signal.take().filter(|_| has_scopes);
         self.clear_failure();
+        self.workflow.suspect_signal = signal;
         self.keep_caller_waiting();
         self.workflow.is_interrupted = true;
         self.dismiss_failed_workflows(seal);
@@ -143,6 +158,7 @@ impl Turn {
         }
         if let Some(cancellation) = &mut self.workflow.cancellation {
             cancellation.dismissed = error;
+            cancellation.is_concluding = has_scopes;
         }
     }
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    journal::{Details, Entry},
-    protocol::{Attention, Command, Operation, OperationId, Resolution, StoredMessage},
-    record::Workflow,
+    journal::{Details, Entry, Journal},
+    protocol::{Attention, Command, Membership, Operation, OperationId, Resolution, StoredMessage, WORKFLOW_SCOPE},
+    record::{Wait, Workflow},
     settings::SettingsCheck,
 };
 use crate::{identity::derived, ids::EventId, problem::Problem, time::Timestamp};
@@ -40,6 +40,9 @@ pub struct History {
     /// The last outcome is a failure.
     follows_failure: bool,
     has_cancellation: bool,
+    has_scopes: bool,
+    /// How many outcomes the function has got.
+    outcomes: u64,
     /// An operation that may be part of its compensation has failed.
     pub(super) has_failed_since_cancellation: bool,
 }
@@ -50,6 +53,17 @@ struct Opened {
     attention: Attention,
     /// The function has stopped waiting for it in response to a failure.
     is_deferred: bool,
+    standing: Standing,
+    /// How many outcomes preceded its opening.
+    after_outcomes: u64,
+}
+
+/// What a function of edition 2027 has said about an operation, besides opening it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Standing {
+    pub(super) membership: Membership,
+    pub(super) is_cancel_requested: bool,
+    pub(super) is_closed: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -68,6 +82,8 @@ pub(super) struct RecordedFailure {
     /// It is the failure of a called workflow.
     pub(super) has_begun: bool,
     pub(super) is_cancellable: bool,
+    /// It may have caused a later outcome, by ending a scope or cancelling an operation. It cannot be retracted then.
+    pub(super) has_consequences: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -85,7 +101,9 @@ impl History {
             self.clock = *at;
             self.start = Some(message.clone());
         }
+        self.has_cancellation |= matches!(entry, Entry::Cancelled { scope: WORKFLOW_SCOPE, .. });
         let Entry::Finished { id, resolution, details, at } = entry else { return };
+        self.outcomes += 1;
         self.clock = *at;
         if let Resolution::Returned(Some(result)) = resolution {
             self.environment.note_result(result);
@@ -95,6 +113,9 @@ impl History {
         self.deadlines.remove(&id);
         self.last = self.open.remove(&id).map(|opened| (id, opened.operation));
         self.follows_failure = matches!(resolution, Resolution::Failed(_));
+        if self.has_scopes {
+            self.note_consequences(id, resolution);
+        }
         match resolution {
             Resolution::Received(signal) => {
                 self.holds_signal = true;
@@ -114,9 +135,10 @@ impl History {
                     error: error.beginning(),
                     has_begun,
                     is_cancellable,
+                    has_consequences: false,
                 });
             }
-            Resolution::Cancelled(_) => self.has_cancellation = true,
+            Resolution::Cancelled(_) => self.has_cancellation |= !self.has_scopes,
             Resolution::Returned(_) => {
                 if let Some((_, operation)) = self.last.as_ref().filter(|(_, operation)| !operation.is_cancellable()) {
                     let identity = (counted_name(operation), operation.arguments());
@@ -127,6 +149,23 @@ impl History {
                 }
             }
             Resolution::Elapsed => {}
+        }
+    }
+
+    pub(super) fn note_last_entry(&mut self, journal: &Journal) {
+        if let Some(entry) = journal.tail.last() {
+            self.note_entry(journal.entries, entry);
+        }
+    }
+
+    fn note_consequences(&mut self, id: OperationId, resolution: &Resolution) {
+        let first = match (resolution, &self.last) {
+            (Resolution::Cancelled(_), _) => WORKFLOW_SCOPE,
+            (_, Some((_, Operation::Scope { .. }))) => id,
+            _ => return,
+        };
+        for failure in &mut self.failures {
+            failure.has_consequences |= failure.id > first;
         }
     }
 
@@ -142,11 +181,19 @@ impl History {
                     if let Some(timeout) = operation.timeout() {
                         self.deadlines.entry(*id).or_insert(self.clock.after(timeout));
                     }
-                    self.open.insert(
-                        *id,
-                        Opened { operation: operation.clone(), attention: Attention::Awaited, is_deferred: false },
-                    );
+                    self.note_opening(*id, operation.clone());
                 }
+                Command::Join(id, membership) => {
+                    self.has_scopes = true;
+                    self.open.entry(*id).and_modify(|open| open.standing.membership = *membership);
+                }
+                Command::Close { id, .. } => {
+                    if *id == WORKFLOW_SCOPE {
+                        self.note_opening(*id, Operation::Scope { timeout: None });
+                    }
+                    self.open.entry(*id).and_modify(|open| open.standing.is_closed = true);
+                }
+                Command::Cancel(id) => _ = self.open.entry(*id).and_modify(|it| it.standing.is_cancel_requested = true),
                 Command::Abandon(id) => _ = self.open.remove(id),
                 Command::Attend(id, attention) => {
                     let Some(open) = self.open.get_mut(id) else { continue };
@@ -159,6 +206,31 @@ impl History {
                 Command::SetStatus(_) | Command::End(_) => {}
             }
         }
+    }
+
+    fn note_opening(&mut self, id: OperationId, operation: Operation) {
+        let opened = Opened {
+            operation,
+            attention: Attention::Awaited,
+            is_deferred: false,
+            standing: Standing::default(),
+            after_outcomes: self.outcomes,
+        };
+        self.open.insert(id, opened);
+    }
+
+    /// Whether the function has opened an operation by the rules of edition 2027.
+    pub fn has_scopes(&self) -> bool {
+        self.has_scopes
+    }
+
+    /// Whether the function has got no outcome since it opened this operation.
+    pub fn has_just_opened(&self, id: OperationId) -> bool {
+        self.open.get(&id).is_some_and(|opened| opened.after_outcomes == self.outcomes)
+    }
+
+    pub(super) fn standing(&self, id: OperationId) -> Option<Standing> {
+        self.open.get(&id).map(|opened| opened.standing)
     }
 
     fn stops_awaiting_step(&self, command: &Command) -> bool {
@@ -239,6 +311,15 @@ impl History {
 
     /// Whether the function waits for its open operations as the stored workflow does.
     pub fn waits_like(&self, workflow: &Workflow) -> bool {
+        if self.has_scopes {
+            return self.open.iter().all(|(id, Opened { standing, .. })| {
+                workflow.operations.get(id).is_some_and(|stored| {
+                    stored.membership == standing.membership
+                        && stored.is_cancel_requested == standing.is_cancel_requested
+                        && matches!(&stored.wait, Wait::Scope(scope) if scope.is_closed) == standing.is_closed
+                })
+            });
+        }
         let is_idle = |attention| attention > Attention::Background;
         workflow
             .operations

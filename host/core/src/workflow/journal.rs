@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::protocol::{Command, OperationId, Resolution, StoredMessage};
+use super::protocol::{Command, OperationId, Resolution, StoredMessage, WORKFLOW_SCOPE};
 use crate::{
     ids::{Digest, EntityName, EventId, EventType, MessageId, SessionId},
     outcome::Failure,
@@ -30,6 +30,16 @@ pub enum Entry {
         /// `env`, a space and the digest without it follow. Either may match, so that the value can change.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         arguments: Option<String>,
+        /// `None`: the workflow. Only timelines read it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        scope: Option<OperationId>,
+    },
+    /// The workflow's cancellation or a scope's timeout has taken effect, in edition 2027. The function learns of it only
+    /// through outcomes.
+    Cancelled {
+        scope: OperationId,
+        at: Timestamp,
+        reason: String,
     },
     Abandoned {
         id: OperationId,
@@ -85,10 +95,10 @@ impl Entry {
     pub(super) fn of(command: &Command) -> Option<Self> {
         match command {
             Command::Open(id, operation) => {
-                Some(Self::Opened { id: *id, name: operation.name(), arguments: operation.arguments() })
+                Some(Self::Opened { id: *id, name: operation.name(), arguments: operation.arguments(), scope: None })
             }
             Command::Abandon(id) => Some(Self::Abandoned { id: *id }),
-            Command::Attend(..) | Command::SetStatus(_) | Command::NoteInputs(_) | Command::End(_) => None,
+            _ => None,
         }
     }
 
@@ -138,13 +148,19 @@ impl Journal {
         match entry {
             Entry::Started { .. } | Entry::Finished { .. } => self.is_behind = true,
             Entry::Opened { .. } => self.operations += 1,
-            Entry::Abandoned { .. } => {}
+            Entry::Abandoned { .. } | Entry::Cancelled { .. } => {}
         }
         self.tail.push(entry);
     }
 
     pub(super) fn push_response(&mut self, commands: &[Command]) {
-        for entry in commands.iter().filter_map(Entry::of) {
+        for (index, command) in commands.iter().enumerate() {
+            let Some(mut entry) = Entry::of(command) else { continue };
+            if let Entry::Opened { scope, .. } = &mut entry
+                && let Some(Command::Join(_, membership)) = commands.get(index + 1)
+            {
+                *scope = Some(membership.scope).filter(|scope| *scope != WORKFLOW_SCOPE);
+            }
             self.push(entry);
         }
         self.is_behind = false;
@@ -204,7 +220,7 @@ const NOTHING: &str = "no further operation";
 impl ReplayCheck {
     pub fn entry(&mut self, entry: &Entry) -> Result<(), Mismatch> {
         match entry {
-            Entry::Started { .. } => return Ok(()),
+            Entry::Started { .. } | Entry::Cancelled { .. } => return Ok(()),
             Entry::Finished { id, .. } => {
                 self.finish()?;
                 self.last = self.names.remove(id);
@@ -215,8 +231,8 @@ impl ReplayCheck {
         let found = self.unmatched.pop_front();
         match (entry, found.as_ref().and_then(Entry::of)) {
             (
-                Entry::Opened { id, name, arguments },
-                Some(Entry::Opened { id: new_id, name: new_name, arguments: new }),
+                Entry::Opened { id, name, arguments, .. },
+                Some(Entry::Opened { id: new_id, name: new_name, arguments: new, .. }),
             ) if *id == new_id && *name == new_name => {
                 // A version may begin or cease to declare them.
                 if let (Some(recorded), Some(new)) = (arguments, &new)

@@ -11,7 +11,7 @@ use super::{
     history::History,
     journal::{Details, Entry},
     protocol::{Attention, Call, Command, Document, Ending, Operation, OperationId, Resolution, StoredMessage, kind},
-    record::{CallWait, OpenOperation, Phase, StepRetry, StepWait, Wait},
+    record::{CallWait, OpenOperation, Phase, ScopeWait, StepRetry, StepWait, Wait},
     turn::Turn,
 };
 use crate::{
@@ -58,6 +58,9 @@ impl Turn {
     /// that is not recorded yet.
     pub fn check(&self, commands: &[Command], ending: Option<OperationId>) -> Result<(), Failure> {
         let workflow = &self.workflow;
+        if workflow.has_scopes() {
+            self.check_scopes(commands, ending)?;
+        }
         let awaited = workflow.operations.iter().filter(|(id, it)| Some(**id) != ending && !it.is_abandoned());
         let mut awaited: BTreeSet<OperationId> = awaited.map(|(id, _)| *id).collect();
         let mut operations = workflow.journal.operations;
@@ -75,14 +78,14 @@ impl Turn {
                     let text = format!("the status has {} bytes; the limit is {MAX_STATUS}", status.body.0.len());
                     return Err(Failure::new(kind::LIMIT, text));
                 }
-                Command::SetStatus(_) | Command::Attend(..) | Command::NoteInputs(_) => {}
                 Command::End(_) if index + 1 == commands.len() => return Ok(()),
                 Command::End(_) => return Err(invalid("the function gave a command after its end")),
+                _ => {}
             }
         }
         // A workflow that has failed at a limit needs room for its compensation.
         let room: u8 = if workflow.cancellation.is_some() { 2 } else { 1 };
-        let exceeded = if awaited.is_empty() {
+        let exceeded = if awaited.is_empty() && !workflow.has_scopes() {
             return Err(invalid("the function waits for something that is not a step, a sleep, a receive or a call"));
         } else if awaited.len() > MAX_OPEN {
             format!("at most {MAX_OPEN} operations can be open at a time; start them in groups")
@@ -128,6 +131,7 @@ impl Turn {
                 return Err(invalid("a call needs a type"));
             }
             Operation::Call(_) => None,
+            Operation::Scope { timeout } => *timeout,
         };
         if delay.is_some_and(|delay| delay > MAX_DELAY) {
             return Err(invalid(format!("`{name}` cannot wait for more than 3650 days")));
@@ -139,17 +143,23 @@ impl Turn {
     /// apply.
     pub fn apply(&mut self, commands: Vec<Command>, routes: &CallRoutes<'_>, history: &History) -> Option<Ending> {
         self.workflow.journal.push_response(&commands);
+        self.workflow.is_unwinding = false;
+        let has_scopes = self.workflow.has_scopes();
+        // A later command of the same response can cancel them.
+        let mut scoped_calls = Vec::new();
         for command in commands {
             match command {
                 Command::Open(id, operation) => {
-                    if let Some(call) = self.open(id, operation) {
-                        let token = history.call_token(&self.workflow, id);
-                        self.send_call(id, &call, token, routes);
+                    match self.open(id, operation) {
+                        Some(call) if has_scopes => scoped_calls.push((id, call)),
+                        Some(call) => self.send_call(id, &call, history.call_token(&self.workflow, id), routes),
+                        None => {}
                     }
                     self.restore_deadline(id, history);
                 }
                 Command::Abandon(id) => self.abandon(id),
                 Command::Attend(id, attention) => self.attend(id, attention, history),
+                Command::Join(..) | Command::Close { .. } | Command::Cancel(_) => {}
                 Command::SetStatus(status) => self.workflow.status = status,
                 Command::NoteInputs(_) => self.save_baseline(history),
                 Command::End(ending) => {
@@ -158,6 +168,12 @@ impl Turn {
                     return Some(ending);
                 }
             }
+        }
+        if has_scopes {
+            self.adopt_scopes(history);
+        }
+        for (id, call) in scoped_calls {
+            self.send_call(id, &call, history.call_token(&self.workflow, id), routes);
         }
         None
     }
@@ -171,6 +187,9 @@ impl Turn {
     /// Takes from a replay what the journal does not record, and another version may have changed.
     pub(super) fn adopt(&mut self, history: &History) {
         self.save_baseline(history);
+        if self.workflow.has_scopes() {
+            self.adopt_scopes(history);
+        }
         for (id, open) in &mut self.workflow.operations {
             open.attention = history.attention(*id);
             if let Wait::Step(step) = &mut open.wait {
@@ -230,9 +249,12 @@ impl Turn {
                 call = Some(opened);
                 Wait::Call(CallWait::default())
             }
+            Operation::Scope { timeout } => Wait::Scope(ScopeWait {
+                until: timeout.map(|timeout| opened_at.after(timeout)),
+                ..ScopeWait::default()
+            }),
         };
-        let opened = OpenOperation { name, opened_at, is_cancelled: false, attention: Attention::Awaited, wait };
-        self.workflow.operations.insert(id, opened);
+        self.workflow.operations.insert(id, OpenOperation::new(name, opened_at, wait));
         call
     }
 
@@ -253,16 +275,19 @@ impl Turn {
         match &mut operation.wait {
             Wait::Call(call) => _ = call.ignored_at.take_if(|_| attention != Attention::Idle),
             Wait::Step(step) => step.is_deferred = history.is_deferred(id),
-            Wait::Sleep { .. } | Wait::Receive { .. } => {}
+            Wait::Sleep { .. } | Wait::Receive { .. } | Wait::Scope(_) => {}
         }
     }
 
     pub(super) fn abandon(&mut self, id: OperationId) {
+        let can_reopen = !self.workflow.has_scopes();
         match self.workflow.operations.get_mut(&id).map(|operation| &mut operation.wait) {
             Some(Wait::Call(call)) if call.sent.is_some() || call.answered_at.is_some() => call.is_abandoned = true,
             Some(Wait::Step(step)) if step.is_running || step.failure.is_some() => step.is_abandoned = true,
             // If it is opened again, its earlier tries still count.
-            Some(Wait::Step(step)) if step.retry.is_some() && step.max_attempts.is_some() => step.is_abandoned = true,
+            Some(Wait::Step(step)) if can_reopen && step.retry.is_some() && step.max_attempts.is_some() => {
+                step.is_abandoned = true
+            }
             _ => _ = self.workflow.operations.remove(&id),
         }
     }
@@ -299,7 +324,7 @@ impl Turn {
             Wait::Step(step) => Some(Details::Tries(step.tries)),
             Wait::Call(call) if !call.tries.is_empty() => Some(Details::Tries(call.tries)),
             Wait::Call(call) => call.sent.map(Details::Call),
-            Wait::Sleep { .. } | Wait::Receive { .. } => None,
+            Wait::Sleep { .. } | Wait::Receive { .. } | Wait::Scope(_) => None,
         };
         self.workflow.journal.push(Entry::Finished { id: due.id, at, resolution, details });
     }
@@ -353,7 +378,10 @@ impl Turn {
 
     /// The function has not caught its cancellation.
     pub fn end_as_cancelled(&mut self) {
-        let reason = self.cancellation_reason();
+        let reason = match &self.workflow.cancellation {
+            Some(cancellation) => cancellation.reason.clone(),
+            None => "the function has not caught the cancellation of one of its operations".to_owned(),
+        };
         self.end_without_result(Phase::Cancelled(reason.clone()), Failure::new(kind::CANCELLED, reason));
     }
 

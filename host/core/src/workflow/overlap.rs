@@ -52,8 +52,8 @@ impl Workflow {
                 Command::Open(id, _) => _ = attentions.insert(*id, Attention::Awaited),
                 Command::Attend(id, attention) => _ = attentions.entry(*id).and_modify(|it| *it = *attention),
                 Command::Abandon(id) => _ = attentions.remove(id),
-                Command::SetStatus(_) | Command::NoteInputs(_) => {}
                 Command::End(_) => return false,
+                _ => {}
             }
         }
         let foremost = attentions.values().copied().fold(Attention::Background, Attention::min);
@@ -83,10 +83,11 @@ impl Workflow {
 
     /// The steps that are due before any outcome. A redelivered wake finds the same ones.
     pub(super) fn steps_to_begin(&self, horizon: Timestamp) -> Vec<OperationId> {
-        let outcome = self.next_matching(horizon, |due| !due.is_try());
+        let has_scopes = self.has_scopes();
+        let outcome = self.next_matching(horizon, |due| !(due.is_try() || (has_scopes && self.is_kept_result(due))));
         // A step that is not cancellable may compensate one that the function has stopped waiting for.
-        let has_unawaited =
-            self.running_steps().any(|(_, it, _)| it.is_abandoned() || it.attention != Attention::Awaited);
+        let has_unawaited = !has_scopes
+            && self.running_steps().any(|(_, it, _)| it.is_abandoned() || it.attention != Attention::Awaited);
         let mut tries = self.all_due();
         tries.retain(|due| due.is_try() && due.has_arrived(horizon));
         tries.retain(|due| outcome.as_ref().is_none_or(|outcome| due.order() < outcome.order()));
@@ -116,7 +117,7 @@ impl Workflow {
         self.operations.values().any(|operation| match &operation.wait {
             Wait::Receive { .. } => operation.attention != Attention::Idle,
             Wait::Call(call) => call.answered_at.is_none(),
-            Wait::Step(_) | Wait::Sleep { .. } => false,
+            Wait::Step(_) | Wait::Sleep { .. } | Wait::Scope(_) => false,
         })
     }
 
@@ -124,11 +125,13 @@ impl Workflow {
     /// steps that have begun. `None` while it waits for those.
     pub(super) fn after_begun_steps(&self, due: Due) -> Option<Due> {
         let is_error = match &due.source {
+            // Its agenda has that rule already.
+            _ if self.has_scopes() => false,
             Source::StepFailure | Source::Cancellation => true,
             _ if self.is_interrupted && self.pending_cancellation().is_some() => true,
             Source::Answer => self.call(due.id).is_some_and(|call| call.failure.is_some() || call.is_refused),
             Source::Timer => self.is_delayed_cancellation(&due),
-            Source::FirstTry | Source::Retry | Source::Signal(_) => false,
+            _ => false,
         };
         if !is_error {
             return Some(due);
@@ -200,6 +203,7 @@ impl Turn {
     /// In a failed workflow, a step without a result is due again: a resubmission tries it, and a cancellation ends it.
     pub(super) fn forget_unfinished_tries(&mut self) {
         self.workflow.is_draining = false;
+        self.workflow.is_unwinding = false;
         for operation in self.workflow.operations.values_mut() {
             let Wait::Step(step) = &mut operation.wait else { continue };
             step.is_running = false;

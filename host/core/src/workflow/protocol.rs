@@ -49,6 +49,17 @@ pub mod kind {
 /// The function numbers its operations.
 pub type OperationId = u32;
 
+/// The outermost scope of edition 2027. The function closes it without having opened it.
+pub const WORKFLOW_SCOPE: OperationId = 0;
+
+/// Where an operation or a scope of edition 2027 belongs. This is a stored format.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Membership {
+    pub scope: OperationId,
+    /// The cancellation of that scope does not reach it.
+    pub is_shielded: bool,
+}
+
 /// A workflow that a handler declares.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
@@ -166,6 +177,9 @@ pub enum Operation {
         key: Option<serde_json::Value>,
     },
     Call(Call),
+    Scope {
+        timeout: Option<Duration>,
+    },
 }
 
 impl Operation {
@@ -179,6 +193,7 @@ impl Operation {
                 format!("receive {}", names.join(" or "))
             }
             Self::Call(call) => format!("call {} at {}", call.event_type, call.entity),
+            Self::Scope { .. } => "scope".to_owned(),
         }
     }
 
@@ -207,7 +222,7 @@ impl Operation {
     pub(super) fn timeout(&self) -> Option<Duration> {
         match self {
             Self::Sleep(delay) => Some(*delay),
-            Self::Receive { timeout, .. } => *timeout,
+            Self::Receive { timeout, .. } | Self::Scope { timeout } => *timeout,
             Self::Step { .. } | Self::Call(_) => None,
         }
     }
@@ -215,7 +230,7 @@ impl Operation {
     pub(super) fn is_cancellable(&self) -> bool {
         match self {
             Self::Step { is_cancellable, .. } | Self::Call(Call { is_cancellable, .. }) => *is_cancellable,
-            Self::Sleep(_) | Self::Receive { .. } => true,
+            Self::Sleep(_) | Self::Receive { .. } | Self::Scope { .. } => true,
         }
     }
 }
@@ -263,6 +278,14 @@ pub enum Command {
     Open(OperationId, Operation),
     Abandon(OperationId),
     Attend(OperationId, Attention),
+    /// Follows each opening in edition 2027.
+    Join(OperationId, Membership),
+    /// The scope's body has ended. `has_failed`: with an error other than a cancellation.
+    Close {
+        id: OperationId,
+        has_failed: bool,
+    },
+    Cancel(OperationId),
     SetStatus(Option<Document>),
     /// Of the steps and calls that this response opens. The runtime adds it if the handler has variables.
     NoteInputs(Inputs),

@@ -13,7 +13,7 @@ use super::{
     inputs::Baseline,
     journal::{Journal, SentCall, StepTry},
     keys::DataKeys,
-    protocol::{Attention, Document, OperationId},
+    protocol::{Attention, Document, Membership, OperationId},
 };
 use crate::{
     call,
@@ -97,7 +97,7 @@ pub struct Wake {
 pub struct Cancellation {
     pub at: Timestamp,
     pub reason: String,
-    /// The function has received it, so later waits are unaffected.
+    /// In edition 2026, the function has received it, so later waits are unaffected. In 2027, it has taken effect.
     pub is_raised: bool,
     /// As in a [`Receipt`].
     #[serde(default, skip_serializing_if = "is_default")]
@@ -105,6 +105,9 @@ pub struct Cancellation {
     /// The error that its caller has caught, which has caused the cancellation.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dismissed: Option<Problem>,
+    /// In edition 2027: the function has ended with an error, so the workflow only waits for its callees.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_concluding: bool,
 }
 
 /// When a signal, an answer or a cancellation arrived.
@@ -161,10 +164,16 @@ pub(super) struct SignalQueue {
 pub struct OpenOperation {
     pub name: String,
     pub opened_at: Timestamp,
-    /// The cancellation applies to this operation, even once another has raised it.
+    /// The cancellation applies to this operation, even once another has raised it. In edition 2027, it has been
+    /// passed on to the callee.
     pub is_cancelled: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub attention: Attention,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub membership: Membership,
+    /// The function has cancelled it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_cancel_requested: bool,
     pub wait: Wait,
 }
 
@@ -186,6 +195,15 @@ pub enum Wait {
     /// Also a step that has committed, until the function gets its result. In this form, release 0.4.0 keeps the result
     /// too, and does not run the step again.
     Call(CallWait),
+    Scope(ScopeWait),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScopeWait {
+    pub until: Option<Timestamp>,
+    pub has_timed_out: bool,
+    /// Its body has ended.
+    pub is_closed: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -261,11 +279,23 @@ pub struct CallWait {
 }
 
 impl OpenOperation {
+    pub(super) fn new(name: String, opened_at: Timestamp, wait: Wait) -> Self {
+        Self {
+            name,
+            opened_at,
+            is_cancelled: false,
+            attention: Attention::Awaited,
+            membership: Membership::default(),
+            is_cancel_requested: false,
+            wait,
+        }
+    }
+
     pub(super) fn is_abandoned(&self) -> bool {
         match &self.wait {
             Wait::Step(step) => step.is_abandoned,
             Wait::Call(call) => call.is_abandoned,
-            Wait::Sleep { .. } | Wait::Receive { .. } => false,
+            Wait::Sleep { .. } | Wait::Receive { .. } | Wait::Scope(_) => false,
         }
     }
 
@@ -282,6 +312,11 @@ impl OpenOperation {
 }
 
 impl CallWait {
+    /// Whether it has been sent, and its callee is at work or can be repaired.
+    pub(super) fn may_continue(&self) -> bool {
+        self.sent.is_some() && (self.answered_at.is_none() || self.is_repairable())
+    }
+
     pub(super) fn is_repairable(&self) -> bool {
         self.failure.as_ref().is_some_and(|failure| failure.repairable.is_some())
     }
@@ -334,6 +369,9 @@ pub struct Workflow {
     /// The function fails or ends as soon as its running steps have ended. Their results are only stored.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_draining: bool,
+    /// In edition 2027: the function fails on the next outcome, so no try begins before it gets that.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_unwinding: bool,
     pub wake: Option<Wake>,
     pub status: Option<Document>,
     /// Why its wake has failed and awaits an operator.
@@ -386,6 +424,7 @@ impl Workflow {
             cancellation: None,
             is_interrupted: false,
             is_draining: false,
+            is_unwinding: false,
             wake: None,
             status: None,
             failure: None,
@@ -449,7 +488,8 @@ impl Workflow {
 
     /// Leaves out the waits that nothing awaits, such as a race's losers. A step runs whether or not it is awaited.
     pub fn current_operations(&self) -> impl Iterator<Item = &OpenOperation> {
-        self.awaited().filter(|operation| !operation.is_committed_step()).filter(|operation| {
+        let is_work = |it: &&OpenOperation| !it.is_committed_step() && !matches!(it.wait, Wait::Scope(_));
+        self.awaited().filter(is_work).filter(|operation| {
             !self.is_idle(operation) || matches!(operation.wait, Wait::Step(_)) || operation.holds_function()
         })
     }

@@ -338,7 +338,7 @@ fn commands_beyond_the_limits_are_refused() {
 
 #[test]
 fn a_replay_names_its_first_difference() {
-    let opened = |id, name: &str| Entry::Opened { id, name: format!("step {name}"), arguments: None };
+    let opened = |id, name: &str| Entry::Opened { id, name: format!("step {name}"), arguments: None, scope: None };
     let finished = Entry::Finished { id: 0, at: Timestamp(0), resolution: Resolution::Returned(None), details: None };
     let replay = |second: Vec<Command>| {
         let mut check = ReplayCheck::default();
@@ -498,7 +498,14 @@ fn a_replay_compares_arguments_if_both_versions_have_them() {
                 arguments,
             },
         )]);
-        check.entry(&Entry::Opened { id: 0, name: "step pay".into(), arguments: recorded.map(str::to_owned) }).is_ok()
+        check
+            .entry(&Entry::Opened {
+                id: 0,
+                name: "step pay".into(),
+                arguments: recorded.map(str::to_owned),
+                scope: None,
+            })
+            .is_ok()
     };
     assert!(fits(Some("a"), Some("a")) && fits(None, Some("a")) && fits(Some("a"), None));
     assert!(!fits(Some("a"), Some("b")));

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     control::{CallFailure, Control, FailedEvent, ReturnAddress},
@@ -281,6 +281,12 @@ impl Turn {
     pub(super) fn put(&mut self, key: String, value: &impl Serialize) {
         let value = serde_json::to_vec(value).expect("workflow data has only texts and numbers");
         self.writes.insert(key.clone(), StateWrite { key, value: Some(value.into()), ttl: None });
+    }
+
+    /// What [`Self::put`] has written under this key.
+    pub(super) fn written<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        let value = self.writes.get(key)?.value.as_ref()?;
+        Some(serde_json::from_slice(value).expect("the turn has encoded it"))
     }
 
     pub(super) fn delete(&mut self, key: String) {

@@ -83,6 +83,11 @@ impl Instance {
         self.history.environment.conflict(workflow).is_none()
     }
 
+    /// In edition 2027, every try sees the variables as they were after the step's opening.
+    fn can_try(&self, id: OperationId, workflow: &Workflow) -> bool {
+        if workflow.has_scopes() { self.history.has_just_opened(id) } else { self.history.operation(id).is_some() }
+    }
+
     /// Notes that the instance has seen all of this journal.
     pub(super) fn set_position(&mut self, workflow: &Workflow) {
         self.seen = workflow.journal.entries;
@@ -117,9 +122,9 @@ impl Instance {
             // That try has not committed, and may have changed the variables that its step reads.
             return Ok(false);
         }
-        // A retry reads the function's variables as they are now, like one in a new instance.
-        let has_step =
-            matches!(purpose, Purpose::Step(id) if self.history.operation(id).is_some() && workflow.next_try(id) == 1);
+        // In edition 2026, a retry reads the function's variables as they are now, like one in a new instance.
+        let has_step = matches!(purpose, Purpose::Step(id)
+            if self.can_try(id, workflow) && (workflow.has_scopes() || workflow.next_try(id) == 1));
         // Also for a step: with a generator that another has seeded, its repeat would send different requests.
         if !self.function.can_continue() {
             return Ok(false);
@@ -143,7 +148,7 @@ impl Instance {
         }
         Ok(self.function.can_continue()
             && match purpose {
-                Purpose::Step(id) => self.history.operation(id).is_some(),
+                Purpose::Step(id) => self.can_try(id, workflow),
                 Purpose::Continue | Purpose::Check(_) | Purpose::Preview(_) => self.tried.is_none(),
             })
     }
@@ -172,7 +177,9 @@ impl Instance {
     fn must_try_before(&self, at: Timestamp, id: OperationId, workflow: &Workflow) -> bool {
         let Some(step) = workflow.step(id) else { return false };
         let is_rust = self.function.may_have_hash_maps().is_some();
-        step.is_abandoned || (is_rust && workflow.next_try(id) == 1 && workflow.operations[&id].opened_at <= at)
+        workflow.has_scopes()
+            || step.is_abandoned
+            || (is_rust && workflow.next_try(id) == 1 && workflow.operations[&id].opened_at <= at)
     }
 
     async fn follow(
@@ -214,7 +221,7 @@ impl Instance {
                 _ => None,
             };
             let response = match entry {
-                Entry::Opened { .. } | Entry::Abandoned { .. } => continue,
+                Entry::Opened { .. } | Entry::Abandoned { .. } | Entry::Cancelled { .. } => continue,
                 Entry::Started { at, message } => {
                     self.input = Arc::new(inputs::restore(&message, delivery, formats)?);
                     let moment = Moment { input: Arc::clone(&self.input), at, is_replay, preview };
@@ -272,6 +279,13 @@ impl IdleInstances {
     pub(super) fn take_latest(&mut self) -> Option<Instance> {
         let usable = self.instances.iter().enumerate().filter(|(_, it)| it.function.can_continue());
         let (index, _) = usable.max_by_key(|(_, it)| (it.seen, it.tried.is_none()))?;
+        Some(self.instances.remove(index))
+    }
+
+    /// One that has not gone past the point at which it can try this step.
+    pub(super) fn take_for_step(&mut self, id: OperationId, workflow: &Workflow) -> Option<Instance> {
+        let is_usable = |it: &Instance| it.history.operation(id).is_none() || it.can_try(id, workflow);
+        let index = self.instances.iter().rposition(is_usable)?;
         Some(self.instances.remove(index))
     }
 

@@ -63,6 +63,7 @@ impl TurnRun {
             (stage @ Stage::Offer(_), _) => Ok(stage),
             _ if self.turn.workflow.has_running_steps() && self.is_suspended() => Ok(self.await_steps(None, context)),
             _ if self.turn.workflow.is_held() => Ok(Stage::Close),
+            _ if self.turn.workflow.is_concluding() => Ok(Stage::Agenda),
             (_, Some(response)) => self.responded(None, response, context),
             (_, None) => Ok(Stage::Agenda),
         }
@@ -73,6 +74,9 @@ impl TurnRun {
         let is_full = self.work >= MAX_WORK;
         if let Some(slot) = workflow.next_unsearched() {
             return self.search_mailbox(slot, None, context);
+        }
+        if workflow.is_concluding() {
+            return Ok(self.receive_and_conclude(context));
         }
         let next = match (workflow.has_running_steps(), self.has_awaited_steps) {
             (true, false) => return Ok(Next::Enter(self.await_steps(None, context))),
@@ -90,10 +94,18 @@ impl TurnRun {
         {
             return self.search_mailbox(slot, Some(due.arrived_at), context);
         }
-        if let Some(stage) = self.interrupt_at(&due, context) {
+        let has_scopes = workflow.has_scopes();
+        if !has_scopes && let Some(stage) = self.interrupt_at(&due, context) {
             return Ok(Next::Enter(stage));
         }
         let resolution = match &due.source {
+            Source::CancelRequest => return Ok(Next::Enter(self.cancel_scope(&due))),
+            Source::Timer if self.turn.workflow.scope(due.id).is_some() && self.may_fire(&due) => {
+                return Ok(Next::Enter(self.cancel_scope(&due)));
+            }
+            Source::Callee => return Ok(Next::Enter(self.cancel_callees(context))),
+            Source::ScopeEnd => self.turn.scoped_resolution(&due),
+            Source::Cancellation if has_scopes => self.turn.scoped_resolution(&due),
             Source::Retry if self.may_have_missed_cancellation(&due) => {
                 return Ok(Next::Enter(Stage::CheckInput(due.at)));
             }
@@ -190,10 +202,7 @@ impl TurnRun {
         self.progress = self.progress.max(if offer.due.is_step() { Progress::Tried } else { Progress::Repeatable });
         self.count_work(0);
         self.turn.record(&offer.due, offer.resolution);
-        let journal = &self.turn.workflow.journal;
-        if let Some(entry) = journal.tail.last() {
-            self.history.note_entry(journal.entries, entry);
-        }
+        self.history.note_last_entry(&self.turn.workflow.journal);
     }
 
     /// `offer` is `None` if the journal has the outcome already.
@@ -207,6 +216,14 @@ impl TurnRun {
             Ok(commands) => commands,
             Err(error) => return self.function_failed(offer, error, context),
         };
+        if self.turn.workflow.has_scopes() {
+            let may_unwind = self.may_unwind(offer.as_ref(), &commands);
+            return Ok(if may_unwind {
+                self.begin_unwinding(offer, commands, context)
+            } else {
+                self.accept(offer, commands, context)
+            });
+        }
         let review = offer.as_ref().and_then(|offer| self.review_substitution(offer, &commands, context));
         Ok(review.unwrap_or_else(|| self.accept(offer, commands, context)))
     }
@@ -223,7 +240,7 @@ impl TurnRun {
             Command::take_unawaited(&mut commands, id);
             let is_observed = commands.iter().any(Command::is_action)
                 || self.turn.workflow.observes_cancellation(id, context.reports_attention());
-            if matches!(offer.resolution, Resolution::Cancelled(_)) && is_observed {
+            if matches!(offer.resolution, Resolution::Cancelled(_)) && is_observed && !self.turn.workflow.has_scopes() {
                 self.turn.raise_cancellation();
             }
             self.record(offer);
@@ -292,11 +309,21 @@ impl TurnRun {
             self.dismiss_blocking_callees(context);
             let workflow = &self.turn.workflow;
             // A wait after a try ahead is left to the next wake, which sees the messages that have arrived meanwhile.
-            let is_over = workflow.is_held() || (self.has_run_ahead && workflow.next_step_ahead().is_none());
+            let is_local = || {
+                if workflow.has_scopes() {
+                    workflow.has_only_local_work()
+                } else {
+                    workflow.next_step_ahead().is_some()
+                }
+            };
+            let is_over = workflow.is_held() || (self.has_run_ahead && !is_local());
             return Ok(if is_over { Stage::Close } else { Stage::Agenda });
         };
         match (ending, restart) {
             _ if self.turn.workflow.dismissed_error().is_some() => return Ok(self.end_interrupted(context)),
+            (_, Some(_)) if self.turn.workflow.has_scopes() && self.turn.workflow.is_cancelled() => {
+                self.turn.end_as_cancelled();
+            }
             (_, Some(message)) => self.turn.restart(message),
             (Ending::Returned(output) | Ending::Restarted(output), None) => self.turn.complete(output),
             (Ending::Discarded(reason), None) => self.turn.discard(&reason),

@@ -19,7 +19,7 @@ use crate::{
 
 impl TurnRun {
     pub(super) fn take_answer(&mut self, due: Due) -> Stage {
-        if self.turn.is_repairable(due.id) {
+        if self.turn.is_repairable(due.id) && !self.turn.workflow.has_scopes() {
             self.is_spent = true;
             let offer = |due: Due| Some(Offer { resolution: self.turn.call_resolution(due.id).ok()?, due });
             return Stage::Probe(self.turn.workflow.repairable_failures().into_iter().filter_map(offer).collect());

@@ -29,8 +29,13 @@ impl TurnRun {
         let Some(failure) = error.failure() else { return Ok(self.stop(offer.as_ref(), error)) };
         let workflow = &self.turn.workflow;
         let resolution = offer.as_ref().map(|offer| &offer.resolution);
-        let is_pending =
-            workflow.pending_cancellation().is_some() && !matches!(resolution, Some(Resolution::Cancelled(_)));
+        let has_scopes = workflow.has_scopes();
+        let is_pending = !has_scopes
+            && workflow.pending_cancellation().is_some()
+            && !matches!(resolution, Some(Resolution::Cancelled(_)));
+        if has_scopes && self.conclude_if_repeated(offer.as_ref(), &error) {
+            return Ok(self.conclude(context));
+        }
         if let Some(stage) = self.reject_cause(offer.as_ref(), &error, is_pending, context)? {
             return Ok(stage);
         }
@@ -40,7 +45,7 @@ impl TurnRun {
         if let Some(stage) = offer.as_ref().and_then(|offer| self.retry_call(offer, context)) {
             return Ok(stage);
         }
-        if let Some(stage) = self.reopen_for_cancellation(&failure) {
+        if !has_scopes && let Some(stage) = self.reopen_for_cancellation(&failure) {
             return Ok(stage);
         }
         // The record has no failure while the endpoint still retries the wake.
@@ -52,6 +57,9 @@ impl TurnRun {
             if let Some(stage) = self.begin_repair(context) {
                 return Ok(stage);
             }
+        }
+        if has_scopes {
+            return Ok(self.stop(offer.as_ref(), error));
         }
         if is_pending {
             return Ok(self.substitute_cancellation(offer, error, context));

@@ -49,6 +49,7 @@ impl TurnRun {
         }
         let is_quoted = |failure: &&RecordedFailure| {
             !failure.has_begun
+                && !failure.has_consequences
                 && self.earlier_failure.as_ref().is_some_and(|(error, _)| failure.error.is_quoted_by(error))
         };
         let failures = Vec::from_iter(self.history.failures.iter().filter(is_quoted).cloned());

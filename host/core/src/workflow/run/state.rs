@@ -110,6 +110,25 @@ pub(super) struct Bisection {
     pub(super) longest: Option<(usize, Box<History>)>,
 }
 
+/// Copies of a turn and its history, with the outcomes that an error has led to.
+#[derive(Clone)]
+pub(super) struct Unwinding {
+    pub(super) turn: Turn,
+    pub(super) history: History,
+    /// The outcome with which it began. `None` if the journal has that already.
+    pub(super) cause: Option<Offer>,
+    /// The calls whose outcomes the function has got although their callees have not ended.
+    pub(super) assumed: Vec<Due>,
+    /// The error has left the function's body.
+    pub(super) has_function_failed: bool,
+}
+
+#[derive(Clone)]
+pub(super) enum UnwindingStep {
+    ReadAnswer(Due, String),
+    Offer(Offer),
+}
+
 #[derive(Clone)]
 pub(super) enum Stage {
     /// The first replay.
@@ -133,6 +152,7 @@ pub(super) enum Stage {
     /// Finds out whether the function would respond to a failure as it has to a substituted cancellation.
     Compare(Offer, Vec<Command>),
     Rehearse(Box<Rehearsal>),
+    Unwind(Box<Unwinding>, UnwindingStep),
     Follow(Vec<Command>),
     RepeatCalls(Vec<(OperationId, Call)>),
     Bisect(Bisection),
@@ -248,6 +268,7 @@ impl TurnRun {
             Stage::Verify(commands) => self.verify(commands, context),
             Stage::Compare(offer, commands) => Next::Act(self.compare(offer, commands)),
             Stage::Rehearse(rehearsal) => self.rehearse(rehearsal, context),
+            Stage::Unwind(unwinding, step) => Next::Act(unwinding.action(step)),
             Stage::Follow(commands) => self.route_or_follow(commands, context)?,
             Stage::RepeatCalls(calls) => Next::Act(Action::RouteCalls(calls.clone())),
             Stage::Bisect(bisection) => self.bisect(bisection),
@@ -295,6 +316,12 @@ impl TurnRun {
             (Stage::Rehearse(rehearsal), Event::TrialEnded(trial)) => rehearsal.take_trial(trial),
             (Stage::Compare(offer, commands), Event::TrialEnded(trial)) => {
                 self.compared(offer, commands, &trial, context)
+            }
+            (Stage::Unwind(unwinding, UnwindingStep::ReadAnswer(due, _)), Event::AnswerRead(reply)) => {
+                unwinding.offer_answer(due, reply)
+            }
+            (Stage::Unwind(unwinding, UnwindingStep::Offer(offer)), Event::Responded(response)) => {
+                self.unwinding_responded(unwinding, offer, response, context)?
             }
             (Stage::Follow(commands), Event::CallsRouted(routes)) => self.follow(commands, routes, context)?,
             (Stage::RepeatCalls(calls), Event::CallsRouted(routes)) => self.repeat_calls(&calls, routes, context),

@@ -29,7 +29,10 @@ impl TurnRun {
         if is_ahead && (workflow.next_step_ahead().is_none() || !is_local) {
             return Next::Enter(Stage::Close);
         }
-        if !is_local && workflow.operations.len() > 1 && self.may_overlap(context) {
+        let has_others = workflow.operations.values().filter(|it| it.scope().is_none()).nth(1).is_some();
+        // With scopes, a try sees the variables as they were after the step's opening, which takes another instance.
+        let has_moved_on = workflow.has_scopes() && !self.history.has_just_opened(due.id);
+        if has_moved_on || (!is_local && has_others && self.may_overlap(context)) {
             return Next::Enter(self.await_steps(Some(due.id), context));
         }
         Next::Act(Action::TryStep(StepTicket { is_ahead, ..self.ticket(due) }))
@@ -59,7 +62,8 @@ impl TurnRun {
 
     fn may_overlap(&self, context: &dyn TurnContext) -> bool {
         let workflow = &self.turn.workflow;
-        let cancels_steps = workflow.is_interrupted && workflow.pending_cancellation().is_some();
+        let cancels_steps =
+            !workflow.has_scopes() && workflow.is_interrupted && workflow.pending_cancellation().is_some();
         context.may_overlap() && !cancels_steps && !self.is_suspended()
     }
 
@@ -80,12 +84,14 @@ impl TurnRun {
         let workflow = &self.turn.workflow;
         let tickets = workflow.running_tries().into_iter().map(|due| self.ticket(due)).collect();
         let outcome = workflow.next_outcome(Timestamp(i64::MAX)).map(|due| workflow.after_begun_steps(due));
-        if self.is_suspended() || outcome == Some(None) {
+        if self.is_suspended() || outcome == Some(None) || (first.is_some() && !context.may_overlap()) {
             return Stage::AwaitSteps(RunningSteps { tickets, until: None, awaits_messages: false });
         }
         let now = self.turn.now;
         let is_delayed = first.is_some() || workflow.awaits_input_since.is_some();
-        let time_of = |due: Due| if is_delayed && due.has_arrived(now) { now.after(HEAD_START) } else { due.at };
+        let waits =
+            |due: &Due| is_delayed && due.has_arrived(now) && !(workflow.has_scopes() && workflow.is_kept_result(due));
+        let time_of = |due: Due| if waits(&due) { now.after(HEAD_START) } else { due.at };
         let outcome_at = outcome.flatten().map(time_of);
         let until = outcome_at.into_iter().chain(workflow.next_retry(self.horizon)).min();
         Stage::AwaitSteps(RunningSteps { tickets, until, awaits_messages: workflow.awaits_messages() })
@@ -123,7 +129,7 @@ impl TurnRun {
             TryResult::Returned(value) => {
                 self.end_try(due.id, time.start, None);
                 self.has_run_ahead |= ticket.is_ahead;
-                self.step_returned(due, value)
+                self.step_returned(due, value, context)
             }
             TryResult::Failed(problem) => {
                 self.end_try(due.id, time.start, Some(&format!("{}: {}", problem.kind, problem.text)));
@@ -151,8 +157,17 @@ impl TurnRun {
         self.is_suspended() || self.turn.workflow.kept_results().next().is_some()
     }
 
-    fn step_returned(&mut self, due: Due, value: Option<Document>) -> Stage {
-        let must_keep = self.must_keep_outcome();
+    /// In edition 2027: the steps that were opened together with one that has run alone, because it was expected to take
+    /// no time. They count as begun with it.
+    fn steps_beside(&self, id: OperationId, context: &dyn TurnContext) -> Vec<OperationId> {
+        let mut steps = self.steps_to_begin(context);
+        steps.retain(|other| *other != id && self.history.has_just_opened(*other));
+        if self.turn.workflow.has_running_steps() { Vec::new() } else { steps }
+    }
+
+    fn step_returned(&mut self, due: Due, value: Option<Document>, context: &dyn TurnContext) -> Stage {
+        let has_scopes = self.turn.workflow.has_scopes();
+        let must_keep = self.must_keep_outcome() || (has_scopes && !self.steps_beside(due.id, context).is_empty());
         if !must_keep && !self.turn.workflow.has_running_steps() {
             let offer = Offer { due, resolution: Resolution::Returned(value) };
             self.record(offer.clone());
@@ -164,7 +179,7 @@ impl TurnRun {
         let kept = self.turn.workflow.kept_results().next().filter(|_| !must_keep);
         let Some(due) = kept else {
             self.turn.note(format!("{}: committed", self.turn.workflow.operations[&due.id].name));
-            return Stage::Close;
+            return if has_scopes && !self.is_suspended() { Stage::Agenda } else { Stage::Close };
         };
         Stage::Offer(Offer { due, resolution: Resolution::Returned(value) })
     }
@@ -179,7 +194,9 @@ impl TurnRun {
 
     fn step_failed(&mut self, due: Due, problem: Problem, context: &dyn TurnContext) -> Stage {
         // The steps beside it have not begun if it was expected to take no time.
-        for id in self.steps_to_begin(context).into_iter().filter(|id| *id != due.id) {
+        let has_scopes = self.turn.workflow.has_scopes();
+        let beside = if has_scopes { self.steps_beside(due.id, context) } else { self.steps_to_begin(context) };
+        for id in beside.into_iter().filter(|id| *id != due.id) {
             self.turn.set_running(id, true);
         }
         let must_keep = self.must_keep_outcome() || self.turn.workflow.has_kept_failure();
@@ -190,7 +207,7 @@ impl TurnRun {
         }
         self.turn.keep_failure(offer.due.id, problem);
         self.progress = Progress::Tried;
-        if must_keep { Stage::Close } else { Stage::OfferEarly(offer) }
+        if must_keep || has_scopes { Stage::Close } else { Stage::OfferEarly(offer) }
     }
 
     /// A join that waits for all of its parts begins no compensation, and neither does a pool that takes its next job.
@@ -218,7 +235,8 @@ impl TurnRun {
         let is_running = workflow.has_running_steps();
         let kept = Vec::from_iter(workflow.kept_results().map(|due| due.id));
         let result = offer.filter(|it| kept.contains(&it.due.id) && matches!(it.resolution, Resolution::Returned(_)));
-        if let Some(offer) = result.filter(|_| is_running || kept.len() > 1) {
+        // With scopes, the order of the outcomes never depends on the function's response.
+        if let Some(offer) = result.filter(|_| !workflow.has_scopes() && (is_running || kept.len() > 1)) {
             self.turn.call_mut(offer.due.id)?.is_refused = true;
             return Some(Stage::Close);
         }

@@ -68,6 +68,7 @@ pub(super) fn of_operation(endpoint: &EndpointConfig, workflow: &Workflow, opera
             wait.until = until.map(Into::into);
             format!("waits for {}", name.strip_prefix("receive ").unwrap_or(name))
         }
+        Wait::Scope(_) => "is in a scope".to_owned(),
         Wait::Call(_) if operation.is_committed_step() => format!("has committed {name}"),
         Wait::Call(call) => {
             wait.kind = WaitKind::Call;

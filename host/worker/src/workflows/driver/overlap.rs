@@ -90,7 +90,10 @@ impl Driver<'_> {
         }
         let workflow = Arc::new(run.turn().workflow().clone());
         let start = Arc::clone(&self.instance.as_ref().ok_or_else(not_loaded)?.input);
-        let is_only_step = matches!(tickets, [only] if run.history().operation(only.due.id).is_some());
+        let history = run.history();
+        let can_try =
+            |id| if workflow.has_scopes() { history.has_just_opened(id) } else { history.operation(id).is_some() };
+        let is_only_step = matches!(tickets, [only] if can_try(only.due.id));
         // A scenario has the same events whether or not a crash has emptied the cache.
         if is_only_step && self.idle.instances.is_empty() && !workflow.journal.is_behind && !self.is_scenario() {
             // The function is most likely to continue with this step's result, so one instance does for both.
@@ -126,7 +129,7 @@ impl Driver<'_> {
         if has_permit {
             self.summary.use_permit();
         }
-        let kept = self.idle.instances.pop();
+        let kept = self.idle.take_for_step(ticket.due.id, &workflow);
         input.detach_memo();
         let access = TurnAccess::attach(&mut input, Arc::clone(&self.tries.turn_requests));
         let input = Arc::new(input);
@@ -191,7 +194,10 @@ impl Driver<'_> {
         if self.instance.is_none() && is_current {
             instance.input = Arc::new(inputs::for_delivery(&instance.input, self.delivery));
             self.instance = Some(instance);
-        } else if has_returned && instance.position.is_some() && instance.function.can_continue() {
+        } else if (has_returned || instance.tried.is_none())
+            && instance.position.is_some()
+            && instance.function.can_continue()
+        {
             self.idle.instances.push(instance);
         } else {
             instance.function.close().await;

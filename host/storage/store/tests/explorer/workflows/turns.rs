@@ -172,7 +172,7 @@ impl Driver {
             let response = match &entry {
                 Entry::Started { .. } => cart.respond(None),
                 Entry::Finished { resolution, .. } => cart.respond(Some(resolution)),
-                Entry::Opened { .. } | Entry::Abandoned { .. } => continue,
+                Entry::Opened { .. } | Entry::Abandoned { .. } | Entry::Cancelled { .. } => continue,
             };
             if workflow.journal.is_behind && position == workflow.journal.entries {
                 replayed.unrecorded = Some(response);

@@ -1,0 +1,89 @@
+//! How cancellations take effect in a workflow of edition 2027, and how they end one that has failed.
+
+use super::{
+    actions::{Action, FunctionError, TurnContext},
+    state::{Next, Offer, Progress, Stage, TurnRun},
+};
+use crate::{
+    time::Timestamp,
+    workflow::{
+        agenda::{Due, Source},
+        protocol::Resolution,
+        turn::Turn,
+    },
+};
+
+impl Turn {
+    /// The outcome of an operation that is due because of its scope, or of a step that has failed.
+    pub(super) fn scoped_resolution(&self, due: &Due) -> Resolution {
+        let workflow = &self.workflow;
+        let failure = workflow.step(due.id).and_then(|step| step.failure.as_deref());
+        match (&due.source, failure) {
+            (Source::ScopeEnd, _) => workflow.scope_resolution(due.id),
+            (Source::StepFailure, Some((problem, _))) => Resolution::Failed(problem.clone()),
+            _ => {
+                let reason = workflow.cancellation_of(&workflow.operations[&due.id]);
+                Resolution::Cancelled(reason.unwrap_or("its scope was cancelled").to_owned())
+            }
+        }
+    }
+}
+
+impl TurnRun {
+    pub(super) fn cancel_scope(&mut self, due: &Due) -> Stage {
+        self.turn.cancel_scope(due.id, due.at);
+        self.history.note_last_entry(&self.turn.workflow.journal);
+        self.progress = self.progress.max(Progress::Repeatable);
+        Stage::Agenda
+    }
+
+    pub(super) fn cancel_callees(&mut self, context: &dyn TurnContext) -> Stage {
+        let calls = self.turn.workflow.all_due().into_iter().filter(|due| due.source == Source::Callee);
+        self.turn.cancel_callees(&Vec::from_iter(calls.map(|due| due.id)), context.seal());
+        self.progress = self.progress.max(Progress::Repeatable);
+        if self.turn.workflow.is_held() { Stage::Close } else { Stage::Agenda }
+    }
+
+    /// A failed workflow that is cancelled, and raises the same error again, has nothing left to run. That does not
+    /// hold if a shielded operation has failed again.
+    pub(super) fn conclude_if_repeated(&mut self, offer: Option<&Offer>, error: &FunctionError) -> bool {
+        let workflow = &mut self.turn.workflow;
+        let is_same = error.raised.is_some()
+            && workflow
+                .raised_error
+                .as_ref()
+                .zip(error.failure())
+                .is_some_and(|(earlier, failure)| earlier.kind == failure.kind && earlier.text == failure.text);
+        let has_new_failure = self.history.has_failed_since_cancellation
+            || offer.is_some_and(|offer| matches!(offer.resolution, Resolution::Failed(_)));
+        let is_over = workflow.is_interrupted && is_same && !has_new_failure && !workflow.has_running_steps();
+        let Some(cancellation) = workflow.cancellation.as_mut().filter(|_| is_over) else { return false };
+        cancellation.is_concluding = true;
+        true
+    }
+
+    /// The signal on which a dismissed function has failed counts as received.
+    pub(super) fn receive_and_conclude(&mut self, context: &dyn TurnContext) -> Next {
+        let workflow = &self.turn.workflow;
+        let signal = workflow.next_matching(Timestamp(i64::MAX), |due| matches!(due.source, Source::Signal(_)));
+        if let Some(due) = signal.filter(|_| workflow.suspect_signal.is_some() && !workflow.journal.is_behind)
+            && let Source::Signal(slot) = &due.source
+        {
+            let Some(signal) = self.cached(slot) else { return Next::Act(Action::ReadSignal(slot.clone())) };
+            if workflow.suspect_signal.as_ref() == Some(&signal.message.event_id) {
+                let resolution = Resolution::Received(signal.message.clone());
+                self.record(Offer { due, resolution });
+            }
+        }
+        Next::Enter(self.conclude(context))
+    }
+
+    /// Ends the workflow once its callees have ended.
+    pub(super) fn conclude(&mut self, context: &dyn TurnContext) -> Stage {
+        self.is_spent = true;
+        self.progress = self.progress.max(Progress::Repeatable);
+        self.turn.cancel_calls();
+        self.turn.dismiss_obstacles(context.seal());
+        if self.turn.workflow.has_cancelled_callee() { Stage::Close } else { self.end_interrupted(context) }
+    }
+}

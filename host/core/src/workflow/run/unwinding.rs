@@ -1,0 +1,176 @@
+//! Follows an error through the scopes of an edition 2027 function, before anything of that is recorded.
+//!
+//! If the error leaves the function and nothing has been opened on its way, the workflow fails as it was before the
+//! error, so a repair can continue it with all of its branches. Otherwise the outcomes count. Those of calls that have
+//! not ended were only assumed, so the callees are ended first, and a later turn delivers their true outcomes.
+
+use super::{
+    actions::{Action, FunctionError, TurnContext},
+    state::{Offer, Progress, Stage, TurnRun, Unwinding, UnwindingStep},
+};
+use crate::{
+    outcome::Failure,
+    time::Timestamp,
+    workflow::{
+        agenda::{Due, Source},
+        calls::CallRoutes,
+        protocol::{Command, Document, Resolution, WORKFLOW_SCOPE},
+    },
+};
+
+impl TurnRun {
+    /// Whether this response may be the beginning of an error's way out of the function.
+    pub(super) fn may_unwind(&self, offer: Option<&Offer>, commands: &[Command]) -> bool {
+        let is_error =
+            offer.is_some_and(|it| matches!(it.resolution, Resolution::Failed(_) | Resolution::Cancelled(_)));
+        let cancels =
+            |command: &Command| matches!(command, Command::Close { has_failed: true, .. } | Command::Cancel(_));
+        offer.is_some_and(|offer| self.turn.is_repairable(offer.due.id))
+            || (!continues(commands) && (is_error || commands.iter().any(cancels)))
+    }
+
+    pub(super) fn begin_unwinding(
+        &mut self,
+        cause: Option<Offer>,
+        commands: Vec<Command>,
+        context: &dyn TurnContext,
+    ) -> Stage {
+        let unwinding = Unwinding {
+            turn: self.turn.clone(),
+            history: self.history.clone(),
+            cause: cause.clone(),
+            assumed: Vec::new(),
+            has_function_failed: false,
+        };
+        self.unwind(Box::new(unwinding), cause, commands, context)
+    }
+
+    pub(super) fn unwinding_responded(
+        &mut self,
+        unwinding: Box<Unwinding>,
+        offer: Offer,
+        response: Result<Vec<Command>, FunctionError>,
+        context: &dyn TurnContext,
+    ) -> Result<Stage, Failure> {
+        let checked = response.and_then(|commands| {
+            unwinding.turn.check(&commands, Some(offer.due.id))?;
+            Ok(commands)
+        });
+        match checked {
+            Ok(commands) => Ok(self.unwind(unwinding, Some(offer), commands, context)),
+            Err(error) => self.function_failed(unwinding.cause, error, context),
+        }
+    }
+
+    /// `commands` respond to `offer`.
+    fn unwind(
+        &mut self,
+        mut unwinding: Box<Unwinding>,
+        offer: Option<Offer>,
+        commands: Vec<Command>,
+        context: &dyn TurnContext,
+    ) -> Stage {
+        let is_assumed = |due: &&Due| due.source == Source::Callee || unwinding.turn.is_repairable(due.id);
+        let assumed = offer.as_ref().map(|offer| &offer.due).filter(is_assumed).cloned();
+        unwinding.assumed.extend(assumed);
+        if continues(&commands) {
+            if !unwinding.assumed.is_empty() {
+                return self.end_callees(&unwinding, context);
+            }
+            self.keep_unwinding(*unwinding);
+            return self.accept(offer, commands, context);
+        }
+        unwinding.follow(offer, commands, context);
+        if unwinding.has_function_failed && unwinding.turn.workflow.has_running_steps() {
+            self.turn.workflow.is_unwinding = true;
+            return self.drain();
+        }
+        match unwinding.next_step(self.horizon) {
+            Some(step) => Stage::Unwind(unwinding, step),
+            None if !unwinding.assumed.is_empty() => self.end_callees(&unwinding, context),
+            None => {
+                self.keep_unwinding(*unwinding);
+                Stage::Agenda
+            }
+        }
+    }
+
+    fn keep_unwinding(&mut self, unwinding: Unwinding) {
+        let has_tried = unwinding.cause.is_some_and(|cause| cause.due.is_step());
+        self.progress = self.progress.max(if has_tried { Progress::Tried } else { Progress::Repeatable });
+        self.count_work(0);
+        self.turn = unwinding.turn;
+        self.history = unwinding.history;
+    }
+
+    /// A repair can still precede a dismissal, so the calls after a repairable failure are left alone until then.
+    fn end_callees(&mut self, unwinding: &Unwinding, context: &dyn TurnContext) -> Stage {
+        self.is_spent = true;
+        self.progress = self.progress.max(Progress::Repeatable);
+        if let Some(Offer { due, resolution: Resolution::Failed(problem) }) = &unwinding.cause
+            && due.is_try()
+        {
+            self.turn.keep_failure(due.id, problem.clone());
+            self.progress = Progress::Tried;
+        }
+        let cancelled = unwinding.assumed.iter().take_while(|due| due.source == Source::Callee);
+        let cancelled = Vec::from_iter(cancelled.map(|due| due.id));
+        match unwinding.assumed.first() {
+            Some(failed) if cancelled.is_empty() => self.turn.dismiss(failed.id, context.seal()),
+            _ => self.turn.cancel_callees(&cancelled, context.seal()),
+        }
+        Stage::Close
+    }
+}
+
+impl Unwinding {
+    fn follow(&mut self, offer: Option<Offer>, commands: Vec<Command>, context: &dyn TurnContext) {
+        if let Some(offer) = offer {
+            self.turn.record(&offer.due, offer.resolution);
+            self.history.note_last_entry(&self.turn.workflow.journal);
+        }
+        self.has_function_failed |= commands.contains(&Command::Close { id: WORKFLOW_SCOPE, has_failed: true });
+        self.history.note_commands(&commands);
+        let routes = CallRoutes { seal: context.seal(), destinations: Default::default() };
+        self.turn.apply(commands, &routes, &self.history);
+    }
+
+    /// `None` if the function now waits for something that its error has not decided.
+    fn next_step(&self, horizon: Timestamp) -> Option<UnwindingStep> {
+        let workflow = &self.turn.workflow;
+        let due = workflow.next_due(horizon)?;
+        let is_cancelled = || workflow.cancellation_of(&workflow.operations[&due.id]).is_some();
+        let resolution = match due.source {
+            Source::Callee if workflow.has_running_steps() => return None,
+            Source::Callee | Source::Cancellation | Source::StepFailure | Source::ScopeEnd => {
+                self.turn.scoped_resolution(&due)
+            }
+            Source::Answer if is_cancelled() || (workflow.is_error(&due) && workflow.next_unsearched().is_none()) => {
+                match self.turn.call_resolution(due.id) {
+                    Ok(resolution) => resolution,
+                    Err(key) => return Some(UnwindingStep::ReadAnswer(due, key)),
+                }
+            }
+            _ => return None,
+        };
+        Some(UnwindingStep::Offer(Offer { due, resolution }))
+    }
+
+    pub(super) fn action(&self, step: &UnwindingStep) -> Action {
+        match step {
+            UnwindingStep::ReadAnswer(_, key) => Action::ReadAnswer { key: key.clone() },
+            UnwindingStep::Offer(Offer { due, resolution }) => {
+                Action::Resume { id: due.id, at: self.turn.time_of(due), resolution: resolution.clone() }
+            }
+        }
+    }
+
+    pub(super) fn offer_answer(self: Box<Self>, due: Due, reply: Option<Document>) -> Stage {
+        Stage::Unwind(self, UnwindingStep::Offer(Offer { due, resolution: Resolution::Returned(reply) }))
+    }
+}
+
+/// Whether the function does anything but let its error pass.
+fn continues(commands: &[Command]) -> bool {
+    commands.iter().any(|command| matches!(command, Command::Open(..) | Command::End(_)))
+}

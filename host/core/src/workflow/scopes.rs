@@ -1,0 +1,219 @@
+//! The scopes of edition 2027, and the cancellations that they pass to their operations.
+//!
+//! The record has only causes: the workflow's cancellation, a timeout, the end of a body, a request of the function.
+//! Whether an operation is cancelled follows from the scopes around it, so a cancellation stays in force.
+
+use std::collections::BTreeMap;
+
+use super::{
+    history::History,
+    journal::Entry,
+    protocol::{Command, Membership, Operation, OperationId, Resolution, WORKFLOW_SCOPE, kind},
+    record::{OpenOperation, ScopeWait, Wait, Workflow},
+    turn::Turn,
+};
+use crate::{outcome::Failure, seal::Seal, time::Timestamp};
+
+const TIMED_OUT: &str = "its scope has timed out";
+const ENDED: &str = "its scope has ended";
+const REQUESTED: &str = "the function has cancelled it";
+
+impl OpenOperation {
+    pub fn scope(&self) -> Option<&ScopeWait> {
+        match &self.wait {
+            Wait::Scope(scope) => Some(scope),
+            _ => None,
+        }
+    }
+
+    /// Whether it is a step or a call that can still be kept from having an effect.
+    fn is_preventable(&self) -> bool {
+        match &self.wait {
+            Wait::Step(step) => !step.is_running && step.failure.is_none(),
+            Wait::Call(call) => call.sent.is_none() && call.answered_at.is_none(),
+            Wait::Sleep { .. } | Wait::Receive { .. } | Wait::Scope(_) => false,
+        }
+    }
+}
+
+impl Workflow {
+    /// Whether it follows the rules of edition 2027.
+    pub fn has_scopes(&self) -> bool {
+        self.version.as_ref().is_some_and(|version| version.edition.is_some())
+    }
+
+    /// The scopes whose cancellation reaches an operation, from the innermost. An id is lower than those of its members.
+    fn scopes_around(&self, operation: &OpenOperation) -> impl Iterator<Item = OperationId> {
+        let outer = |membership: Membership| (!membership.is_shielded).then_some(membership.scope);
+        std::iter::successors(outer(operation.membership), move |id| {
+            self.operations.get(id).filter(|_| *id != WORKFLOW_SCOPE).and_then(|scope| outer(scope.membership))
+        })
+    }
+
+    pub(super) fn is_shielded(&self, operation: &OpenOperation) -> bool {
+        self.scopes_around(operation).last() != Some(WORKFLOW_SCOPE)
+    }
+
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.cancellation.as_ref().is_some_and(|cancellation| cancellation.is_raised)
+    }
+
+    /// Why the operation is cancelled. The outermost cause counts.
+    pub(super) fn cancellation_of(&self, operation: &OpenOperation) -> Option<&str> {
+        let outer = self.scopes_around(operation).filter_map(|id| self.cancellation_of_scope(id)).last();
+        // A step that the function has dropped has no code for another try.
+        let is_gone = operation.is_abandoned() && matches!(operation.wait, Wait::Step(_));
+        let is_requested = operation.is_cancel_requested || operation.is_abandoned();
+        outer.or((is_gone || (is_requested && !operation.membership.is_shielded)).then_some(REQUESTED))
+    }
+
+    fn cancellation_of_scope(&self, id: OperationId) -> Option<&str> {
+        if let Some(cancellation) = self.cancellation.as_ref().filter(|it| id == WORKFLOW_SCOPE && it.is_raised) {
+            return Some(&cancellation.reason);
+        }
+        let Some(operation) = self.operations.get(&id) else { return (id != WORKFLOW_SCOPE).then_some(ENDED) };
+        match operation.scope() {
+            Some(scope) if scope.has_timed_out => Some(TIMED_OUT),
+            Some(scope) if !scope.is_closed => {
+                (operation.is_cancel_requested && !operation.membership.is_shielded).then_some(REQUESTED)
+            }
+            _ => Some(ENDED),
+        }
+    }
+
+    /// Whether a cause that is on the agenda will cancel the operation, which therefore must not begin or end before.
+    pub(super) fn is_overtaken(&self, operation: &OpenOperation) -> bool {
+        let is_preventable = operation.is_preventable();
+        let since = if is_preventable { self.clock } else { operation.opened_at };
+        self.scopes_around(operation).any(|id| match id {
+            WORKFLOW_SCOPE => self.pending_cancellation().is_some_and(|it| is_preventable || it.at < since),
+            id => self.scope(id).and_then(|scope| scope.until).is_some_and(|until| until <= since),
+        })
+    }
+
+    pub(super) fn scope(&self, id: OperationId) -> Option<&ScopeWait> {
+        self.operations.get(&id)?.scope()
+    }
+
+    /// The outcome of a closed scope in which nothing is open.
+    pub(super) fn scope_resolution(&self, id: OperationId) -> Resolution {
+        let has_timed_out = self.scope(id).is_some_and(|scope| scope.has_timed_out);
+        if has_timed_out && self.cancellation_of(&self.operations[&id]).is_none() {
+            Resolution::Elapsed
+        } else {
+            Resolution::Returned(None)
+        }
+    }
+
+    /// Whether the function has no part in its end any more, which only waits for its callees.
+    pub(super) fn is_concluding(&self) -> bool {
+        self.cancellation.as_ref().is_some_and(|cancellation| cancellation.is_concluding)
+    }
+
+    pub(super) fn has_cancelled_callee(&self) -> bool {
+        self.calls().any(|(id, call)| call.answered_at.is_none() && self.operations[&id].is_cancelled)
+    }
+}
+
+/// What [`Turn::check_scopes`] knows of an open operation.
+#[derive(Clone, Copy)]
+struct Member {
+    scope: OperationId,
+    /// `None` unless it is a scope.
+    is_closed: Option<bool>,
+}
+
+impl Turn {
+    /// Whether the commands leave a tree of scopes in which something can still happen.
+    pub(super) fn check_scopes(&self, commands: &[Command], ending: Option<OperationId>) -> Result<(), Failure> {
+        let invalid = |text: String| Err(Failure::new(kind::INVALID, text));
+        let mut members = BTreeMap::new();
+        for (id, operation) in self.workflow.operations.iter().filter(|(id, _)| Some(**id) != ending) {
+            let is_closed = operation.scope().map(|scope| scope.is_closed);
+            members.insert(*id, Member { scope: operation.membership.scope, is_closed });
+        }
+        for command in commands {
+            match command {
+                Command::Open(id, operation) => {
+                    let is_closed = matches!(operation, Operation::Scope { .. }).then_some(false);
+                    if members.insert(*id, Member { scope: WORKFLOW_SCOPE, is_closed }).is_some() {
+                        return invalid(format!("operation {id} is already open"));
+                    }
+                }
+                Command::Join(id, membership) => match members.get_mut(id) {
+                    Some(member) if membership.scope < *id => member.scope = membership.scope,
+                    _ => return invalid(format!("operation {id} must have a higher id than its scope")),
+                },
+                Command::Close { id: WORKFLOW_SCOPE, .. } => {
+                    members.insert(WORKFLOW_SCOPE, Member { scope: WORKFLOW_SCOPE, is_closed: Some(true) });
+                }
+                Command::Close { id, .. } => match members.get_mut(id).and_then(|it| it.is_closed.as_mut()) {
+                    Some(is_closed) => *is_closed = true,
+                    None => return invalid(format!("operation {id} is not an open scope")),
+                },
+                Command::Abandon(id) if members.get(id).is_some_and(|it| it.is_closed.is_some()) => {
+                    return invalid(format!("scope {id} cannot be dropped; close it"));
+                }
+                Command::Abandon(id) if !self.workflow.operations.get(id).is_some_and(is_in_flight) => {
+                    members.remove(id);
+                }
+                Command::End(_) => return Ok(()),
+                _ => {}
+            }
+        }
+        let is_empty = |scope: OperationId| {
+            members.iter().all(|(id, member)| *id == scope || (member.scope != scope && scope != WORKFLOW_SCOPE))
+        };
+        if members.iter().any(|(id, member)| member.is_closed.is_none_or(|is_closed| is_closed && is_empty(*id))) {
+            return Ok(());
+        }
+        invalid("the function waits for something that is not a step, a sleep, a receive or a call".to_owned())
+    }
+
+    /// Takes from the function's commands what the journal does not record, so that a new version can change it.
+    pub(super) fn adopt_scopes(&mut self, history: &History) {
+        let workflow = &mut self.workflow;
+        if history.operation(WORKFLOW_SCOPE).is_none() {
+            workflow.operations.remove(&WORKFLOW_SCOPE);
+        } else if !workflow.operations.contains_key(&WORKFLOW_SCOPE) {
+            let scope = Wait::Scope(ScopeWait::default());
+            workflow.operations.insert(WORKFLOW_SCOPE, OpenOperation::new("scope".to_owned(), workflow.clock, scope));
+        }
+        for (id, operation) in &mut workflow.operations {
+            let Some(standing) = history.standing(*id) else { continue };
+            operation.membership = standing.membership;
+            operation.is_cancel_requested = standing.is_cancel_requested;
+            if let Wait::Scope(scope) = &mut operation.wait {
+                scope.is_closed = standing.is_closed;
+            }
+        }
+    }
+
+    /// Lets the workflow's cancellation, or the timeout of another scope, take effect.
+    pub(super) fn cancel_scope(&mut self, id: OperationId, at: Timestamp) {
+        let workflow = &mut self.workflow;
+        let mut reason = "the scope has timed out".to_owned();
+        if let Some(cancellation) = workflow.cancellation.as_mut().filter(|_| id == WORKFLOW_SCOPE) {
+            cancellation.is_raised = true;
+            reason.clone_from(&cancellation.reason);
+        } else if let Some(OpenOperation { wait: Wait::Scope(scope), .. }) = workflow.operations.get_mut(&id) {
+            scope.has_timed_out = true;
+            self.note("a scope has timed out".to_owned());
+        }
+        let workflow = &mut self.workflow;
+        workflow.awaits_input_since = None;
+        workflow.clock = workflow.clock.max(at);
+        workflow.journal.push(Entry::Cancelled { scope: id, at: workflow.clock, reason });
+    }
+
+    /// Passes the cancellations of their scopes on to these calls' callees.
+    pub(super) fn cancel_callees(&mut self, calls: &[OperationId], seal: &Seal) {
+        self.send_cancellations(|id, _| calls.contains(&id));
+        self.dismiss_obstacles(seal);
+    }
+}
+
+/// Whether it stays open after the function has dropped it.
+fn is_in_flight(operation: &OpenOperation) -> bool {
+    matches!(operation.wait, Wait::Step(_) | Wait::Call(_)) && !operation.is_preventable()
+}
