@@ -121,7 +121,7 @@ class WitWorld(wit_world.WitWorld):
         try:
             if _workflows and (definition := _find_workflow(message.event_type)):
                 with _Traffic(is_workflow=True), _session.Scope(message.session_id):
-                    return definition.run(message, envelope.payload())
+                    return definition.run(message)
             function = _functions.get(message.event_type) or _functions.get("*")
             if function is None:
                 raise failed("no-handler", f"this handler does not claim {message.event_type}")

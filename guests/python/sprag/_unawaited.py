@@ -190,6 +190,8 @@ def _start_gathering(future: asyncio.Future[Any], children: object, *, loop: obj
     _initialize_gathering(future, children, loop=loop)
     if isinstance(loop, _HandlerLoop):
         loop.results[future] = None
+    elif note_gathering := getattr(loop, "note_gathering", None):
+        note_gathering(future)
 
 
 _GatheringFuture.__init__ = _start_gathering

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NoReturn
 
 from wit_world.imports import types
 from wit_world.imports import workflow as host
@@ -14,14 +14,18 @@ _MAX_DATA_BYTES = 16 << 10
 
 
 class Cancelled(Exception):
-    """The workflow was cancelled while it waited for this operation. Catch it to run compensating steps.
+    """The operation was cancelled with its workflow, scope or task. Catch it to run compensating steps.
 
-    It is unrelated to `asyncio.CancelledError`."""
+    If `cancel()` of a task or of the operation caused it, it is also an `asyncio.CancelledError`."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
         self.reason = reason
         """The reason that the cancellation gave."""
+
+
+class TimedOut(TimeoutError):
+    """The timeout of `w.scope` has cancelled its block. It is not a `Cancelled`."""
 
 
 class WorkflowMessage(Message):
@@ -49,9 +53,14 @@ class WorkflowMessage(Message):
             raise
 
 
-def is_from_start_message(error: BaseException) -> bool:
+def raise_from_function(error: BaseException, has_received: bool) -> NoReturn:
+    """Passes the error of a workflow's function to the host."""
+    describe(error)
     message = _find_message(error)
-    return message is not None and message._receive_id is None
+    # The host would reject a valid signal for a dead letter that names none.
+    if has_received and isinstance(error, Failure) and message and message._receive_id is None:
+        raise failed(error.kind or "bad-body", str(error)) from error
+    raise error
 
 
 def describe(error: BaseException) -> None:

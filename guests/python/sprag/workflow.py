@@ -15,36 +15,33 @@
 
 The host continues a workflow by running its function again from the start, with the recorded results. Outside a step,
 the clock and `random` therefore give the same values in every replay, and state, SQL, HTTP and publishing fail. A step
-must pass its data on by returning it: a change that it makes to a variable is missing in a replay.
+passes data on only by returning it: its other changes to memory are undone.
 
-Operations are futures, and work with `asyncio.gather`, `TaskGroup`, `wait` and `as_completed`. Steps that are open
-together run in parallel, also if their code blocks. The timers of `asyncio` work only inside a step. A receive that
-loses a race takes no signal until it is awaited again, also inside a task. A losing step is still tried until you
-cancel it or the function returns. `asyncio.wait` raises no errors, so read the winner's result:
+An operation is a future that is open from its creation, and progresses whether or not anything awaits it. Use
+`asyncio.gather` or `TaskGroup` to join several, `w.scope` for a deadline, and `w.wait` for the first result.
+`asyncio.wait` with `FIRST_COMPLETED` and the timers of `asyncio` work only inside a step.
 
-    done, _ = await asyncio.wait([approval, deadline], return_when=asyncio.FIRST_COMPLETED)
-    signal = done.pop().result()
-
-A task that the function has never awaited runs in the background, and gets the signals that no awaited receive takes.
+A cancellation stays in force: open and later operations raise `Cancelled`, unless they have `cancellable=False`.
+Edition 2026 has other rules for cancellations and races, and lacks `w.scope` and `w.wait`.
 
 Results, statuses and inputs are JSON by the rules of `sprag`, and None is no value.
 """
 
-import sys
+import inspect
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, TypeVar
 
-from wit_world.imports import types
+from wit_world.imports import context, envelope, types
 from wit_world.imports import workflow as _host
 
 from . import _arguments as _check
-from . import _functions, _workflows, failed
-from ._workflow_closures import describe_closure
-from ._workflow_errors import Cancelled, WorkflowMessage
-from ._workflow_inputs import StepCode
-from ._workflow_loop import Execution, Operation, Restart, from_document, to_document
+from . import _editions, _functions, _workflow_execution, _workflows, failed
+from ._workflow_errors import Cancelled, TimedOut, WorkflowMessage
+from ._workflow_execution import Scope
+from ._workflow_loop import Operation, Restart, from_document, to_document
 
 __all__ = [
     "CANCEL_WORKFLOW",
@@ -54,6 +51,7 @@ __all__ = [
     "Progress",
     "Restart",
     "StepProgress",
+    "TimedOut",
     "Workflow",
     "workflow",
     "workflow_progress",
@@ -63,6 +61,8 @@ CANCEL_WORKFLOW = "sprag.CancelWorkflow"
 """The type of the message that cancels a session's workflows. Its optional JSON body has `workflow` and `reason`."""
 
 _MAX_STATUS_BYTES = 64 << 10
+
+_editions.preload_2026("execution")
 
 _Function = TypeVar("_Function", bound=Callable[..., Awaitable[Any]])
 
@@ -91,10 +91,10 @@ class Workflow:
     """The first argument of a workflow's function. A step can use only its `report_progress`.
 
     An operation that fails raises `sprag.Failure`, with its `kind`, text and `details`. One that a cancellation ends
-    raises `Cancelled`."""
+    raises `Cancelled`. `cancellable=False` shields it from the cancellation of its workflow, scope or task."""
 
-    def __init__(self, execution: Execution, receives: list[str]) -> None:
-        self._execution = execution
+    def __init__(self, scope: Scope, receives: list[str]) -> None:
+        self._scope = scope
         self._receives = receives
 
     def step(
@@ -113,27 +113,24 @@ class Workflow:
         same for every try of this step, and different for every other step. Names can repeat.
 
         `args` are copied now, and a replay that gives others is `nondeterministic`. They can be the values that `sprag`
-        writes as JSON, bytes, timedeltas, messages, pydantic models, and top-level classes and functions. If `code` is
-        a closure whose variable is assigned again before a try, the step fails as `rebound-variable` without running.
+        writes as JSON, bytes, timedeltas, messages, pydantic models, and top-level classes and functions. `code` sees
+        other variables as they are when the function next waits, so values that change belong in `args`.
 
         `failed(...)`, `dead_letter(...)` and a library's error for a permanent 4xx response end the step. Other errors
         are retried with backoff, as is a try that takes longer than `timeout`. The step fails as `gave-up` after
-        `max_attempts` failed tries, or when a try fails `give_up_after` after the first. A cancellation ends the wait
-        between two tries if the step is `cancellable`."""
-        self._execution.check_outside_step()
+        `max_attempts` failed tries, or when a try fails `give_up_after` after the first. After a cancellation, a
+        running try finishes and gives its result, and no further try begins."""
+        self._scope.check_outside_step()
         name = _check.to_text("name", name)
         if not callable(code):
             raise _check.wrong_type("code", "a function that takes the step's key", code)
-        if not isinstance(cancellable, bool):
-            raise _check.wrong_type("cancellable", "a bool", cancellable)
-        step = _host.Step(name, _to_optional_millis("give_up_after", give_up_after), cancellable)
-        closure = describe_closure(code, args, sys._getframe(1))
-        return self._execution.open_step(step, StepCode(name, code, args), _to_limits(timeout, max_attempts), closure)
+        step = _host.Step(name, _to_optional_millis("give_up_after", give_up_after), _to_cancellable(cancellable))
+        return self._scope.open_step(step, code, args, _to_limits(timeout, max_attempts))
 
-    def sleep(self, delay: timedelta) -> Operation:
+    def sleep(self, delay: timedelta, *, cancellable: bool = True) -> Operation:
         """Waits for this long. The session's other messages run meanwhile."""
-        self._execution.check_outside_step()
-        return self._execution.open(_host.Operation_Sleep(_check.to_millis("delay", delay)))
+        self._scope.check_outside_step()
+        return self._scope.open_sleep(_check.to_millis("delay", delay), _to_cancellable(cancellable))
 
     def receive(
         self,
@@ -141,12 +138,13 @@ class Workflow:
         *,
         timeout: timedelta | None = None,
         key: Mapping[str, Any] | None = None,
+        cancellable: bool = True,
     ) -> Operation:
         """Waits for a signal of one of these types. The result is its `Message`, or None after `timeout`.
 
         The types must be among the workflow's `receives`. A signal that arrives early is kept. With a `key`, such as
         `{"approver": "legal"}`, it takes only a signal whose JSON payload has these members; the others stay kept."""
-        self._execution.check_outside_step()
+        self._scope.check_outside_step()
         names = _to_types("event_types", event_types)
         if not names:
             raise ValueError("event_types must not be empty")
@@ -157,7 +155,7 @@ class Workflow:
         if key is not None and not isinstance(key, Mapping):
             raise _check.wrong_type("key", "a dict of the members that the signal must have", key)
         members = None if key is None else _check.to_compact_json("key", dict(key)).decode()
-        return self._execution.open_receive(receive, members)
+        return self._scope.open_receive(receive, members, _to_cancellable(cancellable))
 
     def call(
         self, entity: str, event_type: str, *, json: Any = None, session_id: str | None = None, cancellable: bool = True
@@ -166,32 +164,62 @@ class Workflow:
 
         `entity` is a queue, a topic that passes the message to one subscription, or `topic/subscription`. The result is
         the reply's JSON, its bytes if it has another content type, or None if there is no reply or body. Invalid JSON
-        fails as `bad-reply`. A cancellation of the workflow cancels the call, if it is `cancellable`."""
-        self._execution.check_outside_step()
-        if not isinstance(cancellable, bool):
-            raise _check.wrong_type("cancellable", "a bool", cancellable)
+        fails as `bad-reply`. A cancellation is passed on to a called workflow, and the call ends when that has."""
+        self._scope.check_outside_step()
         call = _host.Call(
             _check.to_text("entity", entity),
             _check.to_text("event_type", event_type),
             _check.to_optional_text("session_id", session_id),
             to_document("json", json),
-            cancellable,
+            _to_cancellable(cancellable),
         )
-        return self._execution.open_call(call)
+        return self._scope.open_call(call)
+
+    def scope(
+        self, *, timeout: timedelta | None = None, cancellable: bool = True
+    ) -> AbstractAsyncContextManager["Workflow"]:
+        """Groups the operations that are opened through its own `w`: `async with w.scope(timeout=...) as w:`.
+
+        They are cancelled at the timeout and when the block ends, and the statement ends once none of them is open. It
+        raises `TimedOut` if the block has ended with the `Cancelled` of that timeout. `cancellable=False` shields the
+        block from outer cancellation, including that of its task.
+
+        After the block, its `w` stands for the enclosing scope again. Pass `w` as an argument to a task that runs
+        beside the block, because a closure would see the assignment."""
+        self._scope.check_outside_step()
+        millis = _to_optional_millis("timeout", timeout)
+        return _Block(self._scope.create_scope(millis, _to_cancellable(cancellable)), self._receives)
+
+    def wait(
+        self, awaitables: Iterable[Awaitable[Any]], *, timeout: timedelta | None = None, cancellable: bool = True
+    ) -> Operation:
+        """Gives the result or the error of the first awaitable that ends, or None after `timeout`. It cancels nothing.
+
+        If several have ended already, the first in the list counts. A coroutine is started as a task."""
+        self._scope.check_outside_step()
+        if inspect.isawaitable(awaitables) or not isinstance(awaitables, Iterable):
+            raise _check.wrong_type("awaitables", "a list of operations, tasks or coroutines", awaitables)
+        items = list(awaitables)
+        for item in items:
+            if not inspect.isawaitable(item):
+                raise _check.wrong_type("an item of awaitables", "an operation, a task or a coroutine", item)
+        if not items and timeout is None:
+            raise ValueError("awaitables must not be empty without a timeout")
+        return self._scope.open_wait(items, _to_optional_millis("timeout", timeout), _to_cancellable(cancellable))
 
     def set_status(self, status: Any) -> None:
         """Sets the status that `workflow_progress` returns. It has at most 64 KiB as JSON."""
-        self._execution.check_outside_step()
+        self._scope.check_outside_step()
         document = to_document("status", status)
         if document and len(document.body) > _MAX_STATUS_BYTES:
             raise ValueError(f"status has {len(document.body)} bytes as JSON; the limit is {_MAX_STATUS_BYTES}")
-        self._execution.set_status(document)
+        self._scope.set_status(document)
 
     def report_progress(self, value: Any) -> None:
         """Shows a value among the `uncommitted` of `workflow_progress`, until the next call or the end of this try.
 
         Only a step can call this. The value has at most 64 KiB as JSON. Readers can miss one, so report totals."""
-        if not self._execution.is_in_step:
+        if not self._scope.is_in_step:
             raise failed("needs-step", "a workflow cannot report progress outside a step; use w.set_status")
         body = _check.to_compact_json("progress", value)
         if len(body) > _MAX_STATUS_BYTES:
@@ -201,8 +229,21 @@ class Workflow:
 
     def restart(self, json: Any = None) -> Restart:
         """Return this to start the function again, with an empty journal and with `json` as its message's body."""
-        self._execution.check_outside_step()
+        self._scope.check_outside_step()
         return Restart(to_document("json", json))
+
+
+class _Block:
+    def __init__(self, scope: Scope, receives: list[str]) -> None:
+        self._scope = scope
+        self._receives = receives
+
+    async def __aenter__(self) -> Workflow:
+        self._scope.enter()
+        return Workflow(self._scope, self._receives)
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        await self._scope.leave(error)
 
 
 @dataclass
@@ -271,10 +312,13 @@ class _Definition:
     def declare(self) -> None:
         _host.declare(self.event_type, self.receives)
 
-    def run(self, raw: types.Message, payload: bytes | None) -> types.Success:
-        message = WorkflowMessage(raw, payload)
-        execution = Execution()
-        return execution.run(lambda: self.function(Workflow(execution, self.receives), message))
+    def run(self, raw: types.Message) -> types.Success:
+        def start(scope: Scope) -> Awaitable[Any]:
+            return self.function(Workflow(scope, self.receives), WorkflowMessage(raw, envelope.payload()))
+
+        if context.edition() < 2027:
+            return _editions.load_2026("execution").handle(start)
+        return _workflow_execution.handle(start, raw.session_id)
 
 
 def _to_types(name: str, value: object) -> list[str]:
@@ -283,6 +327,12 @@ def _to_types(name: str, value: object) -> list[str]:
     names = [_check.to_text(f"a type in {name}", item) for item in value]
     # The journal records the order, and equal sets can have different orders.
     return sorted(names) if isinstance(value, set | frozenset) else list(dict.fromkeys(names))
+
+
+def _to_cancellable(value: object) -> bool:
+    if not isinstance(value, bool):
+        raise _check.wrong_type("cancellable", "a bool", value)
+    return value
 
 
 def _to_limits(timeout: object, max_attempts: object) -> _host.StepLimits | None:

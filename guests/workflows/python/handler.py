@@ -1,18 +1,22 @@
 """The workflow suite's handler in Python. `../README.md` specifies it."""
 
 import asyncio
+import contextvars
+import copy
 import json
 import random
 import time
+from collections.abc import Callable, Coroutine
 from datetime import timedelta
 from functools import partial
 from typing import Any
 
 import sprag
 from sprag import Failure, Message, WitWorld, context, http, on, state  # noqa: F401 (WitWorld is the export)
-from sprag.workflow import Cancelled, Restart, Workflow, workflow, workflow_progress
+from sprag.workflow import Cancelled, Restart, TimedOut, Workflow, workflow, workflow_progress
 
 Node = dict[str, Any]
+Job = Callable[[], Coroutine[Any, Any, Any]]
 
 
 @workflow("Script", receives=["Go", "Stop", "Item"])
@@ -66,6 +70,9 @@ class Interpreter:
         self.w = w
         self.began = now_millis()
         self.opened: dict[str, tuple[Node, asyncio.Future[Any]]] = {}
+        self.locks: dict[str, Lock] = {}
+        self.undo: list[Node] = []
+        self.outer = self
 
     async def evaluate(self, node: Node) -> Any:
         w = self.w
@@ -73,7 +80,7 @@ class Interpreter:
             case {"step": name}:
                 return await w.step(
                     name,
-                    partial(run_actions, w, node),
+                    partial(self.run_step, node),
                     *node.get("args", []),
                     timeout=to_delay(node.get("timeout")),
                     max_attempts=node.get("maxAttempts"),
@@ -82,6 +89,36 @@ class Interpreter:
                 )
             case {"sleep": _} | {"receive": _} | {"call": _}:
                 return to_value(node, await self.open(node))
+            case {"scope": body}:
+                inner = copy.copy(self)
+                inner.outer = self
+                timeout = to_delay(node.get("timeout"))
+                async with w.scope(timeout=timeout, cancellable=node.get("cancellable", True)) as inner.w:
+                    return await inner.evaluate(body)
+            case {"outer": body}:
+                return await self.outer.evaluate(body)
+            case {"spawn": body, "as": name}:
+                self.opened[name] = ({}, asyncio.create_task(self.evaluate(body)))
+                await asyncio.sleep(0)
+                return None
+            case {"wait": names}:
+                return await w.wait([self.opened[name][1] for name in names], timeout=to_delay(node.get("timeout")))
+            case {"lock": name, "do": body}:
+                lock = self.locks.setdefault(name, Lock(node.get("size", 1)))
+                return await getattr(lock, f"run_{node.get('style', 'queue')}")(partial(self.evaluate, body))
+            case {"push": body}:
+                self.undo.append(body)
+                return None
+            case {"undo": True}:
+                values = []
+                while self.undo:
+                    values.append(await self.evaluate(self.undo.pop()))
+                return values
+            case {"try": body, "finally": last}:
+                try:
+                    return await self.evaluate(body)
+                finally:
+                    await self.evaluate(last)
             case {"parseLater": event_types}:
                 signals = await asyncio.gather(*(w.receive(event_type) for event_type in event_types))
                 return [signal.json() for signal in signals]
@@ -89,7 +126,7 @@ class Interpreter:
                 self.opened[name] = (operation, self.open(operation))
                 return None
             case {"await": name}:
-                operation, future = self.opened.pop(name)
+                operation, future = self.opened[name]
                 return to_value(operation, await future)
             case {"later": later, "after": after}:
                 call = self.open(later)
@@ -141,17 +178,25 @@ class Interpreter:
                 return w.restart(body)
         raise sprag.dead_letter("bad-body", f"unknown node: {json.dumps(node)}")
 
+    def run_step(self, node: Node, key: str, *args: Any) -> Any:
+        if "push" in node:
+            self.undo.append(node["push"])
+        value = run_actions(self.w, node, key, *args)
+        return len(self.undo) if node.get("length") else value
+
     def open(self, node: Node) -> asyncio.Future[Any]:
+        cancellable = node.get("cancellable", True)
         if "sleep" in node:
-            return self.w.sleep(timedelta(milliseconds=node["sleep"]))
+            return self.w.sleep(timedelta(milliseconds=node["sleep"]), cancellable=cancellable)
         if "receive" in node:
-            return self.w.receive(node["receive"], timeout=to_delay(node.get("timeout")), key=node.get("key"))
+            timeout = to_delay(node.get("timeout"))
+            return self.w.receive(node["receive"], timeout=timeout, key=node.get("key"), cancellable=cancellable)
         return self.w.call(
             node["call"],
             node["type"],
             json=node.get("json"),
             session_id=node.get("session"),
-            cancellable=node.get("cancellable", True),
+            cancellable=cancellable,
         )
 
     async def race(self, nodes: list[Node]) -> Any:
@@ -168,9 +213,9 @@ class Interpreter:
     async def attempt(self, node: Node) -> Any:
         try:
             return await self.evaluate(node["try"])
-        except (Cancelled, Failure) as error:
-            kind = "cancelled" if isinstance(error, Cancelled) else error.kind
-            if kind is None or (node.get("only") == "cancelled" and not isinstance(error, Cancelled)):
+        except (Cancelled, TimedOut, Failure) as error:
+            kind = to_kind(error)
+            if kind is None or ("only" in node and (isinstance(error, Failure) or kind != node["only"])):
                 raise
             value = {"error": kind, "then": await self.evaluate(node["catch"])}
             if node.get("rethrow"):
@@ -208,6 +253,68 @@ class Interpreter:
         recorded = await self.w.step("record", lambda _: values)
         await self.w.sleep(timedelta(seconds=1))
         return bool(recorded == values)
+
+
+class Lock:
+    """Runs up to `size` jobs at a time. Each method is one style of doing so."""
+
+    def __init__(self, size: int) -> None:
+        self.free = size
+        self.semaphore = asyncio.Semaphore(size)
+        self.last: asyncio.Future[None] | None = None
+        self.waiters: list[asyncio.Future[None]] = []
+        self.jobs: list[tuple[Job, contextvars.Context, asyncio.Future[asyncio.Task[Any]]]] = []
+
+    async def run_chain(self, job: Job) -> Any:
+        previous = self.last
+        released = self.last = asyncio.get_running_loop().create_future()
+        try:
+            if previous:
+                await previous
+            return await job()
+        finally:
+            released.set_result(None)
+
+    async def run_queue(self, job: Job) -> Any:
+        if self.free:
+            self.free -= 1
+        else:
+            self.waiters.append(asyncio.get_running_loop().create_future())
+            await self.waiters[-1]
+        try:
+            return await job()
+        finally:
+            if self.waiters:
+                self.waiters.pop(0).set_result(None)
+            else:
+                self.free += 1
+
+    async def run_reversed(self, job: Job) -> Any:
+        async with self.semaphore:
+            return await job()
+
+    async def run_jobs(self, job: Job) -> Any:
+        finished = asyncio.get_running_loop().create_future()
+        self.jobs.append((job, contextvars.copy_context(), finished))
+        if self.free:
+            self.free -= 1
+            # The workflow's loop keeps its tasks alive.
+            asyncio.create_task(self.work())  # noqa: RUF006
+        return (await finished).result()
+
+    async def work(self) -> None:
+        while self.jobs:
+            job, variables, finished = self.jobs.pop(0)
+            task = asyncio.create_task(job(), context=variables)
+            await asyncio.wait([task])
+            finished.set_result(task)
+        self.free += 1
+
+
+def to_kind(error: Cancelled | TimedOut | Failure) -> str | None:
+    if isinstance(error, Failure):
+        return error.kind
+    return "cancelled" if isinstance(error, Cancelled) else "timed-out"
 
 
 def to_value(node: Node, outcome: Any) -> Any:

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sprag_runtime::{Folder, HandlerConfig, Limits, Runtime, RuntimeConfig};
+use sprag_runtime::{Edition, Folder, HandlerConfig, Limits, Runtime, RuntimeConfig};
 
 use self::extensions::{Extensions, NativeModule};
 use self::packages::{Requirements, TIME_ZONES};
@@ -97,6 +97,11 @@ impl Componentizer {
         // The project's directory is first on the module path, so its `sprag` is the only one that is ever imported.
         if let Some(shared) = sdk_use::shared(project) {
             copy_sources(&shared.sources(), &sources.join("sprag"))?;
+        }
+        // The SDK preloads this package if it is present, and a shared or linked SDK has it in any edition.
+        let frozen = sources.join("sprag/_edition2026");
+        if project.edition()? != Edition::E2026 && frozen.is_dir() {
+            fs::remove_dir_all(&frozen).doing(|| format!("removing {}", frozen.display()))?;
         }
         // The project's own packages, if it has some; never those that happen to be installed on this machine.
         let own_packages = project.folder.join(".venv");

@@ -2,10 +2,12 @@
 
 from wit_world.imports import context
 
+from .. import _editions
 from .._net import traffic
 from .coordinator import Coordinator
-from .edition2026.interleaving import InterleavingCoordinator
 from .exclusive import ExclusiveCoordinator
+
+_editions.preload_2026("db.interleaving")
 
 
 def current() -> Coordinator:
@@ -13,7 +15,10 @@ def current() -> Coordinator:
     if scope is None:
         raise RuntimeError("the database was used outside a handler; run this code through TestHost.deliver()")
     if scope.transactions is None:
-        scope.transactions = ExclusiveCoordinator() if context.edition() >= 2027 else InterleavingCoordinator()
+        if context.edition() >= 2027:
+            scope.transactions = ExclusiveCoordinator()
+        else:
+            scope.transactions = _editions.load_2026("db.interleaving").InterleavingCoordinator()
     return scope.transactions
 
 

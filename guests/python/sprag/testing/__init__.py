@@ -24,11 +24,11 @@ from typing import Any
 
 from wit_world.imports import types
 
-from .. import _properties, _time
+from .. import _editions, _properties, _time
 from .._arguments import since_epoch, to_body, to_bytes, to_millis
 from .._logging import _HostHandler
 from ..workflow import CANCEL_WORKFLOW
-from . import _isolation, _workflow
+from . import _isolation
 from ._run import Run
 from ._values import (
     NO_ANSWER,
@@ -121,7 +121,7 @@ class TestHost:
     _deliveries: int = field(default=0, init=False)
 
     def __post_init__(self) -> None:
-        self._workflows = _workflow.Workflows(self)
+        self._workflows = _editions.load_2026("testing.workflows").Workflows(self)
 
     def deliver(
         self,

@@ -19,7 +19,7 @@ imports = sys.modules["wit_world.imports"] = ModuleType("wit_world.imports")
 
 def _call(fake: str, function: str, *arguments: object) -> Any:
     # Imported late because the fakes import the SDK, which imports this module.
-    return getattr(import_module(f"sprag.testing.{fake}"), function)(*arguments)
+    return getattr(import_module(fake if "." in fake else f"sprag.testing.{fake}"), function)(*arguments)
 
 
 def _add_interface(name: str, fake: str = "", functions: str = "", **records: str) -> Any:
@@ -84,7 +84,7 @@ _add_variant(_outgoing, "PublishError", "NotAllowed Invalid TooMuch")
 
 _workflow = _add_interface(
     "workflow",
-    "_workflow",
+    "sprag._edition2026.testing.workflows",
     "declare report describe_error error_data end_step get_progress report_progress get_step_progress",
     Document="content_type body",
     Step="name give_up_after cancellable",
@@ -98,6 +98,10 @@ _workflow = _add_interface(
     StepLimits="timeout max_attempts",
     StepProgress="step attempt value",
     StepTry="id key",
+    Membership="id scope cancellable",
+    OperationRequest="member operation arguments key limits",
+    ScopeRequest="member timeout",
+    ScopeClosing="id failed",
     Progress="phase status output problem waiting_for",
 )
 Phase = Enum("Phase", "RUNNING COMPLETED CANCELLED FAILED", start=0)
@@ -111,6 +115,8 @@ _add_variant(_workflow, "Command", "Open Abandon SetStatus End")
 _add_variant(_workflow, "Outcome", "Returned Received Failed Cancelled", empty="Elapsed")
 _add_variant(_workflow, "Instruction", "Resume RunStep", empty="Stop")
 _add_variant(_workflow, "StepResult", "Returned Failed")
+_add_variant(_workflow, "Task", "Resume RunStep", empty="Start")
+_add_variant(_workflow, "Request", "Open OpenScope CloseScope Cancel Drop SetStatus End")
 
 _state = _add_interface("state", "_state", "get set set_with_ttl delete compare_and_set scan", Entry="key value")
 _add_variant(_state, "StateError", "Invalid", empty="Unavailable")

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from typing import NoReturn
 
 from ... import failed
-from ..server import Server, query
-from ..statements import ADVISORY_LOCKS, ANY_TABLE, Effects, Statement
+from ..._db.server import Server, query
+from ..._db.statements import ADVISORY_LOCKS, ANY_TABLE, Effects, Statement
 
 _COUNTERS = """SELECT relid, relname, seq_scan + coalesce(idx_scan, 0), n_tup_ins, n_tup_upd + n_tup_del
     FROM pg_stat_xact_user_tables WHERE seq_scan + coalesce(idx_scan, 0) + n_tup_ins + n_tup_upd + n_tup_del > 0

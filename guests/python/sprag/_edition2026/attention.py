@@ -13,7 +13,7 @@ from typing import Any
 
 from wit_world.imports import workflow as host
 
-from ._workflow_inputs import closure_values
+from .step_code import closure_values
 
 
 class Level(IntEnum):

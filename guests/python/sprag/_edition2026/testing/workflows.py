@@ -18,19 +18,19 @@ from unittest.mock import patch
 from wit_world.imports import types
 from wit_world.imports import workflow as wit
 
-from .. import Failure, Message, _time, failed
-from .._net import traffic
-from .._workflow_errors import to_data
-from .._workflow_loop import WorkflowLoop, executions, from_document, to_document
-from ..workflow import CANCEL_WORKFLOW, StepProgress, _to_progress
-from ._run import Run, current, current_for
-from ._values import NO_ANSWER, Call, DeadLetter, RunResult, StepTry, WorkflowState
-from ._workflow_host import Due, OpenOperation, Record, Report, derive
-from ._workflow_mailbox import Arrival, FailedOutcome, SignalOutcome, has_room
-from ._workflow_recovery import Recovery
+from ... import Failure, Message, _time, failed
+from ..._net import traffic
+from ..._workflow_errors import to_data
+from ..._workflow_loop import WorkflowLoop, executions, from_document, to_document
+from ...testing._run import Run, current, current_for
+from ...testing._values import NO_ANSWER, Call, DeadLetter, RunResult, StepTry, WorkflowState
+from ...workflow import CANCEL_WORKFLOW, StepProgress, _to_progress
+from .host import Due, OpenOperation, Record, Report, derive
+from .mailbox import Arrival, FailedOutcome, SignalOutcome, has_room
+from .recovery import Recovery
 
 if TYPE_CHECKING:
-    from . import TestHost
+    from ...testing import TestHost
 
 _MAX_TURNS = 25_000
 _RETENTION_MILLIS = 7 * 86_400_000

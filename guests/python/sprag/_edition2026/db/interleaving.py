@@ -15,10 +15,10 @@ from componentize_py_types import Err
 from wit_world.imports import sql
 
 from ... import _refusals, log
-from .. import coordinator
-from ..coordinator import Level, attempt
-from ..server import query
-from ..statements import Effects, Statement, split
+from ..._db import coordinator
+from ..._db.coordinator import Level, attempt
+from ..._db.server import query
+from ..._db.statements import Effects, Statement, split
 from . import overlap
 from .turns import Holder, Turns
 

@@ -1,4 +1,4 @@
-"""The host's rules for one workflow, on virtual time. They run no handler code; `_workflow.py` does that.
+"""The host's rules for one workflow, on virtual time. They run no handler code; `workflows.py` does that.
 
 Times are milliseconds since 1970.
 """
@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 from wit_world.imports import types
 from wit_world.imports import workflow as wit
 
-from ..workflow import StepProgress
-from ._values import Call, StepTry
-from ._workflow_mailbox import Arrival, read_json
+from ...testing._values import Call, StepTry
+from ...workflow import StepProgress
+from .mailbox import Arrival, read_json
 
 _FIRST_BACKOFF = 1_000
 _LONGEST_BACKOFF = 30_000

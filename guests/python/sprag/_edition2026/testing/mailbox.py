@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from wit_world.imports import workflow as wit
 
-from .._text import decode
+from ..._text import decode
 
 _MAX_SIGNALS = 20_000
 _MAX_SIGNAL_BYTES = 256 << 20

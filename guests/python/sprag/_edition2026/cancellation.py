@@ -11,8 +11,8 @@ from functools import cache
 from types import CodeType
 from typing import Any
 
-from ._workflow_attention import AttentionGraph, Level, dependents, enclosing_waits
-from ._workflow_errors import Cancelled, leaves
+from .._workflow_errors import Cancelled, leaves
+from .attention import AttentionGraph, Level, dependents, enclosing_waits
 
 
 class Cancellation:
@@ -169,7 +169,7 @@ def _is_cleaning_up(future: object) -> bool:
     while frame := getattr(coroutine, "cr_frame", None):
         coroutine = coroutine.cr_await
         # A task group's exit is a join of ordinary work.
-        if getattr(coroutine, "cr_code", None) is asyncio.TaskGroup.__aexit__.__code__:
+        if getattr(coroutine, "__qualname__", None) == "TaskGroup.__aexit__":
             return False
         if _is_cleanup(frame.f_code, frame.f_lasti):
             return True

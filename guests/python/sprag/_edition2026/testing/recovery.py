@@ -7,9 +7,9 @@ from typing import Any, Literal
 
 from wit_world.imports import workflow as wit
 
-from ._values import RunResult
-from ._workflow_host import Due, Entry, OpenOperation, Record, Report, has_effects, name_of, summarize
-from ._workflow_mailbox import Arrival, FailedOutcome
+from ...testing._values import RunResult
+from .host import Due, Entry, OpenOperation, Record, Report, has_effects, name_of, summarize
+from .mailbox import Arrival, FailedOutcome
 
 #: The kinds of the errors that an author has not raised on purpose.
 _ACCIDENTAL = {

@@ -1,0 +1,1 @@
+"""The workflows of `sprag.testing.TestHost` in edition 2026."""

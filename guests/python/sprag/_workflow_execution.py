@@ -1,0 +1,349 @@
+"""Runs a workflow's function in edition 2027: its scopes, and the protocol with the host. Start at `handle`.
+
+The host calls the handler once for each task, and decides what is cancelled. Its rules are not repeated here.
+"""
+
+import asyncio
+import contextvars
+import itertools
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from wit_world.imports import types
+from wit_world.imports import workflow as host
+
+from . import _session, failed, log
+from . import _workflow_errors as _errors
+from ._workflow_errors import Cancelled, TimedOut, WorkflowMessage, leaves
+from ._workflow_inputs import StepCode
+from ._workflow_loop import Operation, call_function, executions, from_document, to_ending
+from ._workflow_operations import HostOperation, Wait
+from ._workflow_steps import StepRunner
+from ._workflow_tasks import ScopedLoop, current_task
+
+# A function can catch every cancellation and wait again, so unwinding it may never end.
+_MAX_UNWIND_ROUNDS = 100
+
+
+def handle(function: Callable[["Scope"], Any], session_id: str | None) -> types.Success:
+    """Does the host's next task. Raises the error of the function or the step."""
+    task = host.get_task()
+    if isinstance(task, host.Task_Start):
+        executions.append(Execution(function, session_id))
+    execution: Execution = executions[-1]
+    # Only the start message has the session.
+    with _session.Scope(execution.session_id):
+        if isinstance(task, host.Task_RunStep):
+            host.set_step_result(execution.run_step(task.value))
+            return types.Success_Done()
+        if isinstance(task, host.Task_Resume):
+            execution.deliver(task.value)
+        host.submit(execution.run_function())
+    return types.Success_Done()
+
+
+@dataclass
+class _Operation:
+    """An operation that has no outcome yet."""
+
+    id: int
+    future: HostOperation
+    scope: "Scope"
+    #: Of a step or a call.
+    label: str | None = None
+    step: tuple[StepCode, contextvars.Context] | None = None
+
+    def fail(self, error: Exception) -> None:
+        if not self.future.is_cancellable:
+            self.scope.note_shielded_failure(error)
+        self.future.set_exception(error)
+
+
+class Scope:
+    """What a `w` stands for. `Workflow` checks the arguments, and calls the same methods in edition 2026."""
+
+    def __init__(self, execution: "Execution", parent: "Scope | None", timeout: int | None, cancellable: bool) -> None:
+        self._execution = execution
+        self._parent = parent
+        self._timeout = timeout
+        self._is_cancellable = cancellable
+        self.id = 0
+        self.is_closed = False
+        self.late_failure: BaseException | None = None
+        #: Whether its own timeout has cancelled it. A cancelled task also waits for this.
+        self.outcome = HostOperation(execution.loop, execution, cancellable=False, request_cancel=lambda: None)
+        self._has_left = contextvars.ContextVar("has_left", default=False)
+
+    @property
+    def is_in_step(self) -> bool:
+        return self._execution.is_in_step
+
+    @property
+    def is_shielded(self) -> bool:
+        return not self._is_cancellable or (self._parent is not None and self._parent.is_shielded)
+
+    def check_outside_step(self) -> None:
+        self._execution.check_outside_step()
+
+    def set_status(self, status: host.Document | None) -> None:
+        self._execution.requests.append(host.Request_SetStatus(status))
+
+    def open_step(
+        self, step: host.Step, function: Callable[..., Any], arguments: tuple[Any, ...], limits: host.StepLimits | None
+    ) -> HostOperation:
+        code = StepCode(step.name, function, arguments)
+        opened = self._open(host.Operation_Step(step), step.cancellable, arguments=code.digest, limits=limits)
+        opened.label = f"step {step.name!r}"
+        opened.step = (code, contextvars.copy_context())
+        return opened.future
+
+    def open_sleep(self, millis: int, cancellable: bool) -> HostOperation:
+        return self._open(host.Operation_Sleep(millis), cancellable).future
+
+    def open_receive(self, receive: host.Receive, key: str | None, cancellable: bool) -> HostOperation:
+        return self._open(host.Operation_Receive(receive), cancellable, key=key).future
+
+    def open_call(self, call: host.Call) -> HostOperation:
+        opened = self._open(host.Operation_Call(call), call.cancellable)
+        opened.label = f"call {call.event_type!r}"
+        return opened.future
+
+    def open_wait(self, awaitables: Iterable[Awaitable[Any]], timeout: int | None, cancellable: bool) -> Wait:
+        execution = self._execution
+        futures: list[asyncio.Future[Any]] = [asyncio.ensure_future(it, loop=execution.loop) for it in awaitables]
+        wait = Wait(execution.loop, execution, cancellable, futures)
+        if _is_task_cancelled():
+            wait.cancel()
+        if timeout is not None and not wait.done():
+            timer = self._open(host.Operation_Sleep(timeout), cancellable)
+            wait.add_timer(timer.future, partial(execution.drop, timer.id))
+        return wait
+
+    def create_scope(self, timeout: int | None, cancellable: bool) -> "Scope":
+        return Scope(self._execution, self._resolve(), timeout, cancellable)
+
+    def enter(self) -> None:
+        assert self._parent
+        self.check_outside_step()
+        if self.id:
+            raise RuntimeError("a scope can be entered only once; call w.scope again")
+        self._task = current_task()
+        self.id = self._execution.create_id()
+        membership = host.Membership(self.id, self._parent.id, self._is_cancellable)
+        self._execution.open_scope(self, host.ScopeRequest(membership, self._timeout))
+        if self._task and not self._is_cancellable:
+            self._task.enter_shield(self)
+
+    async def leave(self, error: BaseException | None) -> None:
+        """Waits until nothing in the scope is open. Raises the error that replaces the block's own result."""
+        assert self._parent
+        if isinstance(error, GeneratorExit):
+            # The coroutine is being closed, and cannot wait.
+            self.close(has_failed=False)
+            return
+        failure = _find_failure(error)
+        self.close(has_failed=failure is not None)
+        try:
+            has_elapsed = await self.outcome
+        finally:
+            self._has_left.set(True)
+            if self._task and not self._is_cancellable:
+                self._task.leave_shield(self)
+        reported = self.late_failure or (None if isinstance(failure, TimedOut) else failure)
+        if reported and not self._is_cancellable:
+            self._parent.note_shielded_failure(reported)
+        if self.late_failure:
+            raise self.late_failure
+        if has_elapsed and error and not failure and _has_scope_cancellation(error):
+            raise TimedOut(f"the scope has timed out after {self._timeout} ms") from error
+
+    def close(self, *, has_failed: bool) -> None:
+        self.is_closed = True
+        self._execution.requests.append(host.Request_CloseScope(host.ScopeClosing(self.id, has_failed)))
+
+    def note_shielded_failure(self, error: BaseException) -> None:
+        if self.is_closed and self.late_failure is None:
+            self.late_failure = error
+
+    def _resolve(self) -> "Scope":
+        """`as w` outlasts its block, so for the code that follows the block, `w` is the enclosing scope again."""
+        return self._parent._resolve() if self._parent and self._has_left.get() else self
+
+    def _open(
+        self,
+        operation: host.Operation,
+        cancellable: bool,
+        *,
+        arguments: bytes | None = None,
+        key: str | None = None,
+        limits: host.StepLimits | None = None,
+    ) -> _Operation:
+        execution = self._execution
+        scope = self._resolve()
+        operation_id = execution.create_id()
+        future = HostOperation(execution.loop, execution, cancellable, partial(execution.cancel, operation_id))
+        membership = host.Membership(operation_id, scope.id, cancellable)
+        opened = _Operation(operation_id, future, scope)
+        execution.open(opened, host.OperationRequest(membership, operation, arguments, key, limits))
+        if _is_task_cancelled():
+            future.cancel()
+        return opened
+
+
+class Execution(StepRunner):
+    """A workflow's function, from its start until its end."""
+
+    def __init__(self, function: Callable[[Scope], Any], session_id: str | None) -> None:
+        super().__init__()
+        self.session_id = session_id
+        self.loop = ScopedLoop()
+        self.requests: list[host.Request] = []
+        self._ids = itertools.count(1)
+        self._operations: dict[int, _Operation] = {}
+        self._scopes: dict[int, Scope] = {}
+        self._root = Scope(self, None, None, cancellable=True)
+        self._main = self.loop.create_task(call_function(partial(function, self._root)))
+        self._has_received = False
+        #: Set when the function has ended.
+        self._result: host.Ending | BaseException | None = None
+
+    def open(self, operation: _Operation, request: host.OperationRequest) -> None:
+        self._operations[operation.id] = operation
+        self.requests.append(host.Request_Open(request))
+
+    def open_scope(self, scope: Scope, request: host.ScopeRequest) -> None:
+        self._scopes[scope.id] = scope
+        self.requests.append(host.Request_OpenScope(request))
+
+    def cancel(self, operation_id: int) -> None:
+        self.requests.append(host.Request_Cancel(operation_id))
+
+    def create_id(self) -> int:
+        return next(self._ids)
+
+    def drop(self, operation_id: int) -> None:
+        if self._operations.pop(operation_id, None):
+            self.requests.append(host.Request_Drop(operation_id))
+
+    def run_step(self, step_try: host.StepTry) -> host.Document | None:
+        step = self._operations[step_try.id].step
+        assert step
+        return self.try_step(*step, step_try.key)
+
+    def deliver(self, resumption: host.Resumption) -> None:
+        outcome = resumption.outcome
+        if scope := self._scopes.pop(resumption.id, None):
+            scope.outcome.set_result(isinstance(outcome, host.Outcome_Elapsed))
+        elif operation := self._operations.pop(resumption.id, None):
+            self._finish(operation, outcome)
+
+    def run_function(self) -> list[host.Request]:
+        """Runs until the function cannot continue. Raises its error once nothing is open."""
+        self.loop.run_callbacks()
+        if self._result is None and self._main.done():
+            self._close()
+        if self._root.outcome.done():
+            self._end()
+        elif not self._operations and not any(scope.is_closed for scope in self._scopes.values()):
+            # No outcome can continue the function.
+            if failure := self._find_unhandled_failure():
+                _errors.raise_from_function(failure, self._has_received)
+        requests = self.requests
+        self.requests = []
+        return requests
+
+    def unwind(self) -> None:
+        """For the test host: ends the tasks now, so that their `finally` blocks cannot run during a later message."""
+        self.is_in_step = False
+        self.loop.set_exception_handler(lambda _loop, _context: None)
+        for _ in range(_MAX_UNWIND_ROUNDS):
+            if not self.loop.tasks:
+                break
+            for task in list(self.loop.tasks):
+                if isinstance(waiter := task._fut_waiter, Operation):  # type: ignore[attr-defined]
+                    asyncio.Future.cancel(waiter)
+                asyncio.Task.cancel(task)
+            self.loop.run_until_idle()
+        self.loop.close()
+
+    def _finish(self, operation: _Operation, outcome: host.Outcome) -> None:
+        future = operation.future
+        if isinstance(outcome, host.Outcome_Returned):
+            try:
+                future.set_result(from_document(outcome.value))
+            except ValueError as error:
+                operation.fail(failed("bad-reply", f"the reply is not valid JSON: {error}"))
+        elif isinstance(outcome, host.Outcome_Received):
+            self._has_received = True
+            future.set_result(WorkflowMessage(outcome.value.message, outcome.value.payload, operation.id))
+        elif isinstance(outcome, host.Outcome_Failed):
+            operation.fail(_errors.to_failure(outcome.value))
+        elif isinstance(outcome, host.Outcome_Elapsed):
+            future.set_result(None)
+        elif future.is_cancelling:
+            future.confirm_cancel(outcome.value)
+        else:
+            future.set_exception(Cancelled(outcome.value))
+
+    def _close(self) -> None:
+        self._result = self._read_result()
+        if not isinstance(self._result, BaseException):
+            self._result = self._find_unhandled_failure() or self._result
+        has_failed = isinstance(self._result, BaseException)
+        if not has_failed and not isinstance(self._result, host.Ending_Cancelled):
+            self._warn_of_missing_awaits()
+        if self._operations or self._scopes:
+            self._scopes[self._root.id] = self._root
+            self._root.close(has_failed=has_failed)
+        else:
+            self._root.outcome.set_result(False)
+
+    def _read_result(self) -> host.Ending | BaseException:
+        try:
+            return to_ending(self._main.result())
+        except BaseException as error:
+            if failure := _find_failure(error):
+                return failure
+            # The host cancels scopes and never a task, so a `CancelledError` has leaked from the function's own code.
+            return host.Ending_Cancelled() if _has_scope_cancellation(error) else error
+
+    def _end(self) -> None:
+        result = self._root.late_failure or self._result
+        assert result
+        if not isinstance(result, BaseException):
+            result = self._find_unhandled_failure() or result
+        if isinstance(result, BaseException):
+            _errors.raise_from_function(result, self._has_received)
+        self.requests.append(host.Request_End(result))
+
+    def _find_unhandled_failure(self) -> BaseException | None:
+        return next(filter(None, map(_find_failure, self.loop.take_unhandled_errors())), None)
+
+    def _warn_of_missing_awaits(self) -> None:
+        opened = [it.value.member.id for it in self.requests if isinstance(it, host.Request_Open)]
+        operations = [self._operations[number] for number in opened if number in self._operations]
+        labels = [
+            it.label
+            for it in operations
+            if it.label and it.future.is_cancellable and not it.future.is_cancelling and not it.scope.is_shielded
+        ]
+        if labels:
+            listed = ", ".join(dict.fromkeys(labels))
+            log.warn(f"the workflow has returned, so {listed} never ran. Is an `await` missing?")
+
+
+def _is_task_cancelled() -> bool:
+    task = current_task()
+    return task is not None and task.is_cancelled
+
+
+def _find_failure(error: BaseException | None) -> BaseException | None:
+    """The error, or the first in its group, that is not a cancellation."""
+    errors = leaves(error) if error else ()
+    return next((it for it in errors if not isinstance(it, Cancelled | asyncio.CancelledError)), None)
+
+
+def _has_scope_cancellation(error: BaseException) -> bool:
+    return any(isinstance(it, Cancelled) and not isinstance(it, asyncio.CancelledError) for it in leaves(error))
