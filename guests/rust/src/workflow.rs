@@ -31,31 +31,49 @@
 //! those outcomes, so the function must open the same operations in the same order. Outside a step, clocks and random
 //! numbers are the same in every replay, and state, SQL, HTTP and publishing stop the run.
 //!
-//! - A `HashMap` or `HashSet` has the same order in every replay. A workflow that has created one moves to a new
-//!   version only if its later steps have [`args`](Step::args), with which a replay verifies that order.
-//! - A finished step's code does not run in a replay. Pass data out of a step only through its result.
+//! - A replay compares the operations' names and the steps' [`args`](Step::args). Give `args` to a step whose name
+//!   repeats, or the workflow does not move to a new version by itself.
+//! - A step passes data on only through its result. Its other changes to memory are undone.
 //! - A destructor does not run when the host suspends the function. Compensate in a step.
+//!
+//! # Cancellation
+//!
+//! Every operation belongs to the scope whose [`Context`] created it, and the workflow is the outermost scope. In a
+//! cancelled scope, open and later operations return [`Error::Cancelled`]. `cancellable(false)` shields an operation or a
+//! [scope](Context::scope), which is how a function compensates. A running try finishes, and the function gets its result
+//! before any cancellation or failure.
 //!
 //! # Concurrency
 //!
-//! The SDK polls the function itself, so it needs no runtime and cannot use Tokio's. An operation opens when it is
-//! first polled, and dropping it abandons it. Combine operations with [`join_all`], [`try_join_all`] and [`race`], or
-//! with the `futures` crate. Prefer its `select_biased!` to `select!`, whose order of polling is repeated by the host's
-//! replays, but not by those of a unit test.
+//! The SDK polls the function itself, so it needs no runtime and cannot use Tokio's. An operation opens when it is first
+//! polled, and then progresses even while the function awaits something else. Only a step that the function polls and
+//! puts aside again before it next waits stays unopened until its next poll. Open steps run concurrently.
 //!
-//! Steps that are open together run concurrently. Dropping a step does not stop a try that has begun. An error that
-//! ends a join reaches the function only after the join's other tries have ended.
+//! | To | Write |
+//! |---|---|
+//! | Run branches until all have ended | [`join_all`] |
+//! | The same, but cancel the others when one fails | [`try_join_all`] |
+//! | Wait for one of several signals, or a time | [`Context::receive_any`] with a [`timeout`](Receive::timeout) |
+//! | Stop work at a deadline | [`Context::scope`] with a [`timeout`](Scope::timeout) |
+//! | Take the first of several results, and keep the others open | [`Context::wait`] |
 //!
-//! A wait that the function holds without polling it, such as the loser of a `select` by reference, is idle: its time
-//! runs, but it takes no signal and no cancellation until it is awaited again. The waits in a `FuturesUnordered` are
-//! background work. They get a cancellation together with the function's other waits. While the function polls the set,
-//! they get the signals that no other `receive` awaits.
+//! **Dropping a future cancels its operations, and none of its remaining code runs**, so it cannot compensate. A running
+//! try still commits, but its result is lost. A called workflow is cancelled unless the call has `cancellable(false)`.
+//! [`race`], `select!` and the `futures` crate's `try_join!` and `try_join_all` all drop their unfinished branches. That
+//! crate's `join!` and `FuturesUnordered` are safe if they run to their end. Prefer its `select_biased!` to `select!`,
+//! whose order of polling is repeated by the host's replays, but not by those of a unit test.
+//!
+//! These are the rules of edition 2027. The manual's reference has those of edition 2026.
 
 mod arguments;
-mod attention;
 mod combinators;
 mod executor;
+pub(crate) mod function;
 mod operations;
+pub(crate) mod scheduler;
+mod scope;
+pub(crate) mod tries;
+mod wait;
 
 use std::fmt;
 
@@ -63,16 +81,22 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::combinators::{join_all, race, try_join_all};
-use self::executor::Function;
-#[cfg(feature = "any-error")]
-pub(crate) use self::executor::is_in_step;
+use self::function::Function;
 pub use self::operations::{Call, Context, Receive, ReceiveTimeout, Sleep, Step};
+pub use self::scope::Scope;
+#[cfg(feature = "any-error")]
+pub(crate) use self::tries::is_in_step;
+pub use self::wait::{Wait, WaitTimeout};
 use crate::bindings::sprag::handler::workflow as wit;
 pub use crate::bindings::sprag::handler::workflow::{Phase, Problem};
 use crate::{DeadLetter, Failed, Failure, Handler, Message, Success, Transient, annotations, imports};
 
 /// The message type that cancels a session's workflows. Its optional JSON body is `{"workflow": TYPE, "reason": TEXT}`.
 pub const CANCEL_WORKFLOW: &str = "sprag.CancelWorkflow";
+
+#[cfg(not(edition2026))]
+pub(crate) const MISSING_EDITION_2026: &str = "this copy of the SDK has no workflows of edition 2026. If Cargo.toml names \
+    2026 or no edition, run `sprag build --update-sdk`; if it names 2027, build the component with `sprag build`";
 
 /// An entry of [`Handler::WORKFLOWS`].
 ///
@@ -94,7 +118,7 @@ pub const CANCEL_WORKFLOW: &str = "sprag.CancelWorkflow";
 pub struct Workflow {
     pub(crate) event_type: &'static str,
     pub(crate) receives: &'static [&'static str],
-    function: &'static dyn Function,
+    pub(crate) function: &'static dyn Function,
 }
 
 impl Workflow {
@@ -122,9 +146,11 @@ impl Workflow {
 pub enum Error {
     /// A step, a call or the function itself failed. If the function returns this error, its event fails.
     Failure(Failure),
-    /// The workflow was cancelled, for this reason. Later operations still work, so the function can compensate. If it
-    /// returns this error, the workflow ends as cancelled.
+    /// The operation was cancelled, for this reason. Compensate with `cancellable(false)`. If the function returns this
+    /// error, the workflow ends as cancelled.
     Cancelled(String),
+    /// A [scope's timeout](Scope::timeout) has cancelled its body. If the function returns this error, its event fails.
+    TimedOut,
     /// The result of [`Context::restart`] or [`Context::discard`]. It takes effect when the function returns it.
     Exit(Exit),
 }
@@ -134,14 +160,15 @@ pub enum Error {
 pub struct Exit(wit::Ending);
 
 impl Error {
-    /// A failure's kind, such as `gave-up`, or a dead letter's reason. Otherwise `transient`, `cancelled`, `discarded`
-    /// or `restarted`.
+    /// A failure's kind, such as `gave-up`, or a dead letter's reason. Otherwise `transient`, `cancelled`, `timed-out`,
+    /// `discarded` or `restarted`.
     pub fn kind(&self) -> &str {
         match self {
             Self::Failure(Failure::Failed(failed)) => &failed.kind,
             Self::Failure(Failure::DeadLetter(dead_letter)) => &dead_letter.reason,
             Self::Failure(Failure::Transient(_)) => "transient",
             Self::Cancelled(_) => "cancelled",
+            Self::TimedOut => "timed-out",
             Self::Exit(Exit(wit::Ending::Discarded(_))) => "discarded",
             Self::Exit(_) => "restarted",
         }
@@ -156,6 +183,7 @@ impl Error {
                 | Failure::Transient(Transient { text, .. }),
             ) => text,
             Self::Cancelled(reason) | Self::Exit(Exit(wit::Ending::Discarded(reason))) => reason,
+            Self::TimedOut => "the scope did not end within its timeout",
             Self::Exit(_) => "the workflow starts again",
         }
     }
@@ -179,6 +207,11 @@ impl Error {
     pub fn is_cancelled(&self) -> bool {
         matches!(self, Self::Cancelled(_))
     }
+
+    /// Whether the workflow fails if its function returns this error.
+    fn is_failure(&self) -> bool {
+        matches!(self, Self::Failure(_) | Self::TimedOut)
+    }
 }
 
 impl Clone for Error {
@@ -186,6 +219,7 @@ impl Clone for Error {
         match self {
             Self::Failure(failure) => Self::Failure(annotations::clone(failure)),
             Self::Cancelled(reason) => Self::Cancelled(reason.clone()),
+            Self::TimedOut => Self::TimedOut,
             Self::Exit(exit) => Self::Exit(exit.clone()),
         }
     }
@@ -307,7 +341,7 @@ pub(crate) fn dispatch<H: Handler>(message: Message) -> Result<Success, Failure>
 fn route<H: Handler>(message: Message) -> Result<Success, Failure> {
     let event_type = message.event_type.as_str();
     if let Some(workflow) = H::WORKFLOWS.iter().find(|workflow| workflow.event_type == event_type) {
-        return executor::run(workflow, message);
+        return run(workflow, message);
     }
     if let Some(workflow) = H::WORKFLOWS.iter().find(|workflow| workflow.receives.contains(&event_type)) {
         let name = workflow.event_type;
@@ -315,6 +349,16 @@ fn route<H: Handler>(message: Message) -> Result<Success, Failure> {
         return Err(Failure::failed("no-handler", text));
     }
     H::handle(message)
+}
+
+fn run(workflow: &Workflow, message: Message) -> Result<Success, Failure> {
+    if imports::context::edition() >= 2027 {
+        return executor::perform_task(workflow, message);
+    }
+    #[cfg(edition2026)]
+    return crate::edition2026::executor::run(workflow, message);
+    #[cfg(not(edition2026))]
+    Err(Failure::failed("workflow-invalid", MISSING_EDITION_2026))
 }
 
 /// Runs at compile time, where iterators and `==` on strings are not available.

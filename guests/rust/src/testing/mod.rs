@@ -61,6 +61,9 @@
 //! - A callee is a stub, so its failure is final: it is neither repaired nor cancelled.
 //! - A signal with the default event id gets a numbered one, such as `test-1`.
 
+#[cfg(edition2026)]
+#[path = "../edition2026/testing/mod.rs"]
+mod edition2026;
 #[cfg(feature = "http")]
 pub(crate) mod http;
 pub(crate) mod imports;
@@ -73,13 +76,8 @@ pub(crate) mod sql;
 #[cfg(feature = "state")]
 pub(crate) mod state;
 pub(crate) mod workflow;
-mod workflow_agenda;
-mod workflow_failures;
 mod workflow_host;
-mod workflow_record;
-mod workflow_steps;
-mod workflow_substitution;
-mod workflow_turn;
+mod workflow_types;
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
@@ -95,7 +93,7 @@ use self::run::Run;
 pub use self::session_state::SessionState;
 #[cfg(feature = "sql")]
 pub use self::sql::{SqlResult, Statement};
-pub use self::workflow_host::{Call, CallResult, DeadSignal, StepTry};
+pub use self::workflow_types::{Call, CallResult, DeadSignal, StepTry};
 pub use crate::bindings::sprag::handler::log::Level;
 use crate::workflow::Workflow;
 use crate::{Failure, Handler, Message, Metadata, Property, Success};
@@ -148,13 +146,13 @@ pub struct TestHost {
     expiries: BTreeMap<String, SystemTime>,
     event_types: Vec<String>,
     workflows: &'static [Workflow],
-    records: Vec<workflow_record::Record>,
+    records: Vec<edition2026::record::Record>,
     /// Counts the starts and restarts of workflows.
     generation: u32,
     /// Counts signals, answers and cancellations.
     arrivals: u64,
     calls: Vec<Call>,
-    call: Option<workflow_host::Stub>,
+    call: Option<workflow_types::Stub>,
     handle: fn(Message) -> Result<Success, Failure>,
     #[cfg(feature = "http")]
     http: Option<http::Stub>,

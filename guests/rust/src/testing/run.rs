@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::panic::{catch_unwind, resume_unwind};
 
-use super::workflow::Replay;
+use super::edition2026::replay::Replay;
 use super::{RunResult, TestHost};
 use crate::{Failed, Failure, Message, Success};
 

@@ -3,14 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::pin::{Pin, pin};
+use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-use super::attention::{self, Scope, Waiter};
-
-static NEXT_GROUP_ID: AtomicUsize = AtomicUsize::new(0);
+use super::executor::current_scheduler;
+use super::scheduler::{Join, Scheduler};
+#[cfg(edition2026)]
+use crate::edition2026::attention::TrackedGroup;
 
 /// Runs the futures concurrently until all have ended, and returns their outputs in the futures' order.
 ///
@@ -31,11 +32,35 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
     in_order(outputs)
 }
 
-/// Like [`join_all`], but returns the first error at once, and abandons the other futures.
+/// Like [`join_all`], but the first error cancels the other futures: their open and later operations return
+/// [`Error::Cancelled`](super::Error::Cancelled), except under `cancellable(false)`. The join drops none of them, so each
+/// can compensate, and it returns the error when all have ended.
+///
+/// ```
+/// # use sprag_handler::workflow::{Context, Error, try_join_all};
+/// # async fn book(w: Context, hotels: Vec<String>) -> Result<(), Error> {
+/// try_join_all(hotels.iter().map(async |hotel| {
+///     w.call("hotels", "Reserve").session(hotel).await?;
+///     let confirmation = w.call("hotels", "Confirm").session(hotel).await;
+///     if confirmation.is_err() {
+///         w.call("hotels", "Release").session(hotel).cancellable(false).await?;
+///     }
+///     confirmation
+/// }))
+/// .await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The error of a future in which an operation with `cancellable(false)` has failed takes precedence, so a cancellation
+/// does not hide a failed compensation. In edition 2026 the join returns at once, and drops the other futures.
 pub async fn try_join_all<F, T, E>(futures: impl IntoIterator<Item = F>) -> Result<Vec<T>, E>
 where
     F: Future<Output = Result<T, E>>,
 {
+    if let Some(scheduler) = current_scheduler() {
+        return join_and_cancel(&scheduler, futures).await;
+    }
     let mut group = Group::new(futures);
     let mut outputs = Vec::new();
     while outputs.len() < group.members.len() {
@@ -46,20 +71,62 @@ where
     Ok(in_order(outputs))
 }
 
-/// Runs the futures concurrently, returns the output of the first that ends, and abandons the others.
+async fn join_and_cancel<F, T, E>(scheduler: &Scheduler, futures: impl IntoIterator<Item = F>) -> Result<Vec<T>, E>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let join = scheduler.create_join();
+    let mut group = Group::new(futures.into_iter().map(|future| run_branch(scheduler, &join, future)));
+    let mut values = Vec::new();
+    let mut errors = Vec::new();
+    while values.len() + errors.len() < group.members.len() {
+        for (index, (result, has_shielded_failure)) in group.next_outputs().await {
+            match result {
+                Ok(value) => values.push((index, value)),
+                Err(error) => {
+                    scheduler.cancel_join(&join);
+                    errors.push((error, has_shielded_failure));
+                }
+            }
+        }
+    }
+    match errors.into_iter().min_by_key(|(_, has_shielded_failure)| !has_shielded_failure) {
+        Some((error, _)) => Err(error),
+        None => Ok(in_order(values)),
+    }
+}
+
+/// Also returns whether a shielded operation has failed in the branch, because the join cannot inspect its errors.
+async fn run_branch<F: Future>(scheduler: &Scheduler, join: &Rc<Join>, future: F) -> (F::Output, bool) {
+    let mut future = pin!(future);
+    let mut has_shielded_failure = false;
+    let polling = poll_fn(|context| {
+        let count = scheduler.shielded_failures();
+        let poll = scheduler.poll_in(Some(Rc::clone(join)), || future.as_mut().poll(context));
+        has_shielded_failure |= scheduler.shielded_failures() > count;
+        poll
+    });
+    (polling.await, has_shielded_failure)
+}
+
+/// Runs the futures concurrently, returns the output of the first that ends, and drops the others.
+///
+/// A dropped future cannot compensate, and the result of its running step is lost although the step commits. Race only
+/// futures that have nothing to undo. For a deadline use [`scope`](super::Context::scope), and to keep the others use
+/// [`wait`](super::Context::wait).
 ///
 /// Box futures of different types:
 ///
 /// ```
-/// # use std::{pin::Pin, time::Duration};
+/// # use std::pin::Pin;
 /// # use sprag_handler::workflow::{Context, Error, race};
 /// # async fn wait(w: Context) -> Result<bool, Error> {
 /// let branches: [Pin<Box<dyn Future<Output = _>>>; 2] = [
-///     Box::pin(async { w.call("shipping", "Ship").await.map(|_| true) }),
-///     Box::pin(async { w.sleep(Duration::from_secs(60)).await.map(|()| false) }),
+///     Box::pin(async { w.receive("Approved").await.map(|_| true) }),
+///     Box::pin(async { w.receive("Rejected").await.map(|_| false) }),
 /// ];
-/// let is_shipped = race(branches).await?;
-/// # Ok(is_shipped)
+/// let is_approved = race(branches).await?;
+/// # Ok(is_approved)
 /// # }
 /// ```
 ///
@@ -79,7 +146,8 @@ fn in_order<T>(mut outputs: Vec<(usize, T)>) -> Vec<T> {
 }
 
 struct Group<F> {
-    id: usize,
+    #[cfg(edition2026)]
+    tracked: TrackedGroup,
     /// `None` once the future has ended.
     members: Vec<Option<Member<F>>>,
     queue: Arc<WakeQueue>,
@@ -99,23 +167,27 @@ impl<F: Future> Group<F> {
             waker.wake_by_ref();
             members.push(Some(Member { future: Box::pin(future), waker }));
         }
-        Self { id: NEXT_GROUP_ID.fetch_add(1, Ordering::Relaxed), members, queue }
+        Self {
+            #[cfg(edition2026)]
+            tracked: TrackedGroup::new(),
+            members,
+            queue,
+        }
     }
 
     /// Waits until at least one more future has ended. Returns the indexes and outputs, lowest index first.
     async fn next_outputs(&mut self) -> Vec<(usize, F::Output)> {
         poll_fn(|context| {
             let mut outputs = Vec::new();
-            let mut woken = self.queue.take_woken(context.waker());
-            if attention::record_poll(Waiter::Group(self.id), context.waker()) {
-                // A poll passes the group's new attention on to its operations.
-                woken.extend(0..self.members.len());
-            }
+            let woken = self.queue.take_woken(context.waker());
+            #[cfg(edition2026)]
+            let woken = self.tracked.record_poll(woken, self.members.len(), context.waker());
             for index in woken {
                 let Some(member) = &mut self.members[index] else { continue };
-                let scope = Scope::Member { group: self.id, index };
-                let poll = || member.future.as_mut().poll(&mut Context::from_waker(&member.waker));
-                if let Poll::Ready(output) = attention::poll_scope(scope, &member.waker, poll) {
+                let mut poll = || member.future.as_mut().poll(&mut Context::from_waker(&member.waker));
+                #[cfg(edition2026)]
+                let mut poll = || self.tracked.poll_member(index, &member.waker, &mut poll);
+                if let Poll::Ready(output) = poll() {
                     self.members[index] = None;
                     outputs.push((index, output));
                 }
@@ -123,12 +195,6 @@ impl<F: Future> Group<F> {
             if outputs.is_empty() { Poll::Pending } else { Poll::Ready(outputs) }
         })
         .await
-    }
-}
-
-impl<F> Drop for Group<F> {
-    fn drop(&mut self) {
-        attention::remove(Waiter::Group(self.id));
     }
 }
 

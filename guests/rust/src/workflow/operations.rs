@@ -9,8 +9,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::arguments::to_canonical;
-use super::executor::{Scheduler, is_in_step};
-use super::wit::{self, Command, Ending, Operation, Outcome};
+use super::scheduler::{Backend, Description, Scheduler, WORKFLOW_SCOPE};
+use super::tries::is_in_step;
+use super::wit::{self, Ending, Operation, Outcome};
 use super::{Document, Error, Exit, to_document, to_result};
 use crate::outcome::millis;
 use crate::{Failure, Message, imports};
@@ -18,19 +19,20 @@ use crate::{Failure, Message, imports};
 const MAX_PROGRESS_BYTES: usize = 64 << 10;
 const NO_LIMITS: wit::StepLimits = wit::StepLimits { timeout: None, max_attempts: None };
 
-/// Creates a workflow's operations. Clones refer to the same workflow.
+/// Creates operations in one scope: the workflow's, or that of [`scope`](Self::scope). Clones refer to the same scope.
 ///
 /// Except for [`report_progress`](Self::report_progress), using it inside a step fails that step as `nested-operation`.
 /// An operation with an invalid argument fails as `workflow-invalid`.
 #[derive(Clone)]
 pub struct Context {
-    scheduler: Rc<Scheduler>,
-    receives: &'static [&'static str],
+    pub(super) backend: Rc<dyn Backend>,
+    pub(super) scope: u32,
+    pub(super) receives: &'static [&'static str],
 }
 
 impl Context {
-    pub(super) fn new(scheduler: Rc<Scheduler>, receives: &'static [&'static str]) -> Self {
-        Self { scheduler, receives }
+    pub(crate) fn new(backend: Rc<dyn Backend>, receives: &'static [&'static str]) -> Self {
+        Self { backend, scope: WORKFLOW_SCOPE, receives }
     }
 
     /// Runs `code` until a try succeeds, and never again after that. Its result, state writes, SQL and published
@@ -47,9 +49,8 @@ impl Context {
     ///
     /// Steps that are open together run concurrently, each in its own instance, so `code` can block.
     ///
-    /// A try begins only while the function polls the step. If the function holds it and awaits something else, a try
-    /// that has begun continues, and the step keeps its result. Otherwise the step pauses, and its backoff and limits
-    /// start again when it continues.
+    /// The result is the only data that leaves `code`. Its other changes to memory, such as to a `RefCell` or a
+    /// `static`, are undone.
     pub fn step<F, T>(&self, name: impl Into<String>, code: F) -> Step<F>
     where
         F: Fn(&str) -> Result<T, Failure>,
@@ -91,8 +92,8 @@ impl Context {
 
     /// Sets the status that [`progress`](super::progress) returns. Its JSON can have at most 64 KiB.
     pub fn set_status(&self, status: &impl Serialize) -> Result<(), Error> {
-        self.scheduler.require_outside_step()?;
-        self.scheduler.push(Command::SetStatus(to_document(status)?));
+        self.backend.tries().require_outside_step()?;
+        self.backend.set_status(to_document(status)?);
         Ok(())
     }
 
@@ -115,27 +116,26 @@ impl Context {
 
     /// `return w.restart(&input)` starts the function again with this input and an empty journal.
     pub fn restart<T>(&self, input: &impl Serialize) -> Result<T, Error> {
-        self.scheduler.require_outside_step()?;
+        self.backend.tries().require_outside_step()?;
         Err(Error::Exit(Exit(Ending::Restarted(to_document(input)?))))
     }
 
     /// `return w.discard(reason)` ends the workflow without a result. Callers get a failure of kind `discarded`.
     pub fn discard<T>(&self, reason: impl Into<String>) -> Result<T, Error> {
-        self.scheduler.require_outside_step()?;
+        self.backend.tries().require_outside_step()?;
         Err(Error::Exit(Exit(Ending::Discarded(reason.into()))))
     }
 
     fn create(&self, operation: Operation) -> Handle {
-        let failure = self.scheduler.require_outside_step().and_then(|()| self.validate(&operation)).err();
-        Handle {
-            scheduler: Rc::clone(&self.scheduler),
-            operation,
-            input: None,
-            limits: None,
-            id: None,
-            failure,
-            is_finished: false,
-        }
+        let failure = self.backend.tries().require_outside_step().and_then(|()| self.validate(&operation)).err();
+        let description = Description { operation, input: None, limits: None, scope: self.scope, is_cancellable: true };
+        Handle { backend: Rc::clone(&self.backend), description, id: None, failure, is_finished: false }
+    }
+
+    /// Fails inside a step, and in edition 2026. `feature` is the name that the error gives.
+    pub(super) fn require_scopes(&self, feature: &str) -> Result<&Scheduler, Failure> {
+        self.backend.tries().require_outside_step()?;
+        self.backend.as_scheduler().ok_or_else(|| needs_edition_2027(feature))
     }
 
     fn validate(&self, operation: &Operation) -> Result<(), Failure> {
@@ -175,7 +175,7 @@ impl<F> Step<F> {
 
     /// Limits the retries. A try that fails this long after the first one ends the step with the kind `gave-up`.
     pub fn give_up_after(mut self, duration: Duration) -> Self {
-        if let Operation::Step(step) = &mut self.handle.operation {
+        if let Operation::Step(step) = &mut self.handle.description.operation {
             step.give_up_after = Some(millis(duration));
         }
         self
@@ -186,7 +186,7 @@ impl<F> Step<F> {
         if count == 0 {
             self.handle.failure = Some(Failure::failed("workflow-invalid", "`max_attempts` must be at least 1"));
         }
-        self.handle.limits.get_or_insert(NO_LIMITS).max_attempts = Some(count);
+        self.handle.description.limits.get_or_insert(NO_LIMITS).max_attempts = Some(count);
         self
     }
 
@@ -197,15 +197,14 @@ impl<F> Step<F> {
         if timeout == 0 {
             self.handle.failure = Some(Failure::failed("workflow-invalid", "a step's `timeout` must be at least 1 ms"));
         }
-        self.handle.limits.get_or_insert(NO_LIMITS).timeout = Some(timeout);
+        self.handle.description.limits.get_or_insert(NO_LIMITS).timeout = Some(timeout);
         self
     }
 
-    /// Sets whether a cancellation ends the wait between two tries. The default is `true`.
+    /// `false` shields the step from cancellation, as a step that compensates needs. Otherwise no try begins in a
+    /// cancelled scope. A running try always finishes.
     pub fn cancellable(mut self, cancellable: bool) -> Self {
-        if let Operation::Step(step) = &mut self.handle.operation {
-            step.cancellable = cancellable;
-        }
+        self.handle.set_cancellable(cancellable);
         self
     }
 }
@@ -222,7 +221,7 @@ where
 
     fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
         if let Some(id) = self.handle.id {
-            self.handle.scheduler.run_requested_try(id, &|key| to_result(&(self.code)(key)?));
+            self.handle.backend.tries().run_if_requested(id, &|key| to_result(&(self.code)(key)?));
         }
         Poll::Ready(match ready!(self.handle.poll(context))? {
             Outcome::Returned(document) => Ok(Document(document).json()?),
@@ -234,6 +233,14 @@ where
 /// The future of [`Context::sleep`].
 #[must_use = "a sleep starts only when it is awaited"]
 pub struct Sleep(Handle);
+
+impl Sleep {
+    /// `false` shields the sleep from cancellation.
+    pub fn cancellable(mut self, cancellable: bool) -> Self {
+        self.0.set_cancellable(cancellable);
+        self
+    }
+}
 
 impl Future for Sleep {
     type Output = Result<(), Error>;
@@ -258,9 +265,15 @@ impl Receive {
         self
     }
 
+    /// `false` shields the receive from cancellation.
+    pub fn cancellable(mut self, cancellable: bool) -> Self {
+        self.0.set_cancellable(cancellable);
+        self
+    }
+
     /// Waits at most this long, and then returns `None`.
     pub fn timeout(mut self, duration: Duration) -> ReceiveTimeout {
-        if let Operation::Receive(receive) = &mut self.0.operation {
+        if let Operation::Receive(receive) = &mut self.0.description.operation {
             receive.timeout = Some(millis(duration));
         }
         ReceiveTimeout(self.0)
@@ -287,6 +300,11 @@ impl ReceiveTimeout {
     pub fn key(self, key: &impl Serialize) -> Self {
         Self(Receive(self.0).key(key).0)
     }
+
+    /// As [`Receive::cancellable`].
+    pub fn cancellable(self, cancellable: bool) -> Self {
+        Self(Receive(self.0).cancellable(cancellable).0)
+    }
 }
 
 impl Future for ReceiveTimeout {
@@ -301,14 +319,14 @@ impl Future for ReceiveTimeout {
     }
 }
 
-/// The future of [`Context::call`]. Dropping it does not stop a callee that has been called.
+/// The future of [`Context::call`]. Cancelling or dropping it cancels a called workflow.
 #[must_use = "a call is sent only when it is awaited"]
 pub struct Call(Handle);
 
 impl Call {
     /// Sets the callee's session. The default is the workflow's.
     pub fn session(mut self, id: impl Into<String>) -> Self {
-        if let Operation::Call(call) = &mut self.0.operation {
+        if let Operation::Call(call) = &mut self.0.description.operation {
             call.session_id = Some(id.into());
         }
         self
@@ -316,7 +334,7 @@ impl Call {
 
     /// Sets a JSON body. If JSON cannot hold the value, such as NaN, the call fails as `json` and is not sent.
     pub fn json(mut self, body: &impl Serialize) -> Self {
-        if let Operation::Call(call) = &mut self.0.operation {
+        if let Operation::Call(call) = &mut self.0.description.operation {
             match to_document(body) {
                 Ok(input) => call.input = input,
                 Err(error) => self.0.failure = Some(error.into()),
@@ -325,12 +343,9 @@ impl Call {
         self
     }
 
-    /// Sets whether a cancellation of the workflow cancels the call. The default is `true`. Pass `false` for a call that
-    /// compensates.
+    /// `false` shields the call from cancellation, as a call that compensates needs.
     pub fn cancellable(mut self, cancellable: bool) -> Self {
-        if let Operation::Call(call) = &mut self.0.operation {
-            call.cancellable = cancellable;
-        }
+        self.0.set_cancellable(cancellable);
         self
     }
 }
@@ -348,11 +363,8 @@ impl Future for Call {
 
 /// Opens an operation on its first poll, and abandons it when it is dropped.
 struct Handle {
-    scheduler: Rc<Scheduler>,
-    operation: Operation,
-    /// A step's arguments or a receive's key.
-    input: Option<String>,
-    limits: Option<wit::StepLimits>,
+    backend: Rc<dyn Backend>,
+    description: Description,
     id: Option<u32>,
     /// Returned in place of opening the operation.
     failure: Option<Failure>,
@@ -362,23 +374,34 @@ struct Handle {
 impl Handle {
     fn set_input(&mut self, subject: &str, input: serde_json::Result<String>) {
         match input {
-            Ok(input) => self.input = Some(input),
+            Ok(input) => self.description.input = Some(input),
             Err(error) => {
                 self.failure = Some(Failure::failed("workflow-invalid", format!("cannot use {subject}: {error}")));
             }
         }
     }
 
+    fn set_cancellable(&mut self, cancellable: bool) {
+        self.description.is_cancellable = cancellable;
+        match &mut self.description.operation {
+            Operation::Step(step) => step.cancellable = cancellable,
+            Operation::Call(call) => call.cancellable = cancellable,
+            Operation::Sleep(_) | Operation::Receive(_) => {
+                if !cancellable && self.backend.as_scheduler().is_none() {
+                    self.failure = Some(needs_edition_2027("`cancellable(false)` on a sleep or a receive"));
+                }
+            }
+        }
+    }
+
     fn poll(&mut self, context: &task::Context<'_>) -> Poll<Result<Outcome, Error>> {
         assert!(!self.is_finished, "a workflow operation was polled after it finished");
-        self.scheduler.require_outside_step()?;
+        self.backend.tries().require_outside_step()?;
         if let Some(failure) = self.failure.take() {
             self.is_finished = true;
             return Poll::Ready(Err(Error::Failure(failure)));
         }
-        let id = *self.id.get_or_insert_with(|| self.scheduler.allocate_id());
-        let outcome =
-            ready!(self.scheduler.poll(id, &self.operation, self.input.as_deref(), self.limits, context.waker()));
+        let outcome = ready!(self.backend.poll(&mut self.id, &self.description, context.waker()));
         self.is_finished = true;
         Poll::Ready(outcome)
     }
@@ -390,9 +413,14 @@ impl Unpin for Handle {}
 impl Drop for Handle {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            self.scheduler.abandon(id);
+            self.backend.abandon(id);
         }
     }
+}
+
+fn needs_edition_2027(feature: &str) -> Failure {
+    let remedy = "set `edition = \"2027\"` under `[package.metadata.sprag]` in Cargo.toml";
+    Failure::failed("workflow-invalid", format!("{feature} needs edition 2027; {remedy}"))
 }
 
 fn to_key(key: &impl Serialize) -> serde_json::Result<String> {

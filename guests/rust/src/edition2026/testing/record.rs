@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::SystemTime;
 
-use super::MAX_MILLIS;
 use crate::bindings::sprag::handler::workflow::{
     Attention, Command, Document, Operation, Outcome, Phase, Problem, Progress,
 };
+use crate::testing::MAX_MILLIS;
 use crate::{Failure, Message};
 
 const MAX_OPEN: usize = 1_000;
@@ -22,7 +22,7 @@ const QUOTED_LENGTH: usize = 200;
 /// A shorter text can be part of another by chance.
 const DISTINCT_LENGTH: usize = 4;
 
-pub(super) fn name_of(operation: &Operation) -> String {
+pub(in crate::testing) fn name_of(operation: &Operation) -> String {
     match operation {
         Operation::Step(step) => format!("step {}", step.name),
         Operation::Sleep(_) => "sleep".to_owned(),
@@ -33,7 +33,7 @@ pub(super) fn name_of(operation: &Operation) -> String {
 
 /// The function's first response, and then each outcome with the response to it.
 #[derive(Clone, Default)]
-pub(super) struct Journal {
+pub(in crate::testing) struct Journal {
     pub responses: Vec<Rc<[String]>>,
     pub outcomes: Vec<(Delivery, OpenOperation)>,
     pub operations: usize,
@@ -49,7 +49,7 @@ impl Journal {
 
 /// An operation's outcome, as the function gets it.
 #[derive(Clone)]
-pub(super) struct Delivery {
+pub(in crate::testing) struct Delivery {
     pub id: u32,
     pub outcome: Outcome,
     /// The data of a failure.
@@ -68,13 +68,13 @@ impl Delivery {
 
 /// The place of a signal, an answer or a cancellation in the session's order.
 #[derive(Clone, Copy)]
-pub(super) struct Arrival {
+pub(in crate::testing) struct Arrival {
     pub number: u64,
     pub at: SystemTime,
 }
 
 #[derive(Clone)]
-pub(super) struct Answer {
+pub(in crate::testing) struct Answer {
     pub outcome: Outcome,
     pub data: Option<String>,
     pub arrival: Arrival,
@@ -82,14 +82,14 @@ pub(super) struct Answer {
 
 /// The steps that have begun together. They precede the agenda, in the order of these fields.
 #[derive(Clone, Default)]
-pub(super) struct BegunSteps {
+pub(in crate::testing) struct BegunSteps {
     pub successes: VecDeque<Delivery>,
     pub untried: VecDeque<Beginning>,
     pub failures: VecDeque<Delivery>,
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Beginning {
+pub(in crate::testing) struct Beginning {
     pub id: u32,
     pub at: SystemTime,
     /// The number of outcomes in the journal at that time.
@@ -104,7 +104,7 @@ impl BegunSteps {
 
 /// The workflow of one type in one session.
 #[derive(Clone)]
-pub(super) struct Record {
+pub(in crate::testing) struct Record {
     pub event_type: &'static str,
     pub session: Option<String>,
     /// `None` while it only keeps early signals.
@@ -132,7 +132,7 @@ pub(super) struct Record {
 }
 
 #[derive(Clone)]
-pub(super) struct Cancellation {
+pub(in crate::testing) struct Cancellation {
     pub arrival: Arrival,
     pub reason: String,
     pub is_raised: bool,
@@ -141,7 +141,7 @@ pub(super) struct Cancellation {
 }
 
 #[derive(Clone)]
-pub(super) struct OpenOperation {
+pub(in crate::testing) struct OpenOperation {
     pub operation: Operation,
     pub opened_at: SystemTime,
     pub attention: Attention,
@@ -161,7 +161,7 @@ pub(super) struct OpenOperation {
 }
 
 #[derive(Clone)]
-pub(super) struct Retry {
+pub(in crate::testing) struct Retry {
     pub tries: u32,
     pub first_try_at: SystemTime,
     pub next_try_at: SystemTime,

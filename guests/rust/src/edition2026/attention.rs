@@ -11,9 +11,12 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Waker;
 
 use crate::bindings::sprag::handler::workflow::Attention;
+
+static NEXT_GROUP_ID: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     static TRACKER: RefCell<Option<Tracker>> = const { RefCell::new(None) };
@@ -46,6 +49,34 @@ impl Tracking {
 impl Drop for Tracking {
     fn drop(&mut self) {
         TRACKER.set(self.outer.take());
+    }
+}
+
+/// One of the SDK's joins and races.
+pub(crate) struct TrackedGroup(usize);
+
+impl TrackedGroup {
+    pub fn new() -> Self {
+        Self(NEXT_GROUP_ID.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Returns the members to poll, out of `count`.
+    pub fn record_poll(&self, mut woken: BTreeSet<usize>, count: usize, waker: &Waker) -> BTreeSet<usize> {
+        if record_poll(Waiter::Group(self.0), waker) {
+            // A poll passes the group's new attention on to its operations.
+            woken.extend(0..count);
+        }
+        woken
+    }
+
+    pub fn poll_member<T>(&self, index: usize, waker: &Waker, poll: impl FnOnce() -> T) -> T {
+        poll_scope(Scope::Member { group: self.0, index }, waker, poll)
+    }
+}
+
+impl Drop for TrackedGroup {
+    fn drop(&mut self) {
+        remove(Waiter::Group(self.0));
     }
 }
 

@@ -1,8 +1,8 @@
 //! What follows an error of the function: a failed wake, a cancellation in its place, or a retracted outcome.
 
-use super::workflow_record::{Delivery, OpenOperation, Record};
-use super::{RunResult, TestHost};
+use super::record::{Delivery, OpenOperation, Record};
 use crate::bindings::sprag::handler::workflow::{Command, Ending, Outcome};
+use crate::testing::{RunResult, TestHost};
 use crate::workflow::{Error, Problem};
 use crate::{Failure, Message};
 

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
 
-use super::workflow_record::{Arrival, OpenOperation, Record};
+use super::record::{Arrival, OpenOperation, Record};
 use crate::Message;
 use crate::bindings::sprag::handler::workflow::{Attention, Operation, Outcome};
 

@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::workflow::{Directive, Replay, summarize};
-use super::workflow_agenda::awaits_cancelled_callee;
-use super::workflow_failures::{concludes_cancellation, is_deliberate, problem_of};
-use super::workflow_record::{Delivery, Record, name_of};
-use super::{RunResult, TestHost};
+use super::agenda::awaits_cancelled_callee;
+use super::failures::{concludes_cancellation, is_deliberate, problem_of};
+use super::record::{Delivery, Record, name_of};
+use super::replay::{Directive, Replay, summarize};
 use crate::Failure;
 use crate::bindings::sprag::handler::workflow::{Command, Ending, Note, Opening, Operation, Outcome, Problem};
+use crate::testing::{RunResult, TestHost};
 
 /// An error handler with more operations counts as one that does not rethrow.
 const MAX_REHEARSED: usize = 200;

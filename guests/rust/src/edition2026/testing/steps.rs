@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use super::run::Run;
-use super::workflow::Directive;
-use super::workflow_agenda::{Due, steps_beginning_with};
-use super::workflow_failures::problem_of;
-use super::workflow_record::{Beginning, Delivery, OpenOperation, Retry, name_of};
-use super::{MAX_MILLIS, RunResult, StepTry, TestHost};
+use super::agenda::{Due, steps_beginning_with};
+use super::failures::problem_of;
+use super::record::{Beginning, Delivery, OpenOperation, Retry, name_of};
+use super::replay::Directive;
 use crate::Failure;
 use crate::bindings::sprag::handler::workflow::{self as wit, Command, Operation, Outcome, StepResult};
+use crate::testing::run::Run;
+use crate::testing::{MAX_MILLIS, RunResult, StepTry, TestHost};
 use crate::workflow::{Document, Error, Problem};
 
 impl TestHost {

@@ -2,26 +2,26 @@
 
 use std::time::SystemTime;
 
-use super::run::Run;
-use super::workflow::{Directive, Replay, parse_key, summarize};
-use super::workflow_agenda::{Cause, Due, next_due};
-use super::workflow_failures::problem_of;
-use super::workflow_host::not_received;
-use super::workflow_record::{Answer, BegunSteps, Delivery, Journal, OpenOperation};
-use super::{RunResult, TestHost};
+use super::agenda::{Cause, Due, next_due};
+use super::failures::problem_of;
+use super::host::not_received;
+use super::record::{Answer, BegunSteps, Delivery, Journal, OpenOperation};
+use super::replay::{Directive, Replay, parse_key, summarize};
 use crate::bindings::sprag::handler::workflow::{self as wit, Attention, Command, Ending, Note, Operation, Outcome};
 use crate::outcome::unix_millis;
+use crate::testing::run::Run;
+use crate::testing::{RunResult, TestHost};
 use crate::workflow::{Document, Phase, Problem};
 use crate::{Failure, Message};
 
 impl TestHost {
     /// When the next operation of any workflow is ready.
-    pub(super) fn next_wake(&self) -> Option<SystemTime> {
+    pub(in crate::testing) fn next_wake(&self) -> Option<SystemTime> {
         self.records.iter().filter_map(next_due).map(|due| due.at).min()
     }
 
     /// Takes operations until none is due, and adds their effects to `output`.
-    pub(super) fn continue_workflows(&mut self, mut output: RunResult) -> RunResult {
+    pub(in crate::testing) fn continue_workflows(&mut self, mut output: RunResult) -> RunResult {
         for _ in 0..100_000 {
             let agenda = self.records.iter().enumerate().filter_map(|(index, it)| Some((index, next_due(it)?)));
             let earliest = agenda.min_by_key(|(_, due)| due.at).filter(|(_, due)| due.at <= self.time());

@@ -1,0 +1,362 @@
+//! The state that the executor shares with the futures of operations and scopes. It collects their requests to the
+//! host, and keeps each outcome until its future is polled. The host decides what a scope cancels.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+
+use super::Error;
+use super::tries::Tries;
+use super::wit::{
+    Document, Membership, Operation, OperationRequest, Outcome, Request, ScopeClosing, ScopeRequest, StepLimits,
+};
+
+pub(crate) const WORKFLOW_SCOPE: u32 = 0;
+
+/// An operation, as the function has described it.
+pub(crate) struct Description {
+    pub operation: Operation,
+    /// A step's arguments or a receive's key.
+    pub input: Option<String>,
+    pub limits: Option<StepLimits>,
+    pub scope: u32,
+    pub is_cancellable: bool,
+}
+
+/// What the operations' futures need from the executor of an edition.
+pub(crate) trait Backend {
+    fn tries(&self) -> &Tries;
+
+    /// Returns the operation's outcome, or opens the operation and sets `id` unless it is open.
+    fn poll(&self, id: &mut Option<u32>, description: &Description, waker: &Waker) -> Poll<Result<Outcome, Error>>;
+
+    /// Forgets an operation whose future has been dropped.
+    fn abandon(&self, id: u32);
+
+    fn set_status(&self, status: Option<Document>);
+
+    /// `None` in edition 2026.
+    fn as_scheduler(&self) -> Option<&Scheduler>;
+}
+
+/// A `try_join_all`, which cancels the operations of its branches when one of them has failed.
+pub(super) struct Join {
+    outer: Option<Rc<Join>>,
+    has_failed: Cell<bool>,
+}
+
+impl Join {
+    fn is_cancelling(&self) -> bool {
+        self.has_failed.get() || self.outer.as_deref().is_some_and(Self::is_cancelling)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Scheduler {
+    /// It is never borrowed while the function's code runs.
+    state: RefCell<State>,
+    tries: Tries,
+}
+
+#[derive(Default)]
+struct State {
+    last_id: u32,
+    /// The ids above this one are unknown to the host.
+    last_submitted_id: u32,
+    requests: Vec<Request>,
+    operations: BTreeMap<u32, OpenOperation>,
+    scopes: BTreeMap<u32, OpenScope>,
+    /// The outcomes that their futures have not taken yet.
+    outcomes: BTreeMap<u32, Result<Outcome, Error>>,
+    /// The failures among them, also after their futures have been dropped.
+    unhandled: BTreeMap<u32, Error>,
+    /// The host may still be waiting for a dropped step, call or scope.
+    has_dropped_work: bool,
+    /// The innermost join whose branch is being polled.
+    join: Option<Rc<Join>>,
+    shielded_failures: u64,
+}
+
+struct OpenOperation {
+    member: Membership,
+    kind: Kind,
+    waker: Waker,
+    /// The join in which it was last polled.
+    join: Option<Rc<Join>>,
+    is_cancelled: bool,
+    /// False from [`Scheduler::wake_new_steps`] until its next poll.
+    is_polled: bool,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Step,
+    Call,
+    Wait,
+}
+
+#[derive(Default)]
+struct OpenScope {
+    has_body_ended: bool,
+    /// The first failure of a shielded member after the body's end.
+    late_failure: Option<Error>,
+    waker: Option<Waker>,
+}
+
+impl OpenOperation {
+    /// Returns the request that cancels this operation, once, if its join has failed.
+    fn cancel_with_join(&mut self) -> Option<Request> {
+        if self.is_cancelled || !self.member.cancellable || !self.join.as_deref().is_some_and(Join::is_cancelling) {
+            return None;
+        }
+        self.is_cancelled = true;
+        Some(Request::Cancel(self.member.id))
+    }
+}
+
+impl State {
+    fn add_member(&mut self, scope: u32, cancellable: bool) -> Membership {
+        self.last_id += 1;
+        Membership { id: self.last_id, scope, cancellable }
+    }
+
+    fn open(&mut self, description: &Description, waker: &Waker) -> u32 {
+        let member = self.add_member(description.scope, description.is_cancellable);
+        let input = description.input.clone();
+        let (kind, arguments, key) = match description.operation {
+            Operation::Step(_) => (Kind::Step, input.map(String::into_bytes), None),
+            Operation::Call(_) => (Kind::Call, None, None),
+            Operation::Sleep(_) | Operation::Receive(_) => (Kind::Wait, None, input),
+        };
+        let operation = description.operation.clone();
+        let limits = description.limits;
+        self.requests.push(Request::Open(OperationRequest { member, operation, arguments, key, limits }));
+        let waker = waker.clone();
+        let open = OpenOperation { member, kind, waker, join: None, is_cancelled: false, is_polled: true };
+        self.operations.insert(member.id, open);
+        member.id
+    }
+
+    /// Returns whether the member's scope will fail with this error.
+    fn record_late_failure(&mut self, member: Membership, error: &Error) -> bool {
+        let Some(scope) = self.scopes.get_mut(&member.scope) else { return false };
+        if member.cancellable || !scope.has_body_ended || scope.late_failure.is_some() {
+            return false;
+        }
+        scope.late_failure = Some(error.clone());
+        true
+    }
+}
+
+impl Backend for Scheduler {
+    fn tries(&self) -> &Tries {
+        &self.tries
+    }
+
+    fn poll(&self, id: &mut Option<u32>, description: &Description, waker: &Waker) -> Poll<Result<Outcome, Error>> {
+        let state = &mut *self.state.borrow_mut();
+        if let Some((id, outcome)) = id.and_then(|id| state.outcomes.remove_entry(&id)) {
+            state.unhandled.remove(&id);
+            if !description.is_cancellable && matches!(outcome, Err(Error::Failure(_))) {
+                state.shielded_failures += 1;
+            }
+            return Poll::Ready(outcome);
+        }
+        let open_id = match *id {
+            Some(known) if state.operations.contains_key(&known) => known,
+            _ => *id.insert(state.open(description, waker)),
+        };
+        let open = state.operations.get_mut(&open_id).expect("the operation was found or opened above");
+        open.waker.clone_from(waker);
+        open.join.clone_from(&state.join);
+        open.is_polled = true;
+        state.requests.extend(open.cancel_with_join());
+        Poll::Pending
+    }
+
+    fn abandon(&self, id: u32) {
+        let state = &mut *self.state.borrow_mut();
+        state.outcomes.remove(&id);
+        let Some(open) = state.operations.remove(&id) else { return };
+        if id <= state.last_submitted_id {
+            state.has_dropped_work |= open.kind != Kind::Wait;
+            state.requests.push(Request::Drop(id));
+        }
+    }
+
+    fn set_status(&self, status: Option<Document>) {
+        self.state.borrow_mut().requests.push(Request::SetStatus(status));
+    }
+
+    fn as_scheduler(&self) -> Option<&Scheduler> {
+        Some(self)
+    }
+}
+
+/// For the futures of scopes.
+impl Scheduler {
+    pub(super) fn open_scope(&self, outer: u32, cancellable: bool, timeout: Option<u64>) -> Membership {
+        let mut state = self.state.borrow_mut();
+        let member = state.add_member(outer, cancellable);
+        state.scopes.insert(member.id, OpenScope::default());
+        state.requests.push(Request::OpenScope(ScopeRequest { member, timeout }));
+        member
+    }
+
+    pub(super) fn close_scope(&self, id: u32, failed: bool) {
+        let mut state = self.state.borrow_mut();
+        state.scopes.entry(id).or_default().has_body_ended = true;
+        state.requests.push(Request::CloseScope(ScopeClosing { id, failed }));
+    }
+
+    /// Waits until nothing in a closed scope is open. Returns whether its own timeout has cancelled it, or its late
+    /// failure.
+    pub(super) fn poll_scope(&self, id: u32, waker: &Waker) -> Poll<Result<bool, Error>> {
+        let mut state = self.state.borrow_mut();
+        let Some(outcome) = state.outcomes.remove(&id) else {
+            state.scopes.entry(id).or_default().waker = Some(waker.clone());
+            return Poll::Pending;
+        };
+        state.unhandled.remove(&id);
+        Poll::Ready(outcome.map(|outcome| matches!(outcome, Outcome::Elapsed)))
+    }
+
+    /// Reports the failure with which a scope has ended to the scope and the join around it.
+    pub(super) fn record_scope_failure(&self, member: Membership, error: &Error) {
+        let mut state = self.state.borrow_mut();
+        state.shielded_failures += u64::from(!member.cancellable);
+        state.record_late_failure(member, error);
+    }
+
+    /// Forgets a scope whose future has been dropped.
+    pub(super) fn abandon_scope(&self, id: u32) {
+        let mut state = self.state.borrow_mut();
+        state.outcomes.remove(&id);
+        let Some(scope) = state.scopes.remove(&id) else { return };
+        state.has_dropped_work = true;
+        if !scope.has_body_ended {
+            state.requests.push(Request::CloseScope(ScopeClosing { id, failed: false }));
+        }
+    }
+}
+
+/// For `try_join_all`.
+impl Scheduler {
+    pub(super) fn create_join(&self) -> Rc<Join> {
+        Rc::new(Join { outer: self.state.borrow().join.clone(), has_failed: Cell::new(false) })
+    }
+
+    /// Calls `poll`. The operations that it polls belong to `join`.
+    pub(super) fn poll_in<T>(&self, join: Option<Rc<Join>>, poll: impl FnOnce() -> T) -> T {
+        let outer = std::mem::replace(&mut self.state.borrow_mut().join, join);
+        let output = poll();
+        self.state.borrow_mut().join = outer;
+        output
+    }
+
+    /// Cancels the join's open operations, and those that it opens later.
+    pub(super) fn cancel_join(&self, join: &Join) {
+        if !join.has_failed.replace(true) {
+            let state = &mut *self.state.borrow_mut();
+            state.requests.extend(state.operations.values_mut().filter_map(OpenOperation::cancel_with_join));
+        }
+    }
+
+    /// How many failures the function has got from operations and scopes with `cancellable(false)`.
+    pub(super) fn shielded_failures(&self) -> u64 {
+        self.state.borrow().shielded_failures
+    }
+}
+
+/// For the executor.
+impl Scheduler {
+    /// Keeps an outcome for its future, and wakes that. The outcome of a dropped future is ignored.
+    pub(super) fn deliver(&self, id: u32, mut outcome: Result<Outcome, Error>) {
+        let mut state = self.state.borrow_mut();
+        let mut is_handled = false;
+        let waker = if let Some(open) = state.operations.remove(&id) {
+            if let Err(error @ Error::Failure(_)) = &outcome {
+                is_handled = state.record_late_failure(open.member, error);
+            }
+            Some(open.waker)
+        } else if let Some(scope) = state.scopes.remove(&id) {
+            outcome = scope.late_failure.map_or(outcome, Err);
+            scope.waker
+        } else {
+            return;
+        };
+        if let (Err(error @ Error::Failure(_)), false) = (&outcome, is_handled) {
+            state.unhandled.insert(id, error.clone());
+        }
+        state.outcomes.insert(id, outcome);
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    pub(super) fn is_operation(&self, id: u32) -> bool {
+        self.state.borrow().operations.contains_key(&id)
+    }
+
+    pub(super) fn wake(&self, id: u32) {
+        let waker = self.state.borrow().operations.get(&id).map(|open| open.waker.clone());
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    /// Wakes the steps that the next response would open, and returns whether there are any. That response leaves out
+    /// those that are not polled again.
+    pub(super) fn wake_new_steps(&self) -> bool {
+        let mut state = self.state.borrow_mut();
+        let first = state.last_submitted_id + 1;
+        let mut wakers = Vec::new();
+        for (_, open) in state.operations.range_mut(first..).filter(|(_, open)| open.kind == Kind::Step) {
+            open.is_polled = false;
+            wakers.push(open.waker.clone());
+        }
+        drop(state);
+        wakers.iter().for_each(Waker::wake_by_ref);
+        !wakers.is_empty()
+    }
+
+    pub(super) fn request_count(&self) -> usize {
+        self.state.borrow().requests.len()
+    }
+
+    /// Returns the next response. The host never learns of an operation that was dropped before its first response.
+    pub(super) fn take_requests(&self) -> Vec<Request> {
+        let state = &mut *self.state.borrow_mut();
+        let mut requests = std::mem::take(&mut state.requests);
+        requests.retain(|request| match request {
+            Request::Open(OperationRequest { member: Membership { id, .. }, .. }) | Request::Cancel(id) => {
+                if state.operations.get(id).is_some_and(|open| !open.is_polled) {
+                    state.operations.remove(id);
+                }
+                state.operations.contains_key(id)
+            }
+            _ => true,
+        });
+        state.last_submitted_id = state.last_id;
+        requests
+    }
+
+    /// The oldest failure that the function has not looked at.
+    pub(super) fn unhandled_failure(&self) -> Option<Error> {
+        self.state.borrow().unhandled.values().next().cloned()
+    }
+
+    /// Whether the host will deliver an outcome that can continue the function.
+    pub(super) fn expects_outcome(&self) -> bool {
+        let state = self.state.borrow();
+        !state.operations.is_empty() || state.scopes.values().any(|scope| scope.has_body_ended)
+    }
+
+    /// Whether the host may have an open operation or scope.
+    pub(super) fn has_open_work(&self) -> bool {
+        let state = self.state.borrow();
+        state.has_dropped_work || !state.operations.is_empty() || !state.scopes.is_empty()
+    }
+}

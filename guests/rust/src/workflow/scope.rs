@@ -1,0 +1,115 @@
+//! Scopes, which cancel their operations together.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::task::{self, Poll};
+use std::time::Duration;
+
+use super::scheduler::Scheduler;
+use super::{Context, Error};
+use crate::outcome::millis;
+
+impl Context {
+    /// Runs `body` with the context of a new scope. The scope is cancelled when its body ends, when its
+    /// [`timeout`](Scope::timeout) expires, or with the scope around it. Its open and later operations then return
+    /// [`Error::Cancelled`]. The future ends once nothing in the scope is open.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use sprag_handler::workflow::{Context, Error};
+    /// # async fn fulfil(w: Context) -> Result<(), Error> {
+    /// let shipping = w.scope(async |w| {
+    ///     w.call("warehouse", "Pick").await?;
+    ///     w.call("shipping", "Ship").await
+    /// });
+    /// match shipping.timeout(Duration::from_secs(3600)).await {
+    ///     Err(Error::TimedOut) => w.call("mail", "Apologise").await?,
+    ///     result => result?,
+    /// };
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// In edition 2026 it fails as `workflow-invalid`.
+    pub fn scope<'a, T: 'a>(&self, body: impl AsyncFnOnce(Context) -> Result<T, Error> + 'a) -> Scope<'a, T> {
+        let options = Rc::new(Options { timeout: Cell::new(None), is_cancellable: Cell::new(true) });
+        Scope { future: Box::pin(run(self.clone(), Rc::clone(&options), body)), options }
+    }
+}
+
+/// The future of [`Context::scope`]. Dropping it drops the body, which then cannot compensate.
+#[must_use = "a scope runs only when it is awaited"]
+pub struct Scope<'a, T> {
+    /// The future reads them at its first poll.
+    options: Rc<Options>,
+    future: Pin<Box<dyn Future<Output = Result<T, Error>> + 'a>>,
+}
+
+struct Options {
+    timeout: Cell<Option<u64>>,
+    is_cancellable: Cell<bool>,
+}
+
+impl<T> Scope<'_, T> {
+    /// Cancels the scope after this time. If the body then returns [`Error::Cancelled`], the scope returns
+    /// [`Error::TimedOut`]. Any other result of the body is kept.
+    pub fn timeout(self, duration: Duration) -> Self {
+        self.options.timeout.set(Some(millis(duration)));
+        self
+    }
+
+    /// `false` shields the scope's operations from outer cancellations, but not from its own timeout or end.
+    pub fn cancellable(self, cancellable: bool) -> Self {
+        self.options.is_cancellable.set(cancellable);
+        self
+    }
+}
+
+impl<T> Future for Scope<'_, T> {
+    type Output = Result<T, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
+        self.future.as_mut().poll(context)
+    }
+}
+
+async fn run<T>(
+    outer: Context,
+    options: Rc<Options>,
+    body: impl AsyncFnOnce(Context) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let scheduler = outer.require_scopes("`scope`")?;
+    let member = scheduler.open_scope(outer.scope, options.is_cancellable.get(), options.timeout.get());
+    let _guard = AbandonOnDrop { scheduler, id: member.id };
+    let result = {
+        let mut body = pin!(body(Context { scope: member.id, ..outer.clone() }));
+        if member.cancellable {
+            body.await
+        } else {
+            poll_fn(|context| scheduler.poll_in(None, || body.as_mut().poll(context))).await
+        }
+    };
+    scheduler.close_scope(member.id, result.as_ref().is_err_and(Error::is_failure));
+    let result = match (poll_fn(|context| scheduler.poll_scope(member.id, context.waker())).await, result) {
+        (Err(late_failure), _) => Err(late_failure),
+        (Ok(has_timed_out), Err(Error::Cancelled(_))) if has_timed_out => Err(Error::TimedOut),
+        (Ok(_), result) => result,
+    };
+    if let Err(error @ Error::Failure(_)) = &result {
+        scheduler.record_scope_failure(member, error);
+    }
+    result
+}
+
+struct AbandonOnDrop<'a> {
+    scheduler: &'a Scheduler,
+    id: u32,
+}
+
+impl Drop for AbandonOnDrop<'_> {
+    fn drop(&mut self) {
+        self.scheduler.abandon_scope(self.id);
+    }
+}
