@@ -54,12 +54,11 @@ export function handler(functions) {
       return { eventTypes };
     },
     handle(raw) {
-      forgetReadNumbers();
-      enterSession(raw.sessionId);
-      const message = new Message(raw, envelope.payload());
-      const run = Object.hasOwn(functions, message.eventType) ? functions[message.eventType] : functions['*'];
+      const run = Object.hasOwn(functions, raw.eventType) ? functions[raw.eventType] : functions['*'];
+      // Only a workflow's first task has its message.
+      if (run instanceof WorkflowDefinition) return run.execute(() => beginMessage(raw), fail);
+      const message = beginMessage(raw);
       try {
-        if (run instanceof WorkflowDefinition) return run.execute(message, fail);
         if (signals.has(message.eventType)) {
           throw failed('no-handler', `${message.eventType} is a workflow's signal, which needs an endpoint with sessions`);
         }
@@ -69,10 +68,17 @@ export function handler(functions) {
         // An `async` one ends when its promise does.
         return typeof value?.then === 'function' ? value.then(succeed, failRun) : successOf(value);
       } catch (error) {
-        return run instanceof WorkflowDefinition ? fail(error) : failRun(error);
+        return failRun(error);
       }
     },
   };
+}
+
+/** @type {(raw: { sessionId?: string }) => Message} */
+function beginMessage(raw) {
+  forgetReadNumbers();
+  enterSession(raw.sessionId);
+  return new Message(raw, envelope.payload());
 }
 
 /** @type {(error: unknown) => never} */

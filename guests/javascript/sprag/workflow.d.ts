@@ -15,17 +15,20 @@
  *
  * The host replays the function from its journal whenever it needs it. Outside a step, `Date` and `Math.random` give
  * the same values in every replay, and state, SQL, HTTP, publishing and timers fail. A step's code does not run in a
- * replay, so it must pass values to the function by returning them, not by assigning to variables.
+ * replay, so it passes values to the function only by returning them. Its other changes to memory are undone.
+ *
+ * This file describes edition 2027. docs/reference/workflows-2026.md has the rules of a project without that edition.
  *
  * @module
  */
 
+import { Failure } from "./index.js";
 import type { JsonNumber, Message, NotInferred, Success, TypedMessage, WorkflowDefinition } from "./index.js";
 import type { BodyOf, Field, Received, ReplyOf, TypeOf } from "./message-types.js";
 
 /**
  * The code of a workflow. It returns its result as a JSON value, `w.restart(input)` or `discard(reason)`. An uncaught
- * error or an unhandled rejection fails the workflow, and a resubmission continues it.
+ * error fails the workflow, and so does a rejection that has no handler when the function ends.
  */
 export type WorkflowFunction<Signal extends string = string> = (
   w: WorkflowContext<Signal>,
@@ -49,7 +52,7 @@ export interface TypedWorkflowContext<
   Messages,
   Type extends keyof Messages,
   Signal extends string = never,
-> extends Omit<WorkflowContext<Signal>, "receive" | "call" | "restart"> {
+> extends Omit<WorkflowContext<Signal>, "receive" | "call" | "scope" | "restart"> {
   /** Waits for the next signal of one of these types. */
   receive<Chosen extends Signal>(
     types: Chosen | readonly Chosen[],
@@ -70,6 +73,8 @@ export interface TypedWorkflowContext<
     entity: string,
     request: [Reply] extends [never] ? never : CallRequest,
   ): Promise<NotInferred<Reply>>;
+  /** Runs `body` in a new scope. See {@link WorkflowContext.scope}. */
+  scope<T>(body: (w: TypedWorkflowContext<Messages, Type, Signal>) => T, options?: ScopeOptions): Promise<Awaited<T>>;
   /** Return it to start the function again with this body. */
   restart(
     ...input: undefined extends BodyOf<Messages[Type]> ? [BodyOf<Messages[Type]>?] : [BodyOf<Messages[Type]>]
@@ -94,18 +99,14 @@ export function workflow<
 ): WorkflowDefinition<Messages, Type>;
 
 /**
- * The operations of a workflow. Each starts when it is called, so `Promise.all` runs several concurrently.
+ * The operations of one scope of a workflow. Each is open from its call until it has an outcome, and progresses whether
+ * or not anything awaits it, so `Promise.all` runs several concurrently. In a cancelled scope, open and later
+ * operations throw {@link Cancelled}. The end of the workflow's function cancels what is still open.
  *
- * The loser of a `Promise.race` or `Promise.any` is suspended, also behind `then`, an async function or another join,
- * unless other code is waiting for it: it takes no signal and no cancellation, and starts no new try. A try that has
- * begun and a call that has been sent continue. Awaiting the loser again resumes it, or gives its result.
- * The workflow's end aborts a loser's try, unless the step has `cancellable: false`.
- *
- * A `receive` takes a signal only once it is awaited or has a callback. Code that the function does not await, such as
- * a loop that collects signals, gets those that no awaited `receive` takes.
+ * `Promise.race` and `Promise.any` fail the workflow. Use a `receive` with several types, `scope` or `wait` instead.
  *
  * A failed operation rejects with a `Failure` that has the original's `kind`, `message` and JSON members, such as
- * `details`. A cancelled one rejects with {@link Cancelled}.
+ * `details`.
  */
 export interface WorkflowContext<Signal extends string = string> {
   /**
@@ -117,7 +118,7 @@ export interface WorkflowContext<Signal extends string = string> {
    * other error is retried with backoff. A result that cannot be written as JSON ends the step with the kind
    * `bad-result`, and using `w` inside it, except for `reportProgress`, with `nested-operation`. Names can repeat.
    *
-   * Steps that are open together overlap. They can run in separate instances, so they share no variables.
+   * The code sees the variables as they were when the function next waited, so values that change belong in `args`.
    */
   step<T>(name: string, code: (key: string) => T, options?: StepOptions): Promise<Recorded<Awaited<T>>>;
   /**
@@ -133,7 +134,7 @@ export interface WorkflowContext<Signal extends string = string> {
     options: StepOptions & { args: readonly [...Args] },
   ): Promise<Recorded<Awaited<T>>>;
   /** Waits for this many milliseconds. */
-  sleep(milliseconds: number): Promise<void>;
+  sleep(milliseconds: number, options?: OperationOptions): Promise<void>;
   /** Waits for the next signal of one of these types. A signal that arrived earlier is kept. */
   receive(types: Signal | readonly Signal[], options?: ReceiveOptions & { timeout?: undefined }): Promise<Message>;
   /** Waits for the next signal of one of these types. Gives undefined after `timeout` milliseconds. */
@@ -144,6 +145,27 @@ export interface WorkflowContext<Signal extends string = string> {
    * not JSON. Invalid JSON fails with the kind `bad-reply`. `T` is your description of the reply; it is not checked.
    */
   call<T = any>(entity: string, request: CallRequest): Promise<T>;
+  /**
+   * Runs `body` with the `w` of a new scope. When the body returns or throws, the scope is cancelled, and this promise
+   * settles once nothing in it is open.
+   *
+   * The timeout cancels the operations that were opened through that `w`. A body that still succeeds keeps its result;
+   * one that ends with `Cancelled` gives {@link TimedOut}. If a shielded operation fails after the body has ended, the
+   * scope fails with that error.
+   */
+  scope<T>(body: (w: WorkflowContext<Signal>) => T, options?: ScopeOptions): Promise<Awaited<T>>;
+  /**
+   * Gives the value or the error of the first promise that settles, and cancels nothing. If another of them fails
+   * later, await it or catch its error after this call; otherwise it fails the workflow.
+   */
+  wait<T extends readonly unknown[] | []>(
+    promises: T,
+    options?: WaitOptions & { timeout?: undefined },
+  ): Promise<Awaited<T[number]>>;
+  /** Gives the first promise's value or error, or undefined after `timeout` milliseconds. It cancels nothing. */
+  wait<T extends readonly unknown[] | []>(promises: T, options: WaitOptions): Promise<Awaited<T[number]> | undefined>;
+  /** As for an array, with a set or another iterable of promises. */
+  wait<T>(promises: Iterable<T>, options?: WaitOptions): Promise<Awaited<T> | undefined>;
   /** Sets the JSON value that {@link workflowProgress} returns as `status`. At most 64 KiB. */
   setStatus(status: unknown): void;
   /**
@@ -155,20 +177,36 @@ export interface WorkflowContext<Signal extends string = string> {
   restart(input?: unknown): Restart;
 }
 
-/** The options of a step. */
-export interface StepOptions {
+/** The options of every operation and scope. */
+export interface OperationOptions {
+  /** `false` shields it from the cancellation of the scopes around it, as compensation needs. Default: true. */
+  cancellable?: boolean;
+}
+
+/** The options of a scope. A shielded scope still obeys its own timeout and end. */
+export interface ScopeOptions extends OperationOptions {
+  /** Milliseconds after which the scope is cancelled. */
+  timeout?: number;
+}
+
+/** The options of `w.wait`. The timeout is a sleep in the scope of `w`, and `cancellable` applies to that sleep. */
+export interface WaitOptions extends OperationOptions {
+  /** In milliseconds. */
+  timeout?: number;
+}
+
+/** The options of a step. A cancellation lets a running try finish, and begins no further one. */
+export interface StepOptions extends OperationOptions {
   /** Milliseconds after the first try. A try that fails after that time ends the step with the kind `gave-up`. */
   giveUpAfter?: number;
   /** Milliseconds for each try, including its waits for responses. A try that takes longer fails. At least 1. */
   timeout?: number;
   /** When this many tries have failed, the step ends with the kind `gave-up`. At least 1. Default: no limit. */
   maxAttempts?: number;
-  /** Whether a cancellation ends the wait between two tries. Default: true. */
-  cancellable?: boolean;
 }
 
 /** The options of a `receive`. */
-export interface ReceiveOptions {
+export interface ReceiveOptions extends OperationOptions {
   /** In milliseconds. */
   timeout?: number;
   /**
@@ -178,16 +216,14 @@ export interface ReceiveOptions {
   key?: object;
 }
 
-/** The message of a call. */
-export interface CallRequest {
+/** The message of a call. A cancellation cancels a called workflow, and the call ends when the callee has. */
+export interface CallRequest extends OperationOptions {
   /** Its event type. */
   type: string;
   /** Defaults to the workflow's session. */
   session?: string;
   /** Its body. */
   json?: unknown;
-  /** Whether a cancellation of the workflow cancels the call. Pass `false` for a call that compensates. */
-  cancellable?: boolean;
 }
 
 /** @internal */
@@ -219,14 +255,21 @@ export type Recorded<T> = T extends string | number | boolean | null | void | Js
               : T;
 
 /**
- * The error with which a cancellation rejects the workflow's current waits. Catch it to run compensating steps, which
- * are not affected, and throw it again to end the workflow as `cancelled`.
+ * The error of the open and later operations in a cancelled scope. Catch it to compensate with `cancellable: false`,
+ * and throw it again to end the workflow as `cancelled`.
  */
 export class Cancelled extends Error {
   /** The host creates it. */
   constructor(reason: string);
-  /** The reason that the application or the operator gave. */
+  /** The reason that the application or the operator gave, or that its scope has timed out or ended. */
   readonly reason: string;
+}
+
+/** The error of a scope whose timeout has stopped its body. It is not a {@link Cancelled}. */
+export class TimedOut extends Failure {
+  /** `w.scope` creates it. */
+  constructor(text: string);
+  readonly kind: "timed-out";
 }
 
 /** The message type that cancels a session's workflows. Its optional JSON body is `{ workflow, reason, force }`. */

@@ -1,22 +1,26 @@
 // Workflows: functions that continue across waits, crashes and deployments. workflow.d.ts documents this module.
 
 // @ts-expect-error: the host provides this module.
+import * as context from "sprag:handler/context@0.1.6";
+// @ts-expect-error: the host provides this module.
 import * as host from "sprag:handler/workflow@0.1.6";
 
 import * as check from "./arguments.js";
+// In a project of a later edition, the build and the test host make this undefined, and the folder need not exist.
+import edition2026 from "./edition2026/workflow/index.js";
 import { Message, WorkflowDefinition, failed, handler } from "./index.js";
 import { parseJson, toInputJson, toStateJson } from "./json.js";
 import { captureArguments } from "./workflow/arguments.js";
-import { describeClosure } from "./workflow/closures.js";
-import { Cancelled } from "./workflow/errors.js";
-import { Execution, Restart, toDocument } from "./workflow/execution.js";
-import { nativeThen } from "./workflow/promises.js";
+import { Cancelled, TimedOut } from "./workflow/errors.js";
+import { handleTask } from "./workflow/instance.js";
+import { Restart, toDocument } from "./workflow/results.js";
 
-/** @import { Document } from "./workflow/execution.js" */
-/** @import { Variant } from "./workflow/operation.js" */
+/** @import { Definition, Engine } from "./workflow/execution.js" */
+/** @import { Document, Variant } from "./workflow/results.js" */
+/** @import { Scope } from "./workflow/scope.js" */
 /** @typedef {(w: WorkflowContext, message: Message) => unknown} WorkflowFunction */
 
-export { Cancelled };
+export { Cancelled, TimedOut };
 
 export const CANCEL_WORKFLOW = "sprag.CancelWorkflow";
 
@@ -72,29 +76,30 @@ class Workflow extends WorkflowDefinition {
     host.declare(eventType, this.receives);
   }
 
-  /** @type {(message: Message, fail: (error: unknown) => never) => Promise<unknown>} */
-  execute(message, fail) {
-    const execution = new Execution();
-    const run = this.#run;
-    const stopped = execution.start(() => run(new WorkflowContext(execution, this.receives), message));
-    // The function may still be running, but the callbacks that return its result to the host need no tracking.
-    const result = nativeThen.call(stopped, undefined, fail);
-    result.then = nativeThen;
-    return result;
+  /** @type {(readMessage: () => Message, fail: (error: unknown) => never) => unknown} */
+  execute(readMessage, fail) {
+    /** @type {(engine: Engine, message: Message, scope?: Scope) => unknown} */
+    const run = (engine, message, scope) =>
+      this.#run.call(undefined, new WorkflowContext(engine, this.receives, scope), message);
+    if (edition2026 && context.edition() < 2027) return edition2026.execute(run, readMessage(), fail);
+    return handleTask(run, readMessage, fail);
   }
 }
 
 class WorkflowContext {
   #execution;
   #receives;
+  #scope;
 
   /**
-   * @param {Execution} execution
+   * @param {Engine} execution
    * @param {string[]} receives
+   * @param {any} scope The scope of its operations. Edition 2026 has none.
    */
-  constructor(execution, receives) {
+  constructor(execution, receives, scope) {
     this.#execution = execution;
     this.#receives = receives;
+    this.#scope = scope;
   }
 
   /** @type {(name: string, code: (key: string, ...args: any[]) => unknown, options?: object) => Promise<unknown>} */
@@ -103,19 +108,20 @@ class WorkflowContext {
       options === undefined ? DEFAULT_STEP_OPTIONS : toStepOptions(options);
     const val = { name: toName("name", name), giveUpAfter, cancellable };
     if (typeof code !== "function") throw check.wrongType("a step's code", "a function", code);
-    const describe = () => ({ tag: "step", val });
-    const closure = describeClosure(code, [WorkflowContext, Message]);
-    if (args === undefined) return this.#execution.open({ describe, decode: decodeResult, limits, closure, code });
+    const operation = { tag: "step", val };
+    if (args === undefined) return this.#open({ operation, cancellable, decode: decodeResult, limits, code });
     const { encoded, copy } = captureArguments(args);
-    const note = { tag: "arguments", val: encoded };
     const run = (/** @type {string} */ key) => code(key, ...copy());
-    return this.#execution.open({ describe, decode: decodeResult, limits, closure, note, code: run });
+    return this.#open({ operation, cancellable, decode: decodeResult, limits, code: run, encodedArguments: encoded });
   }
 
-  /** @type {(milliseconds: number) => Promise<void>} */
-  sleep(milliseconds) {
-    const remaining = countdown(check.toDuration("milliseconds", milliseconds));
-    return this.#execution.open({ describe: () => ({ tag: "sleep", val: remaining() }) });
+  /** @type {(milliseconds: number, options?: { cancellable?: unknown }) => Promise<void>} */
+  sleep(milliseconds, options) {
+    const operation = { tag: "sleep", val: check.toDuration("milliseconds", milliseconds) };
+    // Edition 2026 accepts any second argument.
+    if (!this.#scope) return this.#open({ operation, cancellable: options?.cancellable !== false });
+    const { cancellable } = check.toOptions("options", options ?? {}, ["cancellable"]);
+    return this.#open({ operation, cancellable: toCancellable(cancellable) });
   }
 
   /** @type {(types: string | string[], options?: object) => Promise<Message | undefined>} */
@@ -125,25 +131,23 @@ class WorkflowContext {
     const undeclared = eventTypes.find((type) => !this.#receives.includes(type));
     if (undeclared !== undefined)
       throw new TypeError(`cannot receive ${undeclared}; add it to the workflow's receives`);
-    const checked = check.toOptions("options", options, ["timeout", "key"]);
+    const checked = check.toOptions("options", options, ["timeout", "key", "cancellable"]);
     const timeout = check.optional(check.toDuration, "timeout", checked.timeout);
-    const note = checked.key === undefined ? undefined : { tag: "key", val: toKey(checked.key) };
-    const remaining = timeout === undefined ? undefined : countdown(timeout);
-    const describe = () => ({ tag: "receive", val: { eventTypes, timeout: remaining?.() } });
-    return this.#execution.open({ describe, decode: decodeSignal, note, isReceive: true });
+    const key = checked.key === undefined ? undefined : toKey(checked.key);
+    const operation = { tag: "receive", val: { eventTypes, timeout } };
+    return this.#open({ operation, cancellable: toCancellable(checked.cancellable), decode: decodeSignal, key });
   }
 
   /** @type {(entity: string, request: object) => Promise<unknown>} */
   call(entity, request) {
     const fields = ["type", "session", "json", "cancellable"];
-    const { type, session, json, cancellable = true } = check.toOptions("request", request, fields);
-    if (typeof cancellable !== "boolean") throw check.wrongType("cancellable", "a boolean", cancellable);
+    const { type, session, json, cancellable } = check.toOptions("request", request, fields);
     const val = {
       entity: toName("entity", entity),
       eventType: toName("type", type),
       sessionId: check.optional(toName, "session", session),
       input: toDocument("json", json),
-      cancellable,
+      cancellable: toCancellable(cancellable),
     };
     /** @type {(outcome: Variant) => unknown} */
     const decode = (outcome) => {
@@ -154,7 +158,27 @@ class WorkflowContext {
         throw Object.assign(failed("bad-reply", text), { cause: error });
       }
     };
-    return this.#execution.open({ describe: () => ({ tag: "call", val }), decode, isCall: true });
+    return this.#open({ operation: { tag: "call", val }, cancellable: val.cancellable, decode });
+  }
+
+  /** @type {(body: (w: WorkflowContext) => unknown, options?: object) => Promise<unknown>} */
+  scope(body, options = {}) {
+    if (typeof body !== "function") throw check.wrongType("a scope's body", "a function", body);
+    const run = (/** @type {Scope} */ scope) => body(new WorkflowContext(this.#execution, this.#receives, scope));
+    return this.#execution.openScope(this.#scope, run, toScopeOptions(options));
+  }
+
+  /** @type {(promises: Iterable<unknown>, options?: object) => Promise<unknown>} */
+  wait(promises, options = {}) {
+    if (typeof promises !== "object" || typeof promises?.[Symbol.iterator] !== "function") {
+      throw check.wrongType("promises", "an array of promises", promises);
+    }
+    const list = [...promises];
+    const checked = toScopeOptions(options);
+    if (list.length === 0 && checked.timeout === undefined) throw new TypeError("wait needs a promise or a timeout");
+    const uncalled = list.find((item) => typeof item === "function");
+    if (uncalled) throw check.wrongType("an item of promises", "a promise", uncalled);
+    return this.#execution.wait(this.#scope, list, checked);
   }
 
   /** @param {unknown} status */
@@ -172,19 +196,39 @@ class WorkflowContext {
     this.#execution.refuseInStep();
     return new Restart(toDocument("input", input, toStateJson));
   }
+
+  /** @param {Definition} definition */
+  #open(definition) {
+    return this.#execution.openOperation(this.#scope, definition);
+  }
+}
+
+/** @type {(value: unknown) => boolean} */
+function toCancellable(value = true) {
+  if (typeof value !== "boolean") throw check.wrongType("cancellable", "a boolean", value);
+  return value;
+}
+
+/** @type {(options: object) => import("./workflow/scope.js").ScopeOptions} */
+function toScopeOptions(options) {
+  const { timeout, cancellable } = check.toOptions("options", options, ["timeout", "cancellable"]);
+  return { timeout: check.optional(check.toDuration, "timeout", timeout), cancellable: toCancellable(cancellable) };
 }
 
 /** @param {object} options */
 function toStepOptions(options) {
   const fields = ["giveUpAfter", "timeout", "maxAttempts", "cancellable", "args"];
-  const { giveUpAfter, timeout, maxAttempts, cancellable = true, args } = check.toOptions("options", options, fields);
+  const { giveUpAfter, timeout, maxAttempts, cancellable, args } = check.toOptions("options", options, fields);
   if (args !== undefined && !Array.isArray(args)) throw check.wrongType("args", "an array", args);
-  if (typeof cancellable !== "boolean") throw check.wrongType("cancellable", "a boolean", cancellable);
-  const limits = toLimits(timeout, maxAttempts);
-  return { giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter), cancellable, args, limits };
+  return {
+    cancellable: toCancellable(cancellable),
+    limits: toLimits(timeout, maxAttempts),
+    giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter),
+    args,
+  };
 }
 
-/** @type {(duration: unknown, count: unknown) => import("./workflow/operation.js").Definition["limits"]} */
+/** @type {(duration: unknown, count: unknown) => Definition["limits"]} */
 function toLimits(duration, count) {
   const timeout = check.optional(check.toDuration, "timeout", duration);
   if (timeout === 0n) throw new RangeError("a step's timeout must be at least 1 millisecond");
@@ -223,18 +267,6 @@ function toName(name, value) {
   return text;
 }
 
-/**
- * Returns a function that gives the rest of a delay, on the workflow's clock.
- * @type {(delay: bigint) => () => bigint}
- */
-function countdown(delay) {
-  const start = Date.now();
-  return () => {
-    const remaining = delay - BigInt(Date.now() - start);
-    return remaining > 0n ? remaining : 0n;
-  };
-}
-
 /** @type {(document: Document | undefined) => any} */
 function fromDocument(document) {
   if (document === undefined || document.body.length === 0) return undefined;
@@ -265,4 +297,8 @@ const WARM_UPS = [
   },
 ];
 const warmUps = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.warmUps;
-for (const run of WARM_UPS) warmUps?.push(handler({ "": workflow(run) }).handle);
+for (const run of WARM_UPS) {
+  const { handle } = handler({ "": workflow(run) });
+  // The three tasks of edition 2027: the start, the step's try and its outcome.
+  warmUps?.push(...(edition2026 ? [handle] : [handle, handle, handle]));
+}

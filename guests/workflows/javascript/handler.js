@@ -14,17 +14,22 @@ import {
   transient,
 } from "./sprag/index.js";
 import * as state from "./sprag/state.js";
-import { Cancelled, workflow, workflowProgress } from "./sprag/workflow.js";
+import { Cancelled, TimedOut, workflow, workflowProgress } from "./sprag/workflow.js";
 
 /** @import { WorkflowContext, WorkflowFunction } from "./sprag/workflow.js" */
 
 /**
  * @typedef {Record<string, any>} Node
  *
+ * @typedef {(job: () => Promise<unknown>) => Promise<unknown>} Lock
+ *
  * @typedef {object} Scope
  * @property {WorkflowContext} w
+ * @property {Scope} [outer] The one around a `scope` node.
  * @property {number} began
- * @property {Map<string, Promise<unknown>>} opened The operations of `open` nodes.
+ * @property {Map<string, Promise<unknown>>} opened The operations of `open` nodes, and the branches of `spawn` nodes.
+ * @property {Map<string, Lock>} locks
+ * @property {Node[]} undoList
  * @property {Promise<never>[]} races Each rejects when a race around the node is decided.
  */
 
@@ -64,7 +69,10 @@ export const { describe, handle } = handler({
 
 /** @type {WorkflowFunction} */
 function runScript(w, message) {
-  return evaluate({ w, began: Date.now(), opened: new Map(), races: [] }, message.json());
+  return evaluate(
+    { w, began: Date.now(), opened: new Map(), locks: new Map(), undoList: [], races: [] },
+    message.json(),
+  );
 }
 
 /** @type {(scope: Scope, node: Node) => Promise<unknown>} */
@@ -77,11 +85,7 @@ async function evaluate(scope, node) {
     scope.opened.set(node.as, open(scope, node.open));
     return null;
   }
-  if ("await" in node) {
-    const operation = scope.opened.get(node.await);
-    if (!operation) throw failed("bad-node", `no operation is open as ${node.await}`);
-    return wait(scope, operation);
-  }
+  if ("await" in node) return wait(scope, findOpened(scope, node.await));
   if ("later" in node) {
     const call = open(scope, node.later);
     await evaluate(scope, node.after);
@@ -89,10 +93,13 @@ async function evaluate(scope, node) {
   }
   if ("seq" in node) return evaluateInOrder(scope, node.seq);
   if ("all" in node) return Promise.all(node.all.map((/** @type {Node} */ child) => evaluate(scope, child)));
+  if ("race" in node && node.any)
+    return Promise.any(node.race.map((/** @type {Node} */ part) => evaluate(scope, part)));
   if ("race" in node) return node.wrapped ? raceWrapped(scope, node.race) : race(scope, node.race);
   if ("settle" in node) return settle(scope, node.settle);
   if ("set" in node) return payEach(scope, node.set);
   if ("repeat" in node) return repeat(scope, node.repeat, node.do);
+  if ("finally" in node) return evaluateWithFinally(scope, node);
   if ("try" in node) return evaluate(scope, node.try).catch((error) => recover(scope, error, node));
   if ("status" in node) return w.setStatus(node.status) ?? null;
   if ("elapsed" in node) return Date.now() - scope.began;
@@ -103,22 +110,129 @@ async function evaluate(scope, node) {
   if ("throw" in node) throw failed(node.throw);
   if ("discard" in node) return discard(node.discard);
   if ("restart" in node) return w.restart(node.restart);
+  return evaluateInEdition2027(scope, node);
+}
+
+/** @type {(scope: Scope, node: Node) => unknown} */
+function evaluateInEdition2027(scope, node) {
+  const { w, opened, locks, undoList } = scope;
+  const { timeout, cancellable } = node;
+  if ("scope" in node)
+    return w.scope((w) => evaluate({ ...scope, w, outer: scope }, node.scope), { timeout, cancellable });
+  if ("outer" in node && scope.outer) return evaluate(scope.outer, node.outer);
+  if ("spawn" in node) {
+    opened.set(node.as, evaluate(scope, node.spawn));
+    return null;
+  }
+  if ("wait" in node) {
+    const branches = node.wait.map((/** @type {string} */ name) => findOpened(scope, name));
+    return wait(scope, w.wait(branches, { timeout }));
+  }
+  if ("lock" in node) {
+    const lock = locks.get(node.lock) ?? createLock(node.style, node.size ?? 1);
+    locks.set(node.lock, lock);
+    return lock(() => evaluate(scope, node.do));
+  }
+  if ("push" in node) {
+    undoList.push(node.push);
+    return null;
+  }
+  if ("undo" in node) return undo(scope);
   throw failed("bad-node", `unknown node ${JSON.stringify(node)}`);
 }
 
+/** @type {(scope: Scope, name: string) => Promise<unknown>} */
+function findOpened({ opened }, name) {
+  const promise = opened.get(name);
+  if (!promise) throw failed("bad-node", `no operation is open as ${name}`);
+  return promise;
+}
+
 /** @type {(scope: Scope, node: Node) => Promise<unknown>} */
-function open({ w }, node) {
+async function evaluateWithFinally(scope, node) {
+  try {
+    return await evaluate(scope, node.try);
+  } finally {
+    await evaluate(scope, node.finally);
+  }
+}
+
+/** @type {(scope: Scope) => Promise<unknown[]>} */
+async function undo(scope) {
+  const values = [];
+  for (let node = scope.undoList.pop(); node; node = scope.undoList.pop()) values.push(await evaluate(scope, node));
+  return values;
+}
+
+/** @type {(style: string, size: number) => Lock} */
+function createLock(style, size) {
+  if (style === "chain") return createChain();
+  if (style === "queue") return createSemaphore(size, "push", "shift");
+  if (style === "reversed") return createSemaphore(size, "unshift", "pop");
+  if (style === "jobs") return createPool(size);
+  throw failed("bad-node", `unknown lock style ${style}`);
+}
+
+/** @type {() => Lock} */
+function createChain() {
+  /** @type {Promise<unknown>} */
+  let last = Promise.resolve();
+  return (job) => {
+    const result = last.then(job);
+    last = result.catch(() => {});
+    return result;
+  };
+}
+
+/** @type {(size: number, add: "push" | "unshift", take: "shift" | "pop") => Lock} */
+function createSemaphore(size, add, take) {
+  /** @type {((value?: unknown) => void)[]} */
+  const waiters = [];
+  let free = size;
+  return async (job) => {
+    if (free > 0) free--;
+    else await new Promise((resolve) => waiters[add](resolve));
+    try {
+      return await job();
+    } finally {
+      const next = waiters[take]();
+      if (next) next();
+      else free++;
+    }
+  };
+}
+
+/** @type {(size: number) => Lock} */
+function createPool(size) {
+  /** @type {(() => Promise<void>)[]} */
+  const jobs = [];
+  let workers = 0;
+  async function work() {
+    workers++;
+    for (let job = jobs.shift(); job; job = jobs.shift()) await job();
+    workers--;
+  }
+  return (job) =>
+    new Promise((resolve, reject) => {
+      jobs.push(() => job().then(resolve, reject));
+      if (workers < size) work();
+    });
+}
+
+/** @type {(scope: Scope, node: Node) => Promise<unknown>} */
+function open({ w, undoList }, node) {
   const { giveUpAfter, maxAttempts, cancellable, args, timeout, type, session, json } = node;
   if ("step" in node) {
     /** @type {(key: string, ...values: unknown[]) => unknown} */
     const code = (key, ...values) => {
+      if ("push" in node) undoList.push(node.push);
       if ("progress" in node) w.reportProgress(node.progress);
-      return runActions(node, key, node.value ?? (args ? values : null));
+      return runActions(node, key, node.length ? undoList.length : (node.value ?? (args ? values : null)));
     };
     return w.step(node.step, code, { giveUpAfter, timeout, maxAttempts, cancellable, args });
   }
-  if ("sleep" in node) return w.sleep(node.sleep);
-  if ("receive" in node) return w.receive(node.receive, { timeout, key: node.key });
+  if ("sleep" in node) return w.sleep(node.sleep, { cancellable });
+  if ("receive" in node) return w.receive(node.receive, { timeout, key: node.key, cancellable });
   return w.call(node.call, { type, session, json, cancellable });
 }
 
@@ -210,7 +324,7 @@ async function race(scope, nodes) {
 /** @type {(scope: Scope, error: unknown, node: Node) => Promise<unknown>} */
 async function recover(scope, error, node) {
   const kind = error instanceof Cancelled ? "cancelled" : error instanceof Failure && error.kind;
-  if (!kind || (node.only === "cancelled" && !(error instanceof Cancelled))) throw error;
+  if (!kind || (node.only && !(error instanceof (node.only === "cancelled" ? Cancelled : TimedOut)))) throw error;
   const then = await evaluate(scope, node.catch);
   if (node.rethrow) throw error;
   if (!node.inspect) return { error: kind, then };

@@ -1,11 +1,11 @@
 // The state that all connections share during one run or step.
 
+// In a project of a later edition, the build and the test host make this undefined, and the folder need not exist.
+import edition2026 from "../edition2026/pg/index.js";
 import { failed, log } from "../index.js";
 import { currentSqlScope } from "../sql-scope.js";
 import { findAssignments } from "./assignments.js";
 import { readSchema } from "./catalog.js";
-import { Journal } from "./edition2026/journal.js";
-import { Turns } from "./edition2026/turns.js";
 import { errorFields, marks, queryText, readEdition } from "./host.js";
 import { SavepointStack } from "./savepoint-stack.js";
 import { NO_SETTINGS } from "./settings.js";
@@ -13,6 +13,8 @@ import { Statement } from "./statement.js";
 import { TransactionLock } from "./transaction-lock.js";
 import { Transaction } from "./transaction.js";
 
+/** @import { Journal } from "../edition2026/pg/journal.js" */
+/** @import { Turns } from "../edition2026/pg/turns.js" */
 /** @import { Outcome, Request } from "./executor.js" */
 /** @import { Parameter, Rows } from "./host.js" */
 /** @import { Scope } from "./settings.js" */
@@ -37,16 +39,18 @@ export class Driver {
   /** @type {Error | undefined} Fails the run, even if the handler catches it. */
   #failure;
 
-  /** @param {number} edition */
-  constructor(edition) {
-    this.#interleaves = edition < 2027;
-    this.scheduler = this.#interleaves ? new Turns() : new TransactionLock((error) => (this.#failure ??= error));
+  constructor() {
+    this.#interleaves = readEdition() < 2027;
+    if (this.#interleaves && !edition2026) throw new Error("pg has the rules of edition 2026 only in a 2026 project");
+    this.scheduler = this.#interleaves
+      ? new edition2026.Turns()
+      : new TransactionLock((error) => (this.#failure ??= error));
   }
 
   /** Undefined outside a run or a step. */
   static find() {
     const scope = currentSqlScope();
-    return scope && (scope.driver ??= new Driver(readEdition()));
+    return scope && (scope.driver ??= new Driver());
   }
 
   static current() {
@@ -59,7 +63,7 @@ export class Driver {
 
   /** A run that only connects does not use the database. */
   get #journal() {
-    return (this.#lazyJournal ??= new (this.#interleaves ? Journal : SavepointStack)(readSchema()));
+    return (this.#lazyJournal ??= new (this.#interleaves ? edition2026.Journal : SavepointStack)(readSchema()));
   }
 
   get isEmbedded() {

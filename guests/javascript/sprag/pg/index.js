@@ -1,14 +1,12 @@
 // Connects the application's own `pg` package to the run's transaction. The build applies these functions to the
 // package's classes; values, results, pools and errors remain the package's.
 
-import { beginSqlScope, currentSqlScope, endSqlScope } from "../sql-scope.js";
+import { beginSqlScope, endSqlScope } from "../sql-scope.js";
 import { addAddress, findAddress, withoutAddingAddresses } from "./address.js";
 import { Connection } from "./connection.js";
 import { Driver } from "./driver.js";
 
 export { adaptPrisma } from "./prisma.js";
-
-/** @import { SqlScope } from "../sql-scope.js" */
 
 /** @typedef {new (...values: any[]) => any} Class */
 
@@ -99,12 +97,10 @@ export const adaptPool = (Base) =>
 export function addWarmUp(pg) {
   // The application may replace this export.
   const { Pool } = pg;
-  /** @param {number} edition */
-  async function transact(edition) {
+  async function transact() {
     const pool = new Pool({ connectionString: "postgres://a:b@c:1/d" });
     (await pool.connect()).release();
     beginSqlScope();
-    /** @type {SqlScope} */ (currentSqlScope()).driver = new Driver(edition);
     try {
       await pool.query("begin");
       await pool.query({ text: "select $1, $2", rowMode: "array" }, [1, "a"]);
@@ -113,8 +109,6 @@ export function addWarmUp(pg) {
       endSqlScope();
     }
   }
-  // The fake host has no edition.
-  const warmUps = [2026, 2027].map((edition) => () => withoutAddingAddresses(() => transact(edition)));
-  Reflect.get(globalThis, Symbol.for("sprag.runtime")).warmUps?.push(...warmUps);
+  Reflect.get(globalThis, Symbol.for("sprag.runtime")).warmUps?.push(() => withoutAddingAddresses(transact));
   return pg;
 }

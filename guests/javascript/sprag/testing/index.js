@@ -3,9 +3,9 @@
 import { toBody, toDuration, toOptions } from "../arguments.js";
 import { toInputJson } from "../json.js";
 import { closeTransaction, commitTransaction } from "./database.js";
+import { edition2026 } from "./edition2026.js";
 import { DEFAULT_LIMITS, Run } from "./run.js";
 import { State, toProperties } from "./values.js";
-import { Workflows } from "./workflows.js";
 
 /** @import { Delivery, Handler, HostOptions, RunResult, TestWorkflow, Timer } from "./index.js" */
 
@@ -53,7 +53,7 @@ export class TestHost {
   constructor(handler, options = {}) {
     if (!handler?.handle) throw new TypeError("pass the handler's module: import * as handler from './handler.js'");
     this.#handler = handler;
-    this.#workflows = new Workflows({
+    this.#workflows = new edition2026.Workflows({
       options: /** @type {HostOptions} */ (this),
       handler,
       createRun: (message) => this.#createRun(message),

@@ -4,6 +4,7 @@ import { register } from "node:module";
 import { format } from "node:util";
 
 import { testConnections } from "./database.js";
+import { loadsEdition2026 } from "./edition2026.js";
 import { fetchClient } from "./http.js";
 import { imports } from "./imports.js";
 import { isolateRuns } from "./network.js";
@@ -21,7 +22,7 @@ function moduleUrl(name, members) {
 }
 
 const interfaces = new Map(Object.entries(imports).map(([name, members]) => [name, moduleUrl(name, members)]));
-register("./resolve.js", import.meta.url, { data: { interfaces, nodeOptions: process.execArgv } });
+register("./resolve.js", import.meta.url, { data: { interfaces, nodeOptions: process.execArgv, loadsEdition2026 } });
 // A test that was bundled with its handler has a source map.
 process.setSourceMapsEnabled(true);
 

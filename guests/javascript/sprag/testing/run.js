@@ -5,7 +5,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { findEdition } from "./edition.js";
 
 /** @import { Delivery, HostOptions, RunResult, Timer } from "./index.js" */
-/** @import { Turn } from "./workflow-turn.js" */
+/** @import { Turn } from "../edition2026/testing/workflow-turn.js" */
 /** @typedef {Pick<Run, "published" | "timers" | "writes" | "expiries" | "outputBytes">} Effects */
 
 export const DEFAULT_LIMITS = {

@@ -2,18 +2,19 @@
 
 import { webcrypto } from "node:crypto";
 
+import { edition2026 } from "./edition2026.js";
 import { finishWork } from "./pending-work.js";
-import { promiseHooks } from "./promise-hooks.js";
 import { Run } from "./run.js";
 
-/** @import { Turn } from "./workflow-turn.js" */
+/** @import { Turn } from "../edition2026/testing/workflow-turn.js" */
 
 // Kept here because they are replaced below, and a test may mock them.
 const node = { setImmediate, setTimeout };
 
 /**
  * @typedef {object} Tasks
- * @property {unknown[]} rejections The errors of unhandled rejections.
+ * @property {Map<object, unknown>} rejections The errors of the rejected promises that have no handler.
+ * @property {object} instance Holds the SDK's state.
  * @property {boolean} hasNewTimer Whether the function has started a timer since the last idle check.
  * @property {(() => void)[]} clearTimers Those of the running step.
  */
@@ -21,18 +22,28 @@ const node = { setImmediate, setTimeout };
 /** @type {WeakMap<Turn, Tasks>} */
 const tasksByTurn = new WeakMap();
 
+/** @type {WeakMap<object, Tasks>} */
+const tasksByRejectedPromise = new WeakMap();
+
 /** @type {() => Tasks} */
 function currentTasks() {
   const { turn } = Run.current();
   if (!turn) throw new Error("this run is not a workflow's");
-  const tasks = tasksByTurn.get(turn) ?? { rejections: [], hasNewTimer: false, clearTimers: [] };
+  const tasks = tasksByTurn.get(turn) ?? { instance: {}, rejections: new Map(), hasNewTimer: false, clearTimers: [] };
   tasksByTurn.set(turn, tasks);
   return tasks;
 }
 
+/** @param {Tasks} tasks */
+function takeRejections({ rejections }) {
+  const errors = [...rejections.values()];
+  rejections.clear();
+  return errors;
+}
+
 /** @type {import("../workflow/scheduler.js").Scheduler} */
 export const scheduler = {
-  promiseHooks,
+  promiseHooks: edition2026?.promiseHooks,
   whenIdle(callback) {
     node.setImmediate(() => {
       const tasks = currentTasks();
@@ -41,12 +52,15 @@ export const scheduler = {
       node.setTimeout(() => scheduler.whenIdle(callback), 0);
     });
   },
+  whenBlocked: (callback) => scheduler.whenIdle(callback),
+  collectRejections: (callback) => callback(takeRejections(currentTasks())),
+  findInstance: () => Run.isolated()?.turn && currentTasks().instance,
   afterJobs: (callback) => void node.setImmediate(callback),
   afterWork(callback) {
-    const { rejections } = currentTasks();
-    finishWork(() => rejections.splice(0), callback);
+    const tasks = currentTasks();
+    finishWork(() => takeRejections(tasks), callback);
   },
-  takeUnhandledRejections: () => currentTasks().rejections.splice(0),
+  takeUnhandledRejections: () => takeRejections(currentTasks()),
   clearStep() {
     for (const clear of currentTasks().clearTimers.splice(0)) clear();
   },
@@ -99,9 +113,21 @@ export function installWorkflowGlobals() {
   });
 
   // Node.js emits this event in the promise's asynchronous context. A listener would not keep it from the test runner.
-  replace(process, "emit", (_, original, [event, error]) => {
+  replace(process, "emit", (_, original, [event, error, promise]) => {
     if (event !== "unhandledRejection") return original();
-    currentTasks().rejections.push(error);
+    const tasks = currentTasks();
+    tasks.rejections.set(promise, error);
+    tasksByRejectedPromise.set(promise, tasks);
     return true;
+  });
+  // This event has no asynchronous context.
+  process.emit = new Proxy(process.emit, {
+    apply(emit, receiver, values) {
+      const [event, promise] = values;
+      const tasks = event === "rejectionHandled" ? tasksByRejectedPromise.get(promise) : undefined;
+      if (!tasks) return Reflect.apply(emit, receiver, values);
+      tasks.rejections.delete(promise);
+      return true;
+    },
   });
 }

@@ -11,16 +11,20 @@ const encoder = new TextEncoder();
 
 export class Cancelled extends Error {
   /** @param {string} reason */
-  constructor(reason) {
-    super(reason ? `the workflow was cancelled: ${reason}` : "the workflow was cancelled");
+  constructor(reason, subject = "the workflow") {
+    super(reason ? `${subject} was cancelled: ${reason}` : `${subject} was cancelled`);
     this.name = "Cancelled";
     this.reason = reason;
   }
 }
 
-/** @type {(error: unknown) => boolean} */
-export function isCancellation(error) {
-  return error instanceof Cancelled || (error instanceof AggregateError && error.errors.some(isCancellation));
+export class TimedOut extends Failure {
+  /** @param {string} text */
+  constructor(text) {
+    // @ts-expect-error: the constructor is not public.
+    super("failed", { kind: "timed-out", text }, text);
+    this.name = "TimedOut";
+  }
 }
 
 /**

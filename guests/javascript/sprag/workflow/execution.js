@@ -1,454 +1,395 @@
-// One execution of a workflow's function: reports its commands to the host, and follows the host's instructions.
+// One execution of a workflow's function. The host calls `handle` once for each task: the start, an outcome or a try.
 //
-// The host is called only when no promise job is queued. The function therefore sees one outcome at a time, none of its
-// code runs during a step, and after `stop` it stays suspended.
+// A task ends only when no promise job is queued. The function therefore sees one outcome at a time, and none of its
+// code runs during a step.
 
 // @ts-expect-error: the host provides this module.
 import * as host from "sprag:handler/workflow@0.1.6";
 
-import { Failure, explicitSuccess, failed, failureOf, log, transient } from "../index.js";
-import { forgetStepNumbers, toJson, toStateJson, trackStepNumbers } from "../json.js";
-import { findResponse } from "../library-errors.js";
-import { findUnreadableMessage } from "../message-errors.js";
-import { beginSqlScope, endSqlScope } from "../sql-scope.js";
-import { AWAITED, LOST, WaitNode } from "./attention.js";
-import { CancellationRelay } from "./cancellation.js";
-import { installCombinators } from "./combinators.js";
-import { Cancelled, decodeFailure, encodeErrorData, findWrappedFailures, isCancellation } from "./errors.js";
-import { Operation } from "./operation.js";
-import { Preview } from "./preview.js";
-import { NativePromise, setContinuation, withContext } from "./promises.js";
-import { Report } from "./report.js";
-import { hooks, scheduler } from "./scheduler.js";
+import { log } from "../index.js";
+import { Cancelled } from "./errors.js";
+import {
+  completionOf,
+  decodeOutcome,
+  describeFunctionError,
+  endingOfValue,
+  markSignal,
+  withUnhandledRejection,
+} from "./results.js";
+import { scheduler } from "./scheduler.js";
+import { Scope, hasFailed, isCancelled } from "./scope.js";
+import { createPromiseFactory, hasSubscriber, watch } from "./subscriptions.js";
+import { beginTry, finishTry, nestedOperation, reportProgress } from "./tries.js";
 
-/** @import { Completion, Definition, Variant } from "./operation.js" */
+/** @import { Failure } from "../index.js" */
+/** @import { Completion, Document, Variant } from "./results.js" */
+/** @import { ScopeOptions } from "./scope.js" */
 
-/** @typedef {{ contentType?: string, body: Uint8Array }} Document */
+/**
+ * @typedef {object} Definition A step, a sleep, a receive or a call.
+ * @property {Variant} operation The host's `operation`.
+ * @property {boolean} cancellable
+ * @property {(outcome: Variant) => unknown} [decode] The value of a successful outcome.
+ * @property {(key: string) => unknown} [code] A step's code.
+ * @property {Uint8Array} [encodedArguments] A step's.
+ * @property {{ timeout?: bigint, maxAttempts?: number }} [limits] A step's.
+ * @property {string} [key] A receive's.
+ *
+ * @typedef {object} Member An open operation or scope.
+ * @property {Scope} owner The scope through which it was opened.
+ * @property {boolean} cancellable
+ * @property {Definition} [definition] An operation's.
+ * @property {Scope} [scope] A scope's.
+ * @property {(value: unknown) => void} resolve
+ * @property {(error: unknown) => void} reject
+ *
+ * @typedef {Pick<Execution, "openOperation" | "openScope" | "wait" | "setStatus" | "reportProgress" | "refuseInStep">}
+ *   Engine The methods behind `w`.
+ */
 
-installCombinators();
+const NativePromise = globalThis.Promise;
+const DONE = Object.freeze({ tag: "done" });
+/** @type {unknown[]} */
+const NO_ERRORS = [];
+/** Of the promise of an operation or a scope: throws if a step subscribes to it while it is open. */
+const CHECK = Symbol("check");
 
-// Waiting costs as much as the rest of a step, so an execution continues at once where there is nothing to wait for.
+const createPromise = createPromiseFactory((promise) => Reflect.get(promise, CHECK)?.());
 const isIdle = scheduler.isIdle ?? (() => false);
 
-const hasHooks = scheduler.promiseHooks !== undefined;
-/** Of a signal: the id of the receive that has taken it. */
-const RECEIVE = Symbol("receive");
-const LOSER_HAS_RECEIVED =
-  "a receive that has lost a race took a signal, because the workflow waits for something that depends on it, " +
-  "such as its slot in a queue; use the receive's timeout option in place of the race";
-
-const encoder = new TextEncoder();
-
-/** The value that `w.restart` returns. */
-export class Restart {
-  /** @param {Document | undefined} input */
-  constructor(input) {
-    this.input = input;
-  }
-}
-
-/** @type {(name: string, value: unknown, write?: typeof toJson) => Document | undefined} */
-export function toDocument(name, value, write = toJson) {
-  if (value === undefined) return undefined;
-  return { contentType: "application/json", body: encoder.encode(write(name, value)) };
-}
-
 export class Execution {
-  report = new Report();
-  #nextId = 0;
-  #hasReceived = false;
-  /** @type {unknown} A cancellation that has ended code which nothing awaits. */
-  #unhandledCancellation;
-  /** @type {CancellationRelay | undefined} */
-  #relay;
-  /** @type {Generator<Variant, Variant[]> | undefined} Gives the instructions during a preview. */
-  #preview;
-  /** @type {Map<Operation, unknown>} The errors of failed operations that the function has not awaited. */
-  #earlyFailures = new Map();
-  /** @type {Completion | undefined} */
+  /** Whether the function's code is running, as opposed to a step's or a plain handler's. */
+  isInFunction = false;
+  #fail;
+  #root = new Scope(0, undefined, { cancellable: true });
+  /** @type {Map<number, Member>} */
+  #open = new Map();
+  /** The open members that are not scopes. */
+  #operationCount = 0;
+  #nextId = 1;
+  /** @type {Variant[]} */
+  #requests = [];
+  /** @type {Completion | undefined} Set when the function has returned or thrown. */
   #completion;
+  /** @type {Variant | undefined} The host's `ending` for the value that the function has returned. */
+  #ending;
+  /** @type {Error | undefined} Fails the workflow, even if the function catches it. */
+  #refusal;
+  /** @type {Set<unknown>} The errors that a scope or a wait has passed on, so their own promises need no handler. */
+  #raisedErrors = new Set();
+  /** @type {Map<Promise<unknown>, unknown>} The errors of promises that have failed after their wait had ended. */
+  #errorsAfterWaits = new Map();
+  #hasReceived = false;
   /** @type {{ misuse?: Failure } | undefined} Set while a step is running. */
   #step;
-  /** @type {(result: Variant) => void} */
-  #resolve = () => {};
-  /** @type {(error: unknown) => void} */
-  #reject = () => {};
 
-  /**
-   * Resolves to the result of `handle` when the host stops the function, and rejects with the function's error.
-   * @type {(run: () => unknown) => Promise<Variant>}
-   */
+  /** @param {(error: unknown) => never} fail Throws the host's failure for an error. */
+  constructor(fail) {
+    this.#fail = fail;
+  }
+
+  /** @param {(scope: Scope) => unknown} run */
   start(run) {
-    return new NativePromise((resolve, reject) => {
-      this.#resolve = resolve;
-      this.#reject = reject;
-      // An earlier run of a reused instance may have left some.
-      scheduler.takeUnhandledRejections();
-      scheduler.clearLastRun?.();
-      hooks.isActive = hasHooks;
-      const context = { queues: this.report.queues, jobs: [] };
-      this.#completion = withContext(context, () => complete(run, (completion) => (this.#completion = completion)));
-      this.#createFollower(() => this.#reportWhenIdle())();
+    // An earlier run of a reused instance may have left some.
+    scheduler.takeUnhandledRejections();
+    scheduler.clearLastRun?.();
+    this.isInFunction = true;
+    complete(run, this.#root, (completion) => {
+      this.#completion = "value" in completion ? completionOf(completion.value) : completion;
     });
+    return this.#respondWhenBlocked(false);
   }
 
-  /** @type {(definition: Definition) => Promise<any>} */
-  open(definition) {
-    if (this.#step) throw this.misuseInStep();
-    const operation = new Operation(this, this.#nextId++, definition);
-    this.report.add(operation);
-    this.report.queues.add(operation, hooks.context);
-    return /** @type {any} */ (operation);
+  /** @type {(id: number, outcome: Variant) => Promise<Variant>} */
+  resume(id, outcome) {
+    this.isInFunction = true;
+    const member = this.#open.get(id);
+    if (member) this.#deliver(id, member, outcome);
+    return this.#respondWhenBlocked(id === this.#root.id);
   }
 
-  /** @param {Operation} operation */
-  observeFailure(operation) {
-    this.#earlyFailures.delete(operation);
+  /** @type {(id: number, key: string) => Variant | Promise<Variant>} */
+  runStep(id, key) {
+    const code = this.#open.get(id)?.definition?.code;
+    if (!code) throw new Error(`the host asked for step ${id}, which is not open`);
+    // They are the function's, and return when the host restores its memory.
+    scheduler.takeUnhandledRejections();
+    this.#step = {};
+    beginTry();
+    let result;
+    try {
+      result = /** @type {any} */ (code(key));
+    } catch (error) {
+      return this.#endTryAfterWork({ error });
+    }
+    if (typeof result?.then !== "function") return this.#endTryAfterWork(completionOf(result));
+    return new NativePromise((resolve) => resolve(result)).then(
+      (value) => this.#endTryAfterWork(completionOf(value)),
+      (error) => this.#endTryAfterWork({ error }),
+    );
+  }
+
+  /** @type {(owner: Scope, definition: Definition) => Promise<any>} */
+  openOperation(owner, definition) {
+    this.refuseInStep();
+    const { operation, cancellable, encodedArguments, key, limits } = definition;
+    const id = this.#nextId++;
+    const member = { id, scope: owner.id, cancellable };
+    this.#requests.push({ tag: "open", val: { member, operation, arguments: encodedArguments, key, limits } });
+    this.#operationCount++;
+    return this.#addMember(id, owner, cancellable, definition, undefined);
+  }
+
+  /** @type {(owner: Scope, body: (scope: Scope) => unknown, options: ScopeOptions) => Promise<any>} */
+  openScope(owner, body, options) {
+    this.refuseInStep();
+    const { timeout, cancellable } = options;
+    const scope = new Scope(this.#nextId++, owner, options);
+    const member = { id: scope.id, scope: owner.id, cancellable };
+    this.#requests.push({ tag: "open-scope", val: { member, timeout } });
+    const promise = this.#addMember(scope.id, owner, cancellable, undefined, scope);
+    complete(body, scope, (completion) => this.#close(scope, completion));
+    return promise;
+  }
+
+  /** @type {(owner: Scope, values: unknown[], options: ScopeOptions) => Promise<any>} */
+  wait(owner, values, { timeout, cancellable }) {
+    this.refuseInStep();
+    return new NativePromise((resolve, reject) => {
+      const timerId = timeout === undefined ? undefined : this.#nextId;
+      let hasEnded = false;
+      const end = () => {
+        hasEnded = true;
+        if (timerId !== undefined) this.#drop(timerId);
+      };
+      const onValue = (/** @type {unknown} */ value) => {
+        end();
+        resolve(value);
+      };
+      const operation = { tag: "sleep", val: timeout };
+      const timers = timeout === undefined ? [] : [this.openOperation(owner, { operation, cancellable })];
+      for (const value of [...values, ...timers]) {
+        const isPromise = value instanceof NativePromise;
+        const promise = isPromise ? value : NativePromise.resolve(value);
+        watch(promise, onValue, (error) => {
+          if (!hasEnded) this.#raisedErrors.add(error);
+          else if (isPromise) this.#errorsAfterWaits.set(promise, error);
+          end();
+          reject(error);
+        });
+      }
+    });
   }
 
   /** @param {Document | undefined} status */
   setStatus(status) {
     this.refuseInStep();
-    this.report.commands.push({ tag: "set-status", val: status });
+    this.#requests.push({ tag: "set-status", val: status });
   }
 
   /** @param {unknown} value */
   reportProgress(value) {
-    if (!this.#step) throw failed("needs-step", "a workflow cannot report progress outside a step; use w.setStatus");
-    host.reportProgress(toDocument("progress", value ?? null));
+    reportProgress(value, this.#step !== undefined);
   }
 
   refuseInStep() {
-    const misuse = this.misuseInStep();
-    if (misuse) throw misuse;
-  }
-
-  misuseInStep() {
-    if (!this.#step) return undefined;
-    const text = "a step cannot use w or await its operations; return from the step, and do that in the workflow";
-    this.#step.misuse ??= failed("nested-operation", text);
-    return this.#step.misuse;
+    if (this.#step) throw (this.#step.misuse ??= nestedOperation());
   }
 
   /**
-   * Returns a callback that passes its exception to the host, which the scheduler would not do.
-   * @type {(getInstruction: () => Variant | undefined) => () => void}
+   * Fails the workflow at the end of this task. Returns the error.
+   * @param {Error} error
    */
-  #createFollower(getInstruction) {
-    return () => {
-      try {
-        this.#follow(getInstruction());
-      } catch (error) {
-        this.#fail(error);
+  refuse(error) {
+    this.#refusal ??= error;
+    return error;
+  }
+
+  /** @type {(id: number, owner: Scope, cancellable: boolean, definition?: Definition, scope?: Scope) => Promise<any>} */
+  #addMember(id, owner, cancellable, definition, scope) {
+    const promise = createPromise((resolve, reject) => {
+      this.#open.set(id, { owner, cancellable, definition, scope, resolve, reject });
+    });
+    // No outcome arrives during a step, so the step would never end.
+    Reflect.set(promise, CHECK, () => this.#step && this.#open.has(id) && this.refuseInStep());
+    return promise;
+  }
+
+  /** @param {number} id An operation that may have ended. */
+  #drop(id) {
+    if (!this.#open.delete(id)) return;
+    this.#operationCount--;
+    this.#requests.push({ tag: "drop", val: id });
+  }
+
+  /** @type {(scope: Scope, body: Completion) => void} */
+  #close(scope, body) {
+    scope.body = body;
+    this.#requests.push({ tag: "close-scope", val: { id: scope.id, failed: hasFailed(body) } });
+  }
+
+  /** @type {(id: number, member: Member, outcome: Variant) => void} */
+  #deliver(id, { owner, cancellable, definition, scope, resolve, reject }, outcome) {
+    this.#open.delete(id);
+    if (!scope) this.#operationCount--;
+    if (outcome.tag === "cancelled" && !scope) return reject(new Cancelled(outcome.val, "the operation"));
+    const completion = scope ? scope.conclude(outcome) : decodeOutcome(definition?.decode, outcome);
+    if ("value" in completion) {
+      if (outcome.tag === "received") {
+        this.#hasReceived = true;
+        markSignal(completion.value, id);
       }
-    };
-  }
-
-  /** @param {unknown} error */
-  #fail(error) {
-    hooks.isActive = false;
-    this.#describeError(error);
-    const message = findUnreadableMessage(error);
-    const failure = error instanceof Failure ? /** @type {Variant} */ (failureOf(error)) : undefined;
-    // The host would reject the latest signal for a start message that the function parses late.
-    const concernsStart = failure?.tag === "dead-letter" && this.#hasReceived && message && !(RECEIVE in message);
-    this.#reject(concernsStart ? failed(failure.val.reason, failure.val.text) : withQuotedCauses(error));
-  }
-
-  /** @param {unknown} error */
-  #describeError(error) {
-    const message = findUnreadableMessage(error);
-    const signal = message && Reflect.get(message, RECEIVE);
-    const data = encodeErrorData(error);
-    if (data !== undefined || signal !== undefined) host.describeError({ data, signal });
-  }
-
-  /**
-   * Reports the commands when the function cannot continue. If that is now, returns the host's next instruction.
-   * @returns {Variant | undefined}
-   */
-  #reportWhenIdle() {
-    if (isIdle()) return this.#sendCommands(this.#completion);
-    scheduler.whenIdle(this.#createFollower(() => this.#sendCommands(this.#checkRejections())));
-    return undefined;
-  }
-
-  /** A cancellation of background code does not end the function, which may be compensating. */
-  #checkRejections() {
-    const errors = scheduler.takeUnhandledRejections();
-    if (errors.length === 0) return this.#completion;
-    this.#unhandledCancellation ??= errors.find(isCancellation);
-    for (const error of errors.filter(isCancellation)) this.#relay?.noteUnhandled(error);
-    const failures = errors.filter((error) => !isCancellation(error));
-    return withUnhandledRejection(this.#completion, failures);
-  }
-
-  /** @type {(completion: Completion | undefined) => Variant | undefined} */
-  #sendCommands(completion) {
-    const { report } = this;
-    report.updateQueues();
-    if (this.#preview) return followPreview(this.#preview);
-    if (!completion && this.#relay?.raise()) return this.#reportWhenIdle();
-    // The function awaits a promise that only the cancelled code would have resolved.
-    if (this.#unhandledCancellation && report.isStalled()) completion ??= { error: this.#unhandledCancellation };
-    if (completion) {
-      report.abandonLosingSteps();
-      const ending = endingOf(completion);
-      if (report.commands.length > 0 && ending.tag !== "cancelled") this.#warnOfForgottenSteps();
-      report.commands.push({ tag: "end", val: ending });
-      this.#warnOfIgnoredFailures();
-    } else {
-      report.addAttention();
+      return resolve(completion.value);
     }
-    const { commands, notes } = report;
-    report.commands = [];
-    report.notes = [];
-    report.closuresLength = 0;
-    return host.report(commands, notes);
-  }
-
-  /** The host does not begin a step that is opened together with the end. */
-  #warnOfForgottenSteps() {
-    const { commands, open } = this.report;
-    const names = commands
-      .filter(({ tag, val }) => tag === "open" && val.operation.tag === "step" && open.has(val.id))
-      .map(({ val }) => val.operation.val.name);
-    if (names.length === 0) return;
-    log.warn(`the workflow ended before these steps ran: ${names.join(", ")}; is an await missing?`);
-  }
-
-  #warnOfIgnoredFailures() {
-    if (this.#earlyFailures.size === 0) return;
-    for (const [operation, error] of this.#earlyFailures) {
-      const { tag, val } = operation.definition.describe();
-      log.warn(`the workflow ended without awaiting the ${tag} ${val.name ?? val.eventType}, which failed: ${error}`);
-    }
+    if (scope?.lateFailure) this.#raisedErrors.add(completion.error);
+    if (!cancellable) owner.noteShieldedError(completion.error);
+    reject(completion.error);
   }
 
   /**
-   * Follows the host's instructions until it stops the function, or until there is something to wait for.
-   * @param {Variant | undefined} instruction
+   * Resolves to the result of `handle` when the function cannot continue.
+   * @type {(isRootEmpty: boolean) => Promise<Variant>}
    */
-  #follow(instruction) {
-    while (instruction !== undefined) {
-      const { tag, val } = instruction;
-      if (tag === "stop") {
-        hooks.isActive = false;
-        this.#resolve({ tag: "done" });
-        return;
-      }
-      if (tag === "run-step") {
-        instruction = this.#runStep(val.id, val.key);
-        continue;
-      }
-      const preview = val.outcome.tag === "received" ? this.#beginPreview(val.id, val.outcome) : undefined;
-      if (preview) {
-        instruction = followPreview(preview);
-      } else {
-        this.#resume(val.id, val.outcome);
-        instruction = this.#reportWhenIdle();
-      }
+  #respondWhenBlocked(isRootEmpty) {
+    return new NativePromise((resolve) => {
+      /** @param {unknown[]} rejections */
+      const respond = (rejections) => {
+        this.isInFunction = false;
+        try {
+          this.#respond(isRootEmpty, rejections);
+          resolve(DONE);
+        } catch (error) {
+          // The scheduler would not pass an exception to the host.
+          resolve(NativePromise.resolve().then(() => this.#fail(describeFunctionError(error, this.#hasReceived))));
+        }
+      };
+      scheduler.whenBlocked(() => {
+        // Until the function ends or is stuck, it may still handle a rejection.
+        const isEnding = this.#root.body ? isRootEmpty : this.#completion !== undefined;
+        if (isEnding || this.#isStuck()) scheduler.collectRejections(respond);
+        else respond(NO_ERRORS);
+      });
+    });
+  }
+
+  /**
+   * Submits the requests, or throws the error that fails the workflow.
+   * @type {(isRootEmpty: boolean, rejections: unknown[]) => void}
+   */
+  #respond(isRootEmpty, rejections) {
+    if (this.#refusal) throw this.#refusal;
+    const root = this.#root;
+    if (isRootEmpty) {
+      this.#end(this.#withUnhandledError(root.conclude(DONE), rejections));
+    } else if (!root.body && this.#completion) {
+      const body = this.#withUnhandledError(this.#checkResult(this.#completion), rejections);
+      if ("value" in body) this.#warnOfForgottenOperations();
+      if (this.#open.size === 0) this.#end(body);
+      else this.#close(root, body);
+    }
+    if (this.#isStuck()) {
+      // Without an error to explain it, the host reports that the function waits for nothing.
+      const completion = this.#withUnhandledError(root.body ?? { value: undefined }, rejections);
+      if (hasFailed(completion)) this.#end(completion);
+    }
+    const requests = this.#requests;
+    this.#requests = [];
+    host.submit(requests);
+  }
+
+  /** Whether no outcome can arrive: no operation is open, and no scope is about to settle. */
+  #isStuck() {
+    if (this.#operationCount > 0) return false;
+    if (this.#open.size === 0) return this.#completion === undefined;
+    const members = [...this.#open.values()];
+    const occupied = new Set(members.map(({ owner }) => owner));
+    return !members.some(({ scope }) => scope?.body && !occupied.has(scope));
+  }
+
+  /**
+   * A value that a workflow cannot return counts as the function's error.
+   * @type {(completion: Completion) => Completion}
+   */
+  #checkResult(completion) {
+    try {
+      if ("value" in completion) this.#ending = endingOfValue(completion.value);
+      return completion;
+    } catch (error) {
+      return { error };
     }
   }
 
-  /**
-   * Returns undefined if the signal is to be delivered.
-   * @type {(id: number, signal: Variant) => Generator<Variant, Variant[]> | undefined}
-   */
-  #beginPreview(id, signal) {
-    const receive = this.report.find(id);
-    if (receive?.attention !== "contingent" || this.#preview) return undefined;
-    const kind = host.getPreview();
-    if (kind === undefined) return undefined;
-    this.#preview = new Preview(this.report, signal, () => this.#completion !== undefined).run(receive, kind);
-    return this.#preview;
+  /** @param {Completion} completion */
+  #end(completion) {
+    if ("error" in completion && !isCancelled(completion)) throw completion.error;
+    this.#requests.push({ tag: "end", val: "value" in completion ? this.#ending : { tag: "cancelled" } });
   }
 
-  /** @type {(id: number, outcome: Variant) => void} */
-  #resume(id, outcome) {
-    const operation = this.report.find(id);
-    if (!operation) return;
-    this.report.finish(operation);
-    const completion = decodeOutcome(operation.definition, outcome);
-    if ("error" in completion) {
-      if (!operation.isObserved && !(completion.error instanceof Cancelled)) {
-        this.#earlyFailures.set(operation, completion.error);
-      }
-      if (completion.error instanceof Cancelled) {
-        this.#relay ??= new CancellationRelay(this.report, completion.error);
-        this.#relay.noteCancelled(operation, completion.error);
-      }
-      const isIdleLoser = operation.level === LOST && operation.attention === "idle" && !operation.isAbandoned;
-      // The host then leaves a failed callee to an operator, and delivers the failure again later.
-      if (outcome.tag === "failed" && (!operation.isObserved || isIdleLoser)) {
-        this.report.commands.push({ tag: "abandon", val: id });
-      }
-    } else if (outcome.tag === "received") {
-      this.#hasReceived = true;
-      if (operation.attention === "contingent") {
-        log.warn(LOSER_HAS_RECEIVED);
-        this.report.continueLoser(operation);
-      }
-      Object.defineProperty(completion.value, RECEIVE, { value: id });
+  /** @type {(completion: Completion, rejections: unknown[]) => Completion} */
+  #withUnhandledError(completion, rejections) {
+    if (hasFailed(completion) || (rejections.length === 0 && this.#errorsAfterWaits.size === 0)) return completion;
+    const errors = this.#findUnhandledErrors(rejections);
+    return errors.length > 0 ? { error: errors[0] } : completion;
+  }
+
+  /** @param {unknown[]} rejections */
+  #findUnhandledErrors(rejections) {
+    const unread = [...this.#errorsAfterWaits].filter(([promise]) => !hasSubscriber(promise));
+    const errors = [...rejections, ...unread.map(([, error]) => error)];
+    return errors.filter((error) => !(error instanceof Cancelled) && !this.#raisedErrors.has(error));
+  }
+
+  /** The function's end cancels these before the host can begin them. */
+  #warnOfForgottenOperations() {
+    if (this.#open.size === 0) return;
+    const names = [];
+    for (const { tag, val } of this.#requests) {
+      const member = tag === "open" ? this.#open.get(val.member.id) : undefined;
+      if (!member?.cancellable || !member.owner.endsWithFunction) continue;
+      const { operation } = val;
+      if (operation.tag === "step") names.push(`step ${operation.val.name}`);
+      if (operation.tag === "call") names.push(`call ${operation.val.eventType}`);
     }
-    if (this.#relay) this.#relay.settle(operation, completion);
-    else operation.settle(completion);
+    if (names.length > 0) log.warn(`the workflow ended before these ran: ${names.join(", ")}; is an await missing?`);
   }
 
   /**
-   * If the step has ended at once, returns the host's next instruction.
-   * @type {(id: number, key: string) => Variant | undefined}
+   * Waits for the work that the step has started without `await`.
+   * @type {(completion: Completion) => Variant | Promise<Variant>}
    */
-  #runStep(id, key) {
-    const code = this.report.find(id)?.definition.code;
-    if (!code) throw new Error(`the host asked for step ${id}, which the workflow is not waiting for`);
-    this.#step = {};
-    beginSqlScope();
-    trackStepNumbers();
-    hooks.isActive = false;
-    const completion = complete(code, (late) => this.#createFollower(() => this.#endStepAfterJobs(late))(), key);
-    return completion && this.#endStepAfterJobs(completion);
-  }
-
-  /**
-   * If there is nothing to wait for, returns the host's next instruction.
-   * @type {(completion: Completion) => Variant | undefined}
-   */
-  #endStepAfterJobs(completion) {
-    if (isIdle()) return this.#endStep(completion);
-    /** @param {unknown[]} errors */
-    const endStep = (errors) =>
-      this.#createFollower(() => this.#endStep(withUnhandledRejection(completion, errors) ?? completion))();
-    if ("error" in completion) scheduler.afterJobs(() => endStep(scheduler.takeUnhandledRejections()));
-    else scheduler.afterWork(endStep);
-    return undefined;
+  #endTryAfterWork(completion) {
+    if (isIdle()) return this.#endTry(completion);
+    /** @type {Promise<unknown[]>} */
+    const rejections = new NativePromise((resolve) => {
+      if ("error" in completion) scheduler.afterJobs(() => resolve(scheduler.takeUnhandledRejections()));
+      else scheduler.afterWork(resolve);
+    });
+    return rejections.then((errors) => this.#endTry(withUnhandledRejection(completion, errors) ?? completion));
   }
 
   /** @type {(completion: Completion) => Variant} */
-  #endStep(completion) {
-    const misuse = endSqlScope("error" in completion) ?? this.#step?.misuse;
-    if ("error" in completion) completion = { error: classifyResponse(completion.error) };
-    // Classifying an HTTP error needs the step's requests, so they are dropped afterwards.
-    const result = stepResultOf(misuse ? { error: misuse } : completion);
-    if (!misuse && "error" in completion && result.val.tag !== "transient") this.#describeError(completion.error);
-    scheduler.clearStep();
-    forgetStepNumbers();
-    hooks.isActive = hasHooks;
+  #endTry(completion) {
+    const { tag, val } = finishTry(completion, this.#step?.misuse);
     this.#step = undefined;
-    return host.endStep(result);
+    if (tag === "failed") throw val;
+    host.setStepResult(val);
+    return DONE;
   }
 }
 
-/** @type {(preview: Generator<Variant, Variant[]>) => Variant} */
-function followPreview(preview) {
-  const next = preview.next();
-  return next.done ? host.report([], next.value) : next.value;
-}
-
 /**
- * The host finds the operations that a resubmission must try again by the texts that the function's error quotes.
- * @type {(error: unknown) => unknown}
+ * Runs a body, and passes on how it has ended.
+ * @type {(body: (scope: Scope) => unknown, scope: Scope, callback: (completion: Completion) => void) => void}
  */
-function withQuotedCauses(error) {
-  const causes = error instanceof Failure ? [] : findWrappedFailures(error);
-  if (causes.length === 0) return error;
-  const { text } = /** @type {Variant} */ (failureOf(error)).val;
-  const unquoted = new Set(causes.map(({ message }) => message).filter((message) => !text.includes(message)));
-  return failed("exception", [text, ...unquoted].join("\ncaused by: "));
-}
-
-/** @type {(definition: Definition, outcome: Variant) => Completion} */
-function decodeOutcome({ decode }, outcome) {
-  if (outcome.tag === "failed") return { error: decodeFailure(outcome.val, host.errorData()) };
-  if (outcome.tag === "cancelled") return { error: new Cancelled(outcome.val) };
+function complete(body, scope, callback) {
+  let result;
   try {
-    return { value: decode?.(outcome) };
+    result = NativePromise.resolve(body(scope));
   } catch (error) {
-    return { error };
+    result = NativePromise.reject(error);
   }
-}
-
-/**
- * Returns how synchronous code has ended. For asynchronous code, it passes that to `callback` later.
- * @type {(code: (key: any) => any, callback: (completion: Completion) => void, key?: string) => Completion | undefined}
- */
-function complete(code, callback, key) {
-  try {
-    const result = code(key);
-    if (typeof result?.then !== "function") return completionOf(result);
-    const onFulfilled = (/** @type {unknown} */ value) => callback(completionOf(value));
-    if (hooks.isActive) setContinuation(onFulfilled, new WaitNode(AWAITED));
-    Promise.resolve(result).then(onFulfilled, (error) => callback({ error }));
-    return undefined;
-  } catch (error) {
-    return { error };
-  }
-}
-
-/**
- * As in a plain handler, a failure counts whether it is thrown or returned.
- * @type {(value: unknown) => Completion}
- */
-function completionOf(value) {
-  return value instanceof Failure ? { error: value } : { value };
-}
-
-/**
- * An unhandled rejection fails code that has not failed by itself.
- * @type {(completion: Completion | undefined, errors: unknown[]) => Completion | undefined}
- */
-function withUnhandledRejection(completion, errors) {
-  if (errors.length === 0 || (completion && "error" in completion)) return completion;
-  return { error: errors[0] };
-}
-
-/**
- * Throws if the function has failed.
- * @type {(completion: Completion) => Variant}
- */
-function endingOf(completion) {
-  if ("error" in completion) {
-    if (isCancellation(completion.error)) return { tag: "cancelled" };
-    throw completion.error;
-  }
-  const { value } = completion;
-  if (value instanceof Restart) return { tag: "restarted", val: value.input };
-  const success = explicitSuccess(value);
-  if (success?.tag === "discard") return { tag: "discarded", val: success.val };
-  if (success) throw new TypeError("a workflow cannot return handoff(...); wait for a signal with w.receive instead");
-  try {
-    return { tag: "returned", val: toDocument("the workflow's result", value) };
-  } catch (error) {
-    throw badResult(error);
-  }
-}
-
-/** @type {(error: unknown) => Failure} */
-function badResult(error) {
-  return Object.assign(failed("bad-result", error instanceof Error ? error.message : String(error)), { cause: error });
-}
-
-/**
- * Turns a library's error into a failure if its response says that a retry is useless, or when to retry.
- * @type {(error: unknown) => unknown}
- */
-function classifyResponse(error) {
-  const response = error instanceof Failure ? undefined : findResponse(error);
-  if (response === undefined) return error;
-  const { status, code, text, retryAfter, isPermanent } = response;
-  if (isPermanent) return Object.assign(failed("http-status", text), { details: { status, code } });
-  return retryAfter === undefined ? error : transient(text, { retryAfter });
-}
-
-/** @type {(completion: Completion) => Variant} */
-function stepResultOf(completion) {
-  if ("error" in completion) {
-    return { tag: "failed", val: failureOf(completion.error, (text) => failureOf(transient(text))) };
-  }
-  try {
-    if (explicitSuccess(completion.value)) throw new TypeError("a step cannot return discard(...) or handoff(...)");
-    return { tag: "returned", val: toDocument("the step's result", completion.value, toStateJson) };
-  } catch (error) {
-    return { tag: "failed", val: failureOf(badResult(error)) };
-  }
+  result.then(
+    (value) => callback({ value }),
+    (error) => callback({ error }),
+  );
 }

@@ -20,7 +20,6 @@ import { prismaPlugin } from "./prisma/plugin.mjs";
 import { hasWorkflows, hookAsyncFunctions, promisePlugin } from "./promise-plugin.mjs";
 import { RESOLUTION, SDK_DIRECTORY, buildWithMissingExports, resolutionPlugin } from "./resolution.mjs";
 import { NO_SOURCE, encodeForHost, encodeSource, findSource } from "./source-lines.mjs";
-import { exposeStepClosures } from "./step-closures.mjs";
 import { compileAsyncFunctions } from "./top-level/compile-async.mjs";
 import { checkTsconfig } from "./tsconfig.mjs";
 import { wasm } from "./wasm/extension.mjs";
@@ -30,7 +29,8 @@ const TOOLS = dirname(fileURLToPath(import.meta.url));
 const TOOLBOX = resolve(TOOLS, "../..");
 /** Matches the name of a module that a plugin generates. */
 const GENERATED = /^sprag-[\w-]+:/;
-const LIBRARY_FILE = new RegExp(String.raw`(^|/)(node_modules/|${SDK_DIRECTORY}/((pg|pg/\w+|workflow)/)?[\w-]+\.js$)`);
+const SDK_FILE = String.raw`${SDK_DIRECTORY}/(edition2026/)?((pg|workflow)/)?[\w-]+\.js$`;
+const LIBRARY_FILE = new RegExp(`(^|/)(node_modules/|${SDK_FILE})`);
 const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?${SDK_DIRECTORY}/\w+\.js"`);
 
 /**
@@ -70,7 +70,7 @@ export async function bundle(entry, outfile, sdk, withPrelude, edition) {
     target: "es2023",
     keepNames: true,
     external: ["sprag:*", "wasi:*"],
-    plugins: [sdkPlugin(sdk)],
+    plugins: [sdkPlugin(sdk, edition)],
     logLevel: "silent",
     metafile: true,
     sourcemap: "external",
@@ -84,9 +84,7 @@ export async function bundle(entry, outfile, sdk, withPrelude, edition) {
   const table = sourceLines(mapped, map, dirname(outfile), directory);
   const code = removeNameHelper(mapped);
   await writeFile(resolve(outfile, "../source-lines.json"), encodeForHost(table, LIBRARY_FILE));
-  const needsClosures = withPrelude && hasWorkflows(code) && code.includes(".noteEnvironmentRead(");
-  const text = needsClosures ? exposeStepClosures(code) : code;
-  await writeFile(outfile, `${text}\nfunction spragSourceLines() { return ${JSON.stringify(table)}; }\n`);
+  await writeFile(outfile, `${code}\nfunction spragSourceLines() { return ${JSON.stringify(table)}; }\n`);
   /** @type {(position: string, line: string) => string} */
   const locate = (position, line) => findSource(table, Number(line)) ?? position;
   const files = Object.keys(metafile.inputs).filter((input) => !GENERATED.test(input));
@@ -106,10 +104,15 @@ async function buildWithPrelude({ entryPoints: [entry], ...base }, edition) {
   };
   /** @type {(hasNativeAsync: boolean) => Promise<any>} */
   const buildAs = (hasNativeAsync) => {
-    const constants = `SPRAG_HAS_NATIVE_ASYNC = ${hasNativeAsync}, SPRAG_UTIL_SOURCE = ${JSON.stringify(util)}`;
+    const constants = [
+      `SPRAG_EDITION = ${edition}`,
+      `SPRAG_HAS_NATIVE_ASYNC = ${hasNativeAsync}`,
+      `SPRAG_UTIL_SOURCE = ${JSON.stringify(util)}`,
+    ].join(", ");
     const banner = { js: `var Promise = globalThis.Promise, ${constants};\n${ARRAY_LOOP_HELPER}` };
     return buildWithPolyfills(entry, { ...options, banner, supported: { "async-await": hasNativeAsync } }, edition);
   };
+  if (edition >= 2027) return buildAs(true);
   try {
     // A compiled async function creates its promise with `new Promise`, so it counts as pending work.
     return await buildAs(false);

@@ -1,7 +1,7 @@
 // Keeps the names of classes and functions that the bundler renames.
 //
 // With `keepNames`, esbuild passes every function to a helper. That is slow, breaks code that evaluates a function's
-// source, and hides the functions from step-closures.mjs and top-level/instrument.mjs. This removes the helper's calls,
+// source, and hides the functions from top-level/instrument.mjs. This removes the helper's calls,
 // and sets a name only where the language would give another.
 
 // @ts-expect-error: the package is installed with the build tools, not in this repository.

@@ -6,6 +6,9 @@ import { fileURLToPath } from "node:url";
 
 import { isSdkDirectory, parseSdkImport, pgPlugin, sdkFile } from "./resolution.mjs";
 
+/** The SDK reaches its frozen code only through the default exports of these modules. */
+const EDITION_2026_ENTRY = /^\.\.?\/edition2026\/\w+\/index\.js$/;
+
 /** @type {(directory: string) => boolean} Whether the world of the project around this directory imports SQL. */
 function importsSql(directory) {
   const wit = join(directory, "wit");
@@ -33,9 +36,9 @@ function findPgModules(sdk, directory) {
 
 /**
  * Resolves every import of an SDK in this directory. If it is empty, the first copy that is imported by path is used.
- * @type {(directory: string) => object}
+ * @type {(directory: string, edition: number) => object}
  */
-export function sdkPlugin(directory) {
+export function sdkPlugin(directory, edition) {
   let sdk = directory ? realpathSync(directory) : undefined;
   /** @type {string[] | undefined} */
   let pgModules;
@@ -43,6 +46,13 @@ export function sdkPlugin(directory) {
     name: "one-sdk",
     setup(/** @type {any} */ build) {
       pgPlugin(() => (pgModules ??= findPgModules(sdk, build.initialOptions.absWorkingDir))).setup(build);
+      build.onResolve({ filter: EDITION_2026_ENTRY }, (/** @type {any} */ { path, resolveDir }) => {
+        if (!isSdkDirectory(join(resolveDir, path, "../../.."))) return undefined;
+        if (edition >= 2027) return { path: "edition2026", namespace: "sprag-omitted" };
+        if (existsSync(join(resolveDir, path))) return undefined;
+        return { errors: [{ text: "This copy of the SDK lacks edition 2026; run `sprag build --update-sdk`." }] };
+      });
+      build.onLoad({ filter: /^/, namespace: "sprag-omitted" }, () => ({ contents: "export default undefined;" }));
       build.onResolve({ filter: /sprag/ }, (/** @type {any} */ { path, resolveDir }) => {
         const imported = parseSdkImport(path, resolveDir);
         sdk ??= imported?.copy;

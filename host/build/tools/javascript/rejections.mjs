@@ -15,7 +15,7 @@ let pending = 0;
 
 export const countPromises = () => pending;
 
-/** @type {any} The SDK's workflow/scheduler.js documents these, and its workflows add the remaining members. */
+/** @type {any} The SDK's edition2026/workflow/hooks.js documents these, and adds the remaining members. */
 export const promiseHooks = { isActive: false };
 
 /** @typedef {ConstructorParameters<PromiseConstructor>[0]} Executor */

@@ -9,9 +9,10 @@ const WASM_PAGE = 65536;
 
 /**
  * Returns the fake for an import, by its name in the bindings. Runs in the engine, so it can use only its arguments.
- * @type {(memory: { buffer: ArrayBuffer }, realloc: (...layout: number[]) => number) => (name: string) => Function}
+ * @type {(memory: { buffer: ArrayBuffer }, realloc: (...layout: number[]) => number, edition: number) =>
+ *   (name: string) => Function}
  */
-function createFakes(memory, realloc) {
+function createFakes(memory, realloc, edition) {
   /** @type {(bytes: ArrayLike<number>, size?: number) => number} */
   const store = (bytes, size = 256) => {
     const address = realloc(0, 0, 8, size);
@@ -32,12 +33,20 @@ function createFakes(memory, realloc) {
     () => words(2),
   ];
   const instruct = () => workflow[instructions++ % workflow.length]();
+  // The same workflow in edition 2027: `start`, `run-step`, and `resume` with its result.
+  const tasks = [
+    () => words(0),
+    () => words(2, 0, 1, ...text("key")),
+    () => words(1, 0, 1, 0, 0, 0, 1, 1, ...text("application/json"), ...json()),
+  ];
   // In the canonical ABI, zeros are an empty message, and a successful result with an empty value.
   /** @type {Record<string, (...values: number[]) => number>} */
   const responses = {
     next: instruct,
     report: instruct,
     endStep: instruct,
+    getTask: () => tasks[instructions++ % tasks.length](),
+    edition: () => edition,
     // One part for the first request, with the head and the whole body.
     wait(ids) {
       const id = new Uint32Array(memory.buffer, ids, 1)[0];
@@ -71,13 +80,14 @@ export const warmUpScript = (imports) => `
     }
   }
   async function runWarmUps() {
-    const fake = (${createFakes})($memory, $realloc);
+    const runtime = contentGlobal[Symbol.for("sprag.runtime")];
+    const fake = (${createFakes})($memory, $realloc, runtime?.edition ?? 2026);
     const zeros = fake("");
     // Free heap space spares most messages from growing the memory, which makes their restore slower.
     $dealloc($realloc(0, 0, 8, 3 << 20));
     const real = [handle, ${imports}];
     ${imports.map((name) => `${name} = fake("${name}");`).join(" ")}
-    const warmUps = contentGlobal[Symbol.for("sprag.runtime")]?.warmUps ?? [];
+    const warmUps = runtime?.warmUps ?? [];
     const fail = (error) => contentGlobal.console.error(String(error?.val?.text ?? error));
     const done = () => ({ tag: "done" });
     for (const warmUp of [done, ...warmUps, ...warmUps]) {

@@ -39,7 +39,7 @@ function afterTimers(callback) {
     lastTimer = startTimer(check, 0);
     if (lastTimer !== previous + 1) return;
     stopTimer(lastTimer);
-    callWithRejections(callback);
+    callback();
   };
   lastTimer = startTimer(check, 0);
 }
@@ -60,8 +60,15 @@ Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
 
   /** @param {() => void} callback */
   whenIdle(callback) {
-    queueTask(() => (hasTimers() ? afterTimers(callback) : callWithRejections(callback)));
+    queueTask(() => (hasTimers() ? afterTimers(() => callWithRejections(callback)) : callWithRejections(callback)));
   },
+
+  /** @param {() => void} callback */
+  whenBlocked(callback) {
+    queueTask(() => (hasTimers() ? afterTimers(callback) : callback()));
+  },
+
+  collectRejections: takeUnhandledRejections,
 
   /** @param {() => void} callback */
   afterJobs(callback) {

@@ -2,7 +2,7 @@
 // `tail = tail.then(task, task)`. Such a chain catches a job's cancellation only so that the next job can start.
 
 import { WaitNode } from "./attention.js";
-import { hooks } from "./scheduler.js";
+import { hooks } from "./hooks.js";
 
 /** @import { Source } from "./attention.js" */
 

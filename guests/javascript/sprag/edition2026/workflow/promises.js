@@ -7,7 +7,7 @@ import { BACKGROUND, DRAINING, LOST, WaitNode, executors } from "./attention.js"
 import { traceCancellation } from "./cancellation.js";
 import { trackJobStart, trackTail } from "./chains.js";
 import { isCancellation } from "./errors.js";
-import { hooks } from "./scheduler.js";
+import { hooks } from "./hooks.js";
 
 /** @import { Source } from "./attention.js" */
 /** @import { Context, Job } from "./queues.js" */
@@ -71,7 +71,7 @@ function nodeOf(promise) {
 
 /**
  * Creates a promise for the SDK's own use. With an alias of `Promise` in the bundle, its class reports the executor.
- * @type {(type: PromiseConstructor, executor: import("./scheduler.js").Executor) => Promise<any>}
+ * @type {(type: PromiseConstructor, executor: import("./hooks.js").Executor) => Promise<any>}
  */
 export function createPromise(type, executor) {
   ownExecutor = executor;

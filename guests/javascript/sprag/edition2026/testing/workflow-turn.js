@@ -4,9 +4,9 @@
 import { needsPreview, nextDue, outcomeToOffer, stepsToBegin } from "./workflow-agenda.js";
 import { describeCommands } from "./workflow-record.js";
 
-/** @import { StepTry } from "./index.js" */
-/** @import { Run } from "./run.js" */
-/** @import { Variant } from "./values.js" */
+/** @import { StepTry } from "../../testing/index.js" */
+/** @import { Run } from "../../testing/run.js" */
+/** @import { Variant } from "../../testing/values.js" */
 /** @import { Due, OpenOperation } from "./workflow-agenda.js" */
 /** @import { Entry, Problem, Report, WorkflowRecord } from "./workflow-record.js" */
 /** @import { Host } from "./workflows.js" */

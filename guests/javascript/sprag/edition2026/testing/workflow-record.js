@@ -2,13 +2,13 @@
 
 import { createHash } from "node:crypto";
 
-import { MAX_MILLIS } from "./run.js";
-import { Content } from "./values.js";
+import { MAX_MILLIS } from "../../testing/run.js";
+import { Content } from "../../testing/values.js";
 import { isCancellable, isIdle, isInterruptible, nameOf } from "./workflow-agenda.js";
 
-/** @import { Call, DeadSignal, StepTry } from "./index.js" */
-/** @import { Run } from "./run.js" */
-/** @import { Variant } from "./values.js" */
+/** @import { Call, DeadSignal, StepTry } from "../../testing/index.js" */
+/** @import { Run } from "../../testing/run.js" */
+/** @import { Variant } from "../../testing/values.js" */
 /** @import { Arrival, Due, OpenOperation } from "./workflow-agenda.js" */
 
 /**

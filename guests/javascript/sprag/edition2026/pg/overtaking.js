@@ -11,8 +11,8 @@ import { findLockProbes } from "./catalog.js";
 import { conflicts, startMeasuring } from "./footprint.js";
 
 /** @import { Footprint } from "./footprint.js" */
-/** @import { Transaction } from "../transaction.js" */
-/** @import { Statement } from "../statement.js" */
+/** @import { Transaction } from "../../pg/transaction.js" */
+/** @import { Statement } from "../../pg/statement.js" */
 
 /**
  * @typedef {object} Overtaker

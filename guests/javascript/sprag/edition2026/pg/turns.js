@@ -5,11 +5,11 @@
 // admitted whenever the run stalls. The choice is a guess; overtaking.js fails the run if a wrong one could do harm.
 
 import { log } from "../../index.js";
-import { eventLoop } from "../event-loop.js";
-import { Statement } from "../statement.js";
+import { eventLoop } from "../../pg/event-loop.js";
+import { Statement } from "../../pg/statement.js";
 import { Overtaking } from "./overtaking.js";
 
-/** @import { Transaction } from "../transaction.js" */
+/** @import { Transaction } from "../../pg/transaction.js" */
 
 /**
  * @typedef {{ owner: Transaction | undefined, statement: Statement, resume(): void }} Waiter

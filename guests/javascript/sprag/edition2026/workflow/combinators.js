@@ -16,7 +16,7 @@ import {
   toPromise,
   trackJoin,
 } from "./promises.js";
-import { hooks } from "./scheduler.js";
+import { hooks } from "./hooks.js";
 
 /** @import { Join } from "./promises.js" */
 /** @typedef {(this: PromiseConstructor, values: Iterable<unknown>) => Promise<unknown>} Combinator */

@@ -1,9 +1,9 @@
 // The order in which a workflow's open operations end.
 
-import { parse } from "../exact-json.js";
+import { parse } from "../../exact-json.js";
 
-/** @import { Call } from "./index.js" */
-/** @import { Variant } from "./values.js" */
+/** @import { Call } from "../../testing/index.js" */
+/** @import { Variant } from "../../testing/values.js" */
 /** @import { WorkflowRecord } from "./workflow-record.js" */
 
 /**

@@ -2,7 +2,7 @@
 
 import { findParentTables, readTableCounters } from "./catalog.js";
 
-/** @import { Statement } from "../statement.js" */
+/** @import { Statement } from "../../pg/statement.js" */
 
 /** @typedef {{ read: string[], changed: string[] }} Footprint An update or a delete counts as both. */
 

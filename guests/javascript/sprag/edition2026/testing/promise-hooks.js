@@ -6,7 +6,7 @@
 
 import { promiseHooks as v8Hooks } from "node:v8";
 
-import { Run } from "./run.js";
+import { Run } from "../../testing/run.js";
 
 const NodePromise = Promise;
 
@@ -22,11 +22,12 @@ let isInstalled = false;
 const isBuiltIn = (callback) =>
   typeof callback === "function" && callback.name === "" && `${callback}`.endsWith("{ [native code] }");
 
-/** @type {import("../workflow/scheduler.js").PromiseHooks} */
+/** @type {import("../workflow/hooks.js").PromiseHooks} */
 export const promiseHooks = {
   // Several test hosts can run concurrently, so this depends on the asynchronous context.
   get isActive() {
-    return Run.isolated()?.isOutsideStep ?? false;
+    const run = Run.isolated();
+    return run !== undefined && run.isOutsideStep && run.edition < 2027;
   },
   set isActive(isActive) {
     if (isActive && !isInstalled) install();

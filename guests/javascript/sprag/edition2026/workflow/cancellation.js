@@ -5,7 +5,7 @@
 
 import { AWAITED, BACKGROUND, reaches } from "./attention.js";
 import { CancelledBacklog } from "./backlog.js";
-import { Cancelled } from "./errors.js";
+import { Cancelled } from "../../workflow/errors.js";
 import { waitsForOperation } from "./queues.js";
 import { levelOf } from "./report.js";
 

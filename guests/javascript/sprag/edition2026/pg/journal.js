@@ -4,15 +4,15 @@
 // count as committed. A rollback also undoes the later statements of other connections, so it repeats them.
 
 import { failed } from "../../index.js";
-import { Executor, attempt } from "../executor.js";
-import { errorFields, queryText } from "../host.js";
+import { Executor, attempt } from "../../pg/executor.js";
+import { errorFields, queryText } from "../../pg/host.js";
 import { hasVolatileView } from "./catalog.js";
 
-/** @import { Schema } from "../catalog.js" */
-/** @import { Outcome, Request } from "../executor.js" */
-/** @import { Values } from "../settings.js" */
-/** @import { Statement } from "../statement.js" */
-/** @import { Transaction } from "../transaction.js" */
+/** @import { Schema } from "../../pg/catalog.js" */
+/** @import { Outcome, Request } from "../../pg/executor.js" */
+/** @import { Values } from "../../pg/settings.js" */
+/** @import { Statement } from "../../pg/statement.js" */
+/** @import { Transaction } from "../../pg/transaction.js" */
 
 /**
  * @typedef {object} Entry

@@ -1,17 +1,17 @@
 // The fake of sprag:handler/workflow, and the workflows of a test host: routes their messages and runs their turns.
 
-import { toBody, toOptions } from "../arguments.js";
-import { parse } from "../exact-json.js";
-import { parseJson, toInputJson, toStateJson } from "../json.js";
-import { Run } from "./run.js";
-import { Content } from "./values.js";
+import { toBody, toOptions } from "../../arguments.js";
+import { parse } from "../../exact-json.js";
+import { parseJson, toInputJson, toStateJson } from "../../json.js";
+import { Run } from "../../testing/run.js";
+import { Content } from "../../testing/values.js";
 import { nextDue } from "./workflow-agenda.js";
 import { WorkflowRecord, attentionOf } from "./workflow-record.js";
 import { Recovery, describeFailure } from "./workflow-recovery.js";
 import { Turn, problemOf } from "./workflow-turn.js";
 
-/** @import { Call, CallResponse, Handler, HostOptions, RunResult, TestWorkflow } from "./index.js" */
-/** @import { Variant } from "./values.js" */
+/** @import { Call, CallResponse, Handler, HostOptions, RunResult, TestWorkflow } from "../../testing/index.js" */
+/** @import { Variant } from "../../testing/values.js" */
 /** @import { Due, OpenOperation } from "./workflow-agenda.js" */
 
 /**

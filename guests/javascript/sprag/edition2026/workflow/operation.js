@@ -8,7 +8,7 @@
 
 import { AWAITED, DETACHED, WaitNode, executors } from "./attention.js";
 import { NativePromise, nativeThen, trackThen } from "./promises.js";
-import { hooks } from "./scheduler.js";
+import { hooks } from "./hooks.js";
 
 /**
  * @typedef {{ tag: string, val?: any }} Variant
@@ -29,7 +29,6 @@ import { hooks } from "./scheduler.js";
  * @property {() => Variant} describe The host's `operation`. A sleep or a timeout has its remaining time.
  * @property {(outcome: Variant) => unknown} [decode] The value of a successful outcome.
  * @property {(key: string) => unknown} [code] A step's code.
- * @property {string} [closure] The description of a step's closure.
  * @property {Variant} [note] A step's `arguments` or a receive's `key`, without the operation's id.
  * @property {{ timeout?: bigint, maxAttempts?: number }} [limits] A step's.
  * @property {boolean} [isReceive]

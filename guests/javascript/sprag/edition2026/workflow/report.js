@@ -10,9 +10,6 @@ const ATTENTION = ["idle", "idle", "idle", "background", "awaited"];
 /** A loop leaves a losing wait in each round, and the host limits the open operations. Older ones are abandoned. */
 const MAX_IDLE_LOSERS = 100;
 
-/** In one call of the host, whose size is limited. Further steps go without a description. */
-const MAX_CLOSURES_LENGTH = 256 << 10;
-
 export class Report {
   /** @type {Map<number, Operation>} The open operations, and the abandoned calls. */
   open = new Map();
@@ -22,8 +19,6 @@ export class Report {
   commands = [];
   /** @type {Variant[]} */
   notes = [];
-  /** Of the closures' descriptions among the notes. */
-  closuresLength = 0;
   queues = new Queues();
   /** @type {Operation | undefined} The operation whose outcome the function has got last. */
   #trigger;
@@ -54,10 +49,6 @@ export class Report {
     this.#latestId = id;
     this.commands.push({ tag: "open", val: { id, operation: definition.describe() } });
     if (definition.note) this.notes.push({ tag: definition.note.tag, val: [id, definition.note.val] });
-    if (definition.closure && this.closuresLength < MAX_CLOSURES_LENGTH) {
-      this.closuresLength += definition.closure.length;
-      this.notes.push({ tag: "key", val: [id, definition.closure] });
-    }
     if (definition.limits) this.notes.push({ tag: "limits", val: [id, definition.limits] });
     this.review(operation);
   }

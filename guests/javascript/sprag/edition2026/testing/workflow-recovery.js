@@ -6,7 +6,7 @@ import { awaitsCancelledCallee, isCancellable, nameOf, nextDue, outcomeToOffer }
 import { describeCommands, inputsOf } from "./workflow-record.js";
 import { problemOf } from "./workflow-turn.js";
 
-/** @import { Variant } from "./values.js" */
+/** @import { Variant } from "../../testing/values.js" */
 /** @import { Due } from "./workflow-agenda.js" */
 /** @import { Entry, Problem, Report, WorkflowRecord } from "./workflow-record.js" */
 /** @import { Trial, Turn } from "./workflow-turn.js" */

@@ -3,7 +3,7 @@
 // Closures hide what a lock or a queue waits for, so the loser runs to its end with placeholder outcomes. It is needed
 // if the function's own code then continues. No step runs, and the host discards the instance.
 
-import { failed } from "../index.js";
+import { failed } from "../../index.js";
 import { AWAITED, BACKGROUND } from "./attention.js";
 import { levelOf } from "./report.js";
 

@@ -1,6 +1,6 @@
 // Asks the database which tables and locks a statement may have used.
 
-import { IS_USERS, queryJson } from "../catalog.js";
+import { IS_USERS, queryJson } from "../../pg/catalog.js";
 
 /**
  * Only differences are meaningful, because the counters can include the connection's earlier transactions. Null if
