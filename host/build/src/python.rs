@@ -100,7 +100,8 @@ impl Componentizer {
         }
         // The SDK preloads this package if it is present, and a shared or linked SDK has it in any edition.
         let frozen = sources.join("sprag/_edition2026");
-        if project.edition()? != Edition::E2026 && frozen.is_dir() {
+        let is_2026 = project.edition()? == Edition::E2026;
+        if !is_2026 && frozen.is_dir() {
             fs::remove_dir_all(&frozen).doing(|| format!("removing {}", frozen.display()))?;
         }
         // The project's own packages, if it has some; never those that happen to be installed on this machine.
@@ -150,6 +151,7 @@ impl Componentizer {
                 "pass": pass,
                 "native_generators": extensions.with_generators(),
                 "needs_hashes": needs_hashes,
+                "records_set_order": is_2026,
                 "unavailable": unavailable,
             });
             files::write(&build.join("request.json"), &request.to_string())?;

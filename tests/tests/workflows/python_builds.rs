@@ -1,4 +1,5 @@
-//! Python workflows that the suite's scripts cannot express, and a deployment of a build with another interpreter.
+//! Python workflows of edition 2026 that the suite's scripts cannot express, and a deployment of a build with another
+//! interpreter.
 
 use std::{fs, path::Path};
 
@@ -20,7 +21,8 @@ fn build(imports: &str) -> Vec<u8> {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory).join(file);
         fs::copy(source, project.path().join(file)).expect("the source file is copied");
     }
-    project.sprag(&["build"]).done();
+    fs::write(project.path().join("pyproject.toml"), "[tool.sprag]\nedition = '2026'").expect("the edition is set");
+    project.sprag(&["build", "--update-sdk"]).done();
     fs::read(project.handler("work")).expect("the build has written the component")
 }
 

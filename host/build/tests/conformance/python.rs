@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
-use sprag_build::{Import, Language, Progress, build, new};
+use sprag_build::{Import, Language, Progress, Project, build, new, update_sdk};
 use sprag_core::run::End;
 use sprag_runtime::{HandlerConfig, Limits, RunOutput, Runtime, RuntimeConfig};
 
@@ -221,11 +221,19 @@ def crop():
 mod variants {
     use super::*;
 
+    /// Only that edition has the checksum of the sets' orders.
+    fn project_of_2026(parent: &Path, source: &str) -> PathBuf {
+        let directory = project(parent, source);
+        fs::write(directory.join("pyproject.toml"), "[tool.sprag]\nedition = '2026'").unwrap();
+        update_sdk(&Project::find(&directory).unwrap()[0]).unwrap();
+        directory
+    }
+
     #[test]
     fn hash_order_depends_on_neither_the_interpreter_nor_addresses() {
         let parent = tempfile::tempdir().unwrap();
         let Outcome { runs: [first, second], .. } =
-            build_and_run(&project(parent.path(), include_str!("cases/python_hash_order.py")));
+            build_and_run(&project_of_2026(parent.path(), include_str!("cases/python_hash_order.py")));
         // CPython uses FNV on WASI. This is its 32-bit hash of "a" with a seed of zero.
         assert_eq!(first[..2], [json!(-468_864_544), json!([])]);
         assert_eq!(first, second);
@@ -237,7 +245,7 @@ mod variants {
         let [built, deferred] = ["", "import os\nos.environ['REGION']\n"].map(|read| {
             let parent = tempfile::tempdir().unwrap();
             let source = format!("{}{read}", include_str!("cases/python_hash_order.py"));
-            build_and_run(&project(parent.path(), &source)).runs
+            build_and_run(&project_of_2026(parent.path(), &source)).runs
         });
         assert_eq!(built, deferred);
     }

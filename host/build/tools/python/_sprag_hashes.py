@@ -159,7 +159,9 @@ class IdentityHashes:
         self._hashed_in_step: set[int] | None = None
         self._has_step_used_order = False
 
-    def install(self) -> None:
+    def install(self, *, records_order: bool) -> None:
+        """Only edition 2026 uses the `checksum`, and so needs to see how the author's code reads sets."""
+
         def hash_object(value: object) -> int:
             return self._named.get(id(value)) or self._hash(value)
 
@@ -188,10 +190,11 @@ class IdentityHashes:
             _sprag_slots.replace(types.MethodType, "__hash__", hash_method)
             _sprag_slots.replace(types.BuiltinFunctionType, "__hash__", hash_builtin)
             _sprag_slots.replace(types.MethodWrapperType, "__hash__", hash_builtin)
-        _sprag_slots.replace(set, "__iter__", iterate)
-        _sprag_slots.replace(frozenset, "__iter__", iterate)
-        _sprag_slots.replace_attribute(set, "pop", pop)
-        _sprag_set_copies.install(self._record_order)
+        if records_order:
+            _sprag_slots.replace(set, "__iter__", iterate)
+            _sprag_slots.replace(frozenset, "__iter__", iterate)
+            _sprag_slots.replace_attribute(set, "pop", pop)
+            _sprag_set_copies.install(self._record_order)
         vars(builtins)[_ID_REPLACEMENT] = hash_object
         _transform_constants(_replace_id)
 

@@ -106,7 +106,7 @@ class _Program:
         # Hashing is slower with it, and only a replay needs it.
         self._has_hashes = request["needs_hashes"] or _sprag_bundle.imports_workflows(self._entry)
         if self._has_hashes:
-            self._hashes.install()
+            self._hashes.install(records_order=request["records_set_order"])
 
     def run_in_build(self, is_survey: bool) -> None:
         if is_survey:
