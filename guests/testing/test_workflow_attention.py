@@ -9,7 +9,7 @@ import pytest
 from sprag import Message, context
 from sprag.workflow import Cancelled, Workflow
 from test_cancellation_cases import CASES
-from test_workflows import HOUR, SECOND, empty_handler, flow, start  # noqa: F401 (a fixture)
+from test_workflows import HOUR, SECOND, define, empty_handler, flow, start  # noqa: F401 (a fixture)
 
 
 async def in_group(operation: Any) -> Any:
@@ -245,3 +245,22 @@ def test_a_reused_deadline_wins_against_a_later_signal() -> None:
     host.deliver("Go", json=3)
     host.advance(HOUR)
     assert flow(host).output == [1, 2]
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda w: w.scope(),
+        lambda w: w.wait([w.receive("Go")]),
+        lambda w: w.sleep(HOUR, cancellable=False),
+        lambda w: w.receive("Go", cancellable=False),
+    ],
+)
+def test_a_function_of_edition_2027_fails_with_the_remedy_even_if_it_is_caught(use: Any) -> None:
+    async def function(w: Workflow, _: Message) -> None:
+        with suppress(Exception):
+            use(w)
+
+    result = define(function).deliver("Flow")
+    assert result.kind == "exception"
+    assert 'Set edition = "2027"' in result.text

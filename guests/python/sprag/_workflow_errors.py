@@ -24,8 +24,11 @@ class Cancelled(Exception):
         """The reason that the cancellation gave."""
 
 
-class TimedOut(TimeoutError):
-    """The timeout of `w.scope` has cancelled its block. It is not a `Cancelled`."""
+class TimedOut(Failure, TimeoutError):
+    """The timeout of `w.scope` has cancelled its block. Its kind is `timed-out`, and it is not a `Cancelled`."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(failed("timed-out", text).failure, text)
 
 
 class WorkflowMessage(Message):

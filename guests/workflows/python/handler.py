@@ -213,9 +213,10 @@ class Interpreter:
     async def attempt(self, node: Node) -> Any:
         try:
             return await self.evaluate(node["try"])
-        except (Cancelled, TimedOut, Failure) as error:
-            kind = to_kind(error)
-            if kind is None or ("only" in node and (isinstance(error, Failure) or kind != node["only"])):
+        except (Cancelled, Failure) as error:
+            kind = "cancelled" if isinstance(error, Cancelled) else error.kind
+            selected = {"cancelled": Cancelled, "timed-out": TimedOut}.get(node.get("only", ""), Exception)
+            if kind is None or not isinstance(error, selected):
                 raise
             value = {"error": kind, "then": await self.evaluate(node["catch"])}
             if node.get("rethrow"):
@@ -309,12 +310,6 @@ class Lock:
             await asyncio.wait([task])
             finished.set_result(task)
         self.free += 1
-
-
-def to_kind(error: Cancelled | TimedOut | Failure) -> str | None:
-    if isinstance(error, Failure):
-        return error.kind
-    return "cancelled" if isinstance(error, Cancelled) else "timed-out"
 
 
 def to_value(node: Node, outcome: Any) -> Any:

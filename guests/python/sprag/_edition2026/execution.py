@@ -222,7 +222,7 @@ class Execution(StepRunner):
 
     def _refuse(self, feature: str) -> NoReturn:
         text = f'{feature} needs edition 2027. Set edition = "2027" in [tool.sprag] of pyproject.toml'
-        self.loop.refuse(failed("needs-edition", text))
+        self.loop.refuse(RuntimeError(text))
 
     def _implicit_arguments(self, name: object, is_cancellable: bool) -> bytes | None:
         """Keeps an operation without arguments from fitting a replay whose sets have another order."""
