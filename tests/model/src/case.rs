@@ -17,6 +17,9 @@ pub const GROUP: &str = "group";
 pub const DECLINED: &str = "declined";
 /// The kind of a step's failure that nothing catches, and that an operator can repair.
 pub const BROKEN: &str = "broken";
+/// The kinds by which a `catch` of edition 2027 selects a cancellation and a scope's timeout.
+pub const CANCELLED: &str = "cancelled";
+pub const TIMED_OUT: &str = "timed-out";
 
 /// Identifies an operation, a deployment's edit or a signal within a case.
 pub type Id = u32;
@@ -92,6 +95,50 @@ pub enum Node {
         old: Box<Node>,
         new: Box<Node>,
     },
+
+    // The following nodes need edition 2027.
+    /// A sleep or a receive with `cancellable: false`.
+    Shielded(Operation),
+    Scope {
+        id: Id,
+        body: Box<Node>,
+        timeout: Option<Millis>,
+        is_cancellable: bool,
+    },
+    /// Opens its operations in the scope around the current one.
+    Outer(Box<Node>),
+    /// Starts a branch, which [`Node::Await`] and [`Node::Wait`] name by this id.
+    Spawn(Id, Box<Node>),
+    Wait {
+        /// Of its timer.
+        id: Id,
+        branches: Vec<Id>,
+        timeout: Option<Millis>,
+    },
+    Catch {
+        body: Box<Node>,
+        catch: Box<Node>,
+        /// The only kind of error that it catches.
+        only: Option<&'static str>,
+        rethrows: bool,
+    },
+    Finally {
+        body: Box<Node>,
+        cleanup: Box<Node>,
+    },
+    Locked(Lock, Box<Node>),
+    /// Appends to the function's undo list.
+    Push(Box<Node>),
+    Undo,
+}
+
+/// A lock, or with a size above 1 a pool. Jobs enter in the order of their arrival.
+#[derive(Debug, Clone, Copy)]
+pub struct Lock {
+    pub id: Id,
+    pub size: usize,
+    /// How the suite's handlers implement it, which must make no difference.
+    pub style: &'static str,
 }
 
 #[derive(Debug, Clone)]

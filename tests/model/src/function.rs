@@ -116,6 +116,7 @@ impl<'r> Function<'r> {
             Node::Edit { id, old, new } => {
                 self.evaluate(if self.runtime.has_edit(*id) { new } else { old }, scope).await
             }
+            _ => panic!("{node:?} needs edition 2027"),
         }
     }
 

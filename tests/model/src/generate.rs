@@ -1,5 +1,7 @@
 //! Draws a case from a seed. Every wait in it can end, and at most one operation fails.
 
+pub mod edition2027;
+
 use std::mem::take;
 
 use crate::case::{
@@ -21,6 +23,8 @@ pub struct Options {
     pub inserts_steps: bool,
     /// A deployment also renames and reorders steps.
     pub changes_steps: bool,
+    /// A program of edition 2027 may have races, which only Rust allows.
+    pub drops_futures: bool,
 }
 
 pub fn case(seed: u64, options: Options) -> Case {

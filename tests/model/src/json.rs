@@ -38,6 +38,36 @@ impl Case {
                 "rethrow": rethrows.then_some(true),
             })),
             Node::Edit { old, .. } => self.node_json(old),
+            Node::Shielded(operation) => {
+                let mut node = self.operation_json(operation);
+                node["cancellable"] = json!(false);
+                node
+            }
+            Node::Scope { body, timeout, is_cancellable, .. } => without_nulls(json!({
+                "scope": self.node_json(body),
+                "timeout": timeout,
+                "cancellable": (!is_cancellable).then_some(false),
+            })),
+            Node::Outer(body) => json!({ "outer": self.node_json(body) }),
+            Node::Spawn(id, body) => json!({ "spawn": self.node_json(body), "as": id.to_string() }),
+            Node::Wait { branches, timeout, .. } => {
+                let names = Vec::from_iter(branches.iter().map(ToString::to_string));
+                without_nulls(json!({ "wait": names, "timeout": timeout }))
+            }
+            Node::Catch { body, catch, only, rethrows } => without_nulls(json!({
+                "try": self.node_json(body),
+                "catch": self.node_json(catch),
+                "only": only,
+                "rethrow": rethrows.then_some(true),
+            })),
+            Node::Finally { body, cleanup } => {
+                json!({ "try": self.node_json(body), "finally": self.node_json(cleanup) })
+            }
+            Node::Locked(lock, body) => {
+                json!({ "lock": lock.id.to_string(), "style": lock.style, "size": lock.size, "do": self.node_json(body) })
+            }
+            Node::Push(node) => json!({ "push": self.node_json(node) }),
+            Node::Undo => json!({ "undo": true }),
         }
     }
 

@@ -146,14 +146,21 @@ impl World<'_> {
 
     fn run_session(&mut self) {
         let messages = self.case.messages.iter().map(|(_, message)| *message);
-        let mailbox = Vec::from_iter(self.timing.messages.iter().copied().zip(messages));
-        for (time, message) in &mailbox {
-            let Message::Start { workflow: event_type, program } = *message else { continue };
+        let mut mailbox = Vec::from_iter(self.timing.messages.iter().copied().zip(messages));
+        let mut earlier_end = None;
+        for (time, message) in mailbox.clone() {
+            let Message::Start { workflow: event_type, program } = message else { continue };
+            // The end of a workflow drops the copies of its signals that were kept for one that has not started.
+            if earlier_end.is_some_and(|clock| !self.has_arrived(time, clock, None)) {
+                let is_used = |id: Id| self.run.outcome.received.values().any(|used| *used == id);
+                mailbox.retain(|(_, message)| !matches!(message, Message::Signal(signal) if is_used(signal.id)));
+            }
             let mut workflow = Workflow { clock: time.earliest, mailbox: mailbox.clone(), ..Workflow::default() };
             let result = self.run_program(&mut workflow, program);
             assert!(matches!(result, Ok(_) | Err(Error::Cancelled)), "nothing has handled {result:?}");
             self.run.outcome.results.insert(event_type.to_owned(), result.ok());
             self.run.ended_at = self.run.ended_at.max(workflow.clock);
+            earlier_end = Some(workflow.clock);
         }
     }
 

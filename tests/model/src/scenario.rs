@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{
     case::{Case, ITEM, Message, Millis},
+    edition2027::{self, function::Join},
     generate::{self, Options},
     reference::{self, Run},
     timing::Timing,
@@ -12,29 +13,55 @@ use crate::{
 const SESSION: &str = "s";
 /// Longer than all waits of a case together.
 const LAST_ADVANCE: Millis = 60_000;
+/// A case with more allowed orders than this does not become a scenario, because comparing them takes too long.
+const MAX_RUNS: usize = 500;
 
 /// `None` if a scenario cannot express the seed's case, for example because the model allows several outcomes.
 pub fn generate(seed: u64) -> Option<String> {
     let mut case = generate::case(seed, Options { shares_session: seed.is_multiple_of(3), ..Options::default() });
-    // A timer counts from some message, so with these offsets it never ends just as a later one arrives.
-    for (offset, (time, _)) in (0..).zip(&mut case.messages) {
-        *time += offset;
-    }
+    spread_messages(&mut case);
     let timing = Timing::instant(&case);
     let mut runs = reference::runs(&case, &timing);
     let run = runs.next().expect("a case has a run");
     if run.is_stuck || run.has_late_compensation || run.depends_on_language || runs.any(|other| other != run) {
         return None;
     }
-    let events = expected_events(&case, &run)?;
+    write(&case, &run)
+}
+
+/// Like [`generate`]. The outcome must be the same whether a failed join continues its other branches or drops them.
+pub fn generate_2027(seed: u64) -> Option<String> {
+    let mut case = generate::edition2027::case(seed, Options::default());
+    spread_messages(&mut case);
+    let timing = Timing::instant(&case);
+    let facts = edition2027::facts::Facts::default();
+    let runs = [Join::Continues, Join::Drops].map(|join| edition2027::reference::runs(&case, join, &timing, &facts));
+    let mut runs = runs.into_iter().flatten().map(|run| run.expect("every generated wait can end"));
+    let run = runs.next().expect("a case has a run");
+    let is_same = |other: edition2027::reference::Run| other.outcome == run.outcome && other.ended_at == run.ended_at;
+    if !runs.by_ref().take(MAX_RUNS).all(is_same) || runs.next().is_some() {
+        return None;
+    }
+    write(&case, &Run { outcome: run.outcome, ended_at: run.ended_at, ..Run::default() })
+}
+
+/// A timer counts from some message, so with these offsets it never ends just as a later one arrives.
+fn spread_messages(case: &mut Case) {
+    for (offset, (time, _)) in (0..).zip(&mut case.messages) {
+        *time += offset;
+    }
+}
+
+fn write(case: &Case, run: &Run) -> Option<String> {
+    let events = expected_events(case, run)?;
     let mut text = "[[http]]\nurl = \"https://api.invalid/*\"\n".to_owned();
     for (index, (time, message)) in case.messages.iter().enumerate() {
         let until = case.messages.get(index + 1).map_or(time + LAST_ADVANCE, |(next, _)| *next);
         let events = events.iter().filter(|(at, _)| (*time..until).contains(at)).map(|(_, event)| event.clone());
-        text += &format!("\n[[step]]\nsend = {}\n", toml(&send(&case, *message)));
+        text += &format!("\n[[step]]\nsend = {}\n", toml(&send(case, *message)));
         text += &format!("advance = \"{}ms\"\nexpect.events = {}\n", until - time, toml(&events.collect()));
     }
-    Some(text + &expected_end(&case, &run))
+    Some(text + &expected_end(case, run))
 }
 
 fn send(case: &Case, message: Message) -> Value {

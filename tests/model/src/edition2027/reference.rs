@@ -1,0 +1,526 @@
+//! Runs a case once, without a journal, a store or a queue. A child workflow is a nested function call.
+//!
+//! Where the rules or the timing leave an order open, a run makes a choice. [`runs`] tries all choices.
+
+use std::{
+    collections::BTreeMap,
+    iter,
+    mem::{replace, take},
+};
+
+use serde_json::json;
+
+use super::{
+    facts::Facts,
+    function::{Ending, Error, Function, Join},
+    protocol::{Reply, Request, WORKFLOW},
+    workflow::{Member, Phase, Workflow},
+};
+use crate::{
+    case::{BROKEN, Case, Id, Message, Millis, Operation, ProgramId, Remedy},
+    reference::Outcome,
+    timing::{Timing, Window},
+};
+
+/// The delay before a step's second try.
+const BACKOFF: Millis = 1_000;
+
+#[derive(Debug, Clone, Default)]
+pub struct Run {
+    /// A failed workflow has no result, like a cancelled one.
+    pub outcome: Outcome,
+    pub ended_at: Millis,
+    /// The kind with which the workflow has failed.
+    pub failure: Option<String>,
+    /// The start and the step of each try, in no particular order.
+    pub tries: Vec<(Millis, Id)>,
+}
+
+/// A run that contradicts the facts, or cannot continue.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DeadEnd {
+    /// How many of the observed replies it had reproduced.
+    pub matched: usize,
+    pub reason: String,
+}
+
+/// Tries every sequence of choices. Without observed replies, only a wait without an end leads to a dead end.
+pub fn runs(case: &Case, join: Join, timing: &Timing, facts: &Facts) -> impl Iterator<Item = Result<Run, DeadEnd>> {
+    let mut untried = vec![Vec::new()];
+    iter::from_fn(move || {
+        let choices = Choices { planned: untried.pop()?, made: 0, untried: Vec::new() };
+        let mut world = World { case, join, timing, facts, run: Run::default(), choices, matched: 0 };
+        let result = world.run_session();
+        untried.append(&mut world.choices.untried);
+        Some(result.map(|()| world.run))
+    })
+}
+
+struct Choices {
+    /// The run repeats these, and then takes each first option.
+    planned: Vec<usize>,
+    made: usize,
+    untried: Vec<Vec<usize>>,
+}
+
+impl Choices {
+    fn index(&mut self, options: usize) -> usize {
+        if self.made == self.planned.len() {
+            self.untried.extend((1..options).map(|option| [&self.planned[..], &[option]].concat()));
+            self.planned.push(0);
+        }
+        self.made += 1;
+        self.planned[self.made - 1]
+    }
+
+    fn either(&mut self) -> bool {
+        self.index(2) == 0
+    }
+}
+
+struct World<'a> {
+    case: &'a Case,
+    join: Join,
+    timing: &'a Timing,
+    facts: &'a Facts,
+    run: Run,
+    choices: Choices,
+    matched: usize,
+}
+
+/// The messages that a workflow has not taken, including future ones, in order.
+type Mailbox = Vec<(Window, Message)>;
+
+struct Execution<'a> {
+    program: ProgramId,
+    is_callee: bool,
+    function: Function<'a>,
+    workflow: Workflow,
+    mailbox: Mailbox,
+    /// With exact times, callees run in advance, so that the times of their answers are known.
+    answers: BTreeMap<Id, Answer>,
+    /// A failure that has suspended the workflow, and that nothing will repair.
+    final_failure: Option<Error>,
+}
+
+struct Answer {
+    reply: Reply,
+    run: Run,
+}
+
+/// An index is that of a member, or of a message in the mailbox.
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    Cancel,
+    Timeout(Id),
+    Signal { member: usize, message: usize },
+    Timer(usize),
+    EndOfTry(usize),
+    Answer(usize),
+    Raise(usize),
+    Retry(usize),
+    FinishScope(Id),
+}
+
+impl Execution<'_> {
+    fn next_cancellation(&self) -> Option<Window> {
+        self.mailbox.iter().find(|(_, message)| *message == Message::Cancel).map(|(time, _)| *time)
+    }
+}
+
+impl<'a> World<'a> {
+    fn dead_end(&self, reason: String) -> DeadEnd {
+        DeadEnd { matched: self.matched, reason }
+    }
+
+    fn run_session(&mut self) -> Result<(), DeadEnd> {
+        let messages = self.case.messages.iter().map(|(_, message)| *message);
+        let mailbox = Vec::from_iter(self.timing.messages.iter().copied().zip(messages));
+        let start = mailbox.iter().find_map(|(time, message)| match message {
+            Message::Start { workflow, program } => Some((time.earliest, *workflow, *program)),
+            _ => None,
+        });
+        let (clock, event_type, program) = start.expect("a case has a start message");
+        let ending = self.run_program(program, false, clock, mailbox)?;
+        if let Err(error @ (Error::Failed(_) | Error::TimedOut)) = &ending {
+            self.run.failure = Some(error.kind().to_owned());
+        }
+        self.run.outcome.results.insert(event_type.to_owned(), ending.ok());
+        Ok(())
+    }
+
+    fn start_function(&self, program: ProgramId) -> Function<'a> {
+        let edits = &self.timing.edits;
+        Function::start(&self.case.programs[program].body, self.join, move |id| edits.contains(&id))
+    }
+
+    fn run_program(
+        &mut self,
+        program: ProgramId,
+        is_callee: bool,
+        clock: Millis,
+        mailbox: Mailbox,
+    ) -> Result<Ending, DeadEnd> {
+        let mut execution = Execution {
+            program,
+            is_callee,
+            function: self.start_function(program),
+            workflow: Workflow::new(clock),
+            mailbox,
+            answers: BTreeMap::new(),
+            final_failure: None,
+        };
+        let ending = loop {
+            self.accept_requests(&mut execution);
+            if let Some(ending) = execution.final_failure.take().map(Err).or(execution.function.ending()) {
+                break ending;
+            }
+            self.update_phases(&mut execution)?;
+            let event = self.next_event(&execution)?;
+            self.apply(&mut execution, event)?;
+        };
+        let Execution { workflow, mailbox, .. } = execution;
+        if let Some(reply) = self.observed_reply(program, &workflow) {
+            return Err(self.dead_end(format!("program {program} ends before {reply:?}")));
+        }
+        self.run.ended_at = workflow.clock;
+        match self.case.programs[program].restart.filter(|_| ending.is_ok()) {
+            Some(_) if workflow.is_cancelled() => Ok(Err(Error::Cancelled)),
+            Some(next) => self.run_program(next, is_callee, workflow.clock, mailbox),
+            None => Ok(ending),
+        }
+    }
+
+    fn observed_reply(&self, program: ProgramId, workflow: &Workflow) -> Option<&'a (Id, Reply)> {
+        self.facts.replies.get(&program)?.get(workflow.history.len())
+    }
+
+    fn accept_requests(&self, execution: &mut Execution<'a>) {
+        let cancellation = execution.next_cancellation();
+        let workflow = &mut execution.workflow;
+        for request in execution.function.take_requests() {
+            let (id, has_request) = match &request {
+                Request::Open(Operation::Step(step), _) => (Some(step.id), step.has_request),
+                Request::Open(operation, _) => (Some(operation.id()), false),
+                Request::OpenScope { id, .. } => (Some(*id), false),
+                Request::Close { .. } | Request::Cancel(_) | Request::Drop(_) => (None, false),
+            };
+            workflow.clock = id.and_then(|id| self.timing.clocks.get(&id).copied()).unwrap_or(workflow.clock);
+            workflow.apply(request);
+            // Only a step without outside effects may run while a cancellation is still in the session's queue.
+            let opened_by = id.and_then(|id| self.timing.opened_by.get(&id));
+            if has_request && cancellation.zip(opened_by).is_some_and(|(time, opened_by)| time.latest < *opened_by) {
+                let index = workflow.members.len() - 1;
+                workflow.members[index].is_too_late |= !workflow.is_shielded(&workflow.members[index]);
+            }
+        }
+    }
+
+    /// Applies the cancellations to steps and calls, and lets the others begin unless an error is pending.
+    fn update_phases(&mut self, execution: &mut Execution<'a>) -> Result<(), DeadEnd> {
+        let workflow = &mut execution.workflow;
+        let now = workflow.clock;
+        for index in 0..workflow.members.len() {
+            if workflow.is_doomed(&workflow.members[index]) {
+                let member = &mut workflow.members[index];
+                self.decide_start(member, now);
+                if member.is_call() && member.forwarded_at.is_none() {
+                    member.forwarded_at = Some(now);
+                    execution.answers.remove(&member.id());
+                }
+            }
+        }
+        while let Some(index) = workflow.members.iter().position(|it| it.is_dropped && workflow.error(it).is_some()) {
+            workflow.members.remove(index);
+        }
+        let is_paused = workflow.is_paused();
+        for index in 0..workflow.members.len() {
+            let is_doomed = workflow.is_doomed(&workflow.members[index]);
+            let member = &mut workflow.members[index];
+            let is_startable = member.phase == Phase::Idle && !is_doomed && !member.is_too_late;
+            if member.is_step() && is_paused {
+                self.decide_start(member, now);
+            } else if is_startable && (member.is_step() || member.is_call()) {
+                member.phase = Phase::Ready(now.max(member.not_before));
+            }
+            let is_sent = member.is_call() && matches!(member.phase, Phase::Ready(_) | Phase::Running(_));
+            if is_sent && self.timing.is_instant && !execution.answers.contains_key(&member.id()) {
+                execution.answers.insert(member.id(), self.run_callee(member)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Decides whether a try had begun, or a call been sent, before the event that would now prevent it.
+    fn decide_start(&mut self, member: &mut Member, now: Millis) {
+        let Phase::Ready(since) = member.phase else { return };
+        let has_begun = if self.timing.is_instant && since != now { since < now } else { self.choices.either() };
+        member.phase = if has_begun { Phase::Running(since) } else { Phase::Idle };
+        // Crashes have ended each try after its request, and have failed the workflow.
+        if let Operation::Step(step) = &member.operation
+            && !has_begun
+            && self.timing.is_cancelled_after_crashes
+            && self.choices.either()
+        {
+            self.run.outcome.requests.extend(step.has_request.then_some(step.id));
+        }
+    }
+
+    fn run_callee(&mut self, member: &Member) -> Result<Answer, DeadEnd> {
+        let Operation::Call(call) = member.operation else { panic!("{} is not a call", member.id()) };
+        let mailbox = Vec::from_iter(member.forwarded_at.map(|time| (self.timing.after(time), Message::Cancel)));
+        let callers_run = take(&mut self.run);
+        let reply = match self.run_program(call.program, true, member.opened_at, mailbox)? {
+            Ok(value) => Reply::Value(value),
+            Err(Error::Cancelled) => Reply::Cancelled,
+            Err(error) => Reply::Failed(error.kind().to_owned()),
+        };
+        Ok(Answer { reply, run: replace(&mut self.run, callers_run) })
+    }
+
+    /// An event can be next unless another one certainly precedes it.
+    fn next_event(&mut self, execution: &Execution<'a>) -> Result<(Window, Event), DeadEnd> {
+        let mut events = self.message_events(execution);
+        events.extend(self.operation_events(execution));
+        events.extend(self.error_events(execution));
+        let workflow = &execution.workflow;
+        for (id, scope) in workflow.scopes.iter().filter(|(_, scope)| !scope.is_closed && !scope.is_interrupted) {
+            events.extend(scope.deadline.map(|deadline| (Window::at(deadline), Event::Timeout(*id))));
+        }
+        events.extend(workflow.empty_scopes().map(|id| (self.soon(workflow), Event::FinishScope(id))));
+        let Some(limit) = events.iter().map(|(time, _)| time.latest).min() else {
+            return Err(self.dead_end(format!("program {} cannot continue", execution.program)));
+        };
+        events.retain(|(time, _)| time.earliest <= limit);
+        Ok(events[self.choices.index(events.len())])
+    }
+
+    /// The time of work that is due now. It has no place in the session's order, so it may precede older messages.
+    fn soon(&self, workflow: &Workflow) -> Window {
+        Window { earliest: 0, ..self.timing.after(workflow.clock) }
+    }
+
+    /// Only the first message that has an effect is a candidate. The oldest receive that matches takes a signal.
+    fn message_events(&self, execution: &Execution<'a>) -> Vec<(Window, Event)> {
+        let workflow = &execution.workflow;
+        for (index, (time, message)) in execution.mailbox.iter().enumerate() {
+            match *message {
+                Message::Cancel if !workflow.is_cancelled() => return vec![(*time, Event::Cancel)],
+                Message::Signal(signal) => {
+                    let takes =
+                        |member: &Member| member.matches(signal) && !member.is_too_late && !workflow.is_doomed(member);
+                    let Some(oldest) = workflow.members.iter().find(|member| takes(member)) else { continue };
+                    // Exact times serve the real SDKs, whose locks differ in the order of one response's requests.
+                    let is_candidate = |member: &Member| {
+                        member.id() == oldest.id()
+                            || self.timing.is_instant && takes(member) && member.response == oldest.response
+                    };
+                    let members = workflow.members.iter().enumerate().filter(|(_, member)| is_candidate(member));
+                    return members.map(|(member, _)| (*time, Event::Signal { member, message: index })).collect();
+                }
+                Message::Cancel | Message::Start { .. } => {}
+            }
+        }
+        Vec::new()
+    }
+
+    fn operation_events(&self, execution: &Execution<'a>) -> Vec<(Window, Event)> {
+        let workflow = &execution.workflow;
+        let mut events = Vec::new();
+        for (index, member) in workflow.members.iter().enumerate() {
+            match member.phase {
+                Phase::Idle if !member.is_too_late && !workflow.is_doomed(member) => {
+                    events.extend(member.timer().map(|time| (Window::at(time), Event::Timer(index))));
+                }
+                Phase::Ready(since) | Phase::Running(since) if member.is_step() => {
+                    let end = since + self.facts.durations.get(&member.id()).unwrap_or(&0);
+                    let is_later = self.timing.is_instant && end > workflow.clock;
+                    events.push((if is_later { Window::at(end) } else { self.soon(workflow) }, Event::EndOfTry(index)));
+                }
+                Phase::Ready(since) | Phase::Running(since) => {
+                    let end = execution.answers.get(&member.id()).map_or(since, |answer| answer.run.ended_at);
+                    events.push((self.timing.after(end), Event::Answer(index)));
+                }
+                _ => {}
+            }
+        }
+        events
+    }
+
+    /// Errors reach the function only while no try is running.
+    fn error_events(&self, execution: &Execution<'a>) -> Vec<(Window, Event)> {
+        let workflow = &execution.workflow;
+        let mut events = Vec::new();
+        let mut has_cancellation = false;
+        for (index, member) in workflow.members.iter().enumerate() {
+            let is_suspended = member.phase == Phase::Suspended;
+            if is_suspended && member.is_step() && self.facts.is_repaired {
+                events.push(Event::Retry(index));
+            }
+            // The failure of a call's callee is not seen here if the operator's cancellation reaches that callee.
+            let may_have_failed = is_suspended || member.is_call();
+            if may_have_failed && self.has_cancelling_operator(execution) && !workflow.is_cancelled() {
+                events.push(Event::Cancel);
+            }
+            let is_raisable = match workflow.error(member) {
+                // With exact times, cancellations keep the order of opening.
+                Some(Reply::Cancelled) => !replace(&mut has_cancellation, true) || !self.timing.is_instant,
+                Some(_) => true,
+                None => is_suspended && workflow.is_doomed(member),
+            };
+            if is_raisable && !workflow.has_running_try() {
+                events.push(Event::Raise(index));
+            }
+        }
+        events.into_iter().map(|event| (self.soon(workflow), event)).collect()
+    }
+
+    fn has_cancelling_operator(&self, execution: &Execution<'a>) -> bool {
+        self.case.remedy == Remedy::Cancel && !execution.is_callee
+    }
+
+    fn apply(&mut self, execution: &mut Execution<'a>, (time, event): (Window, Event)) -> Result<(), DeadEnd> {
+        let workflow = &mut execution.workflow;
+        workflow.clock = workflow.clock.max(time.earliest);
+        match event {
+            Event::Cancel => workflow.scope_mut(WORKFLOW).is_interrupted = true,
+            Event::Timeout(id) => workflow.scope_mut(id).is_interrupted = true,
+            Event::Retry(index) => workflow.members[index].phase = Phase::Idle,
+            Event::Signal { member, message } => {
+                let Message::Signal(signal) = execution.mailbox.remove(message).1 else { panic!("not a signal") };
+                self.run.outcome.received.insert(workflow.members[member].id(), signal.id);
+                let body = signal.body().parse().expect("the signals of edition 2027 are JSON");
+                return self.finish(execution, member, Reply::Value(body));
+            }
+            Event::Timer(index) => return self.finish(execution, index, Reply::Elapsed),
+            Event::EndOfTry(index) => return self.end_try(execution, index),
+            Event::Answer(index) => return self.end_call(execution, index),
+            Event::Raise(index) => return self.raise(execution, index),
+            Event::FinishScope(id) => {
+                let reply = workflow.finish_scope(id);
+                return self.deliver(execution, id, reply);
+            }
+        }
+        Ok(())
+    }
+
+    fn end_try(&mut self, execution: &mut Execution<'a>, index: usize) -> Result<(), DeadEnd> {
+        let member = &mut execution.workflow.members[index];
+        let (Operation::Step(step), Phase::Ready(since) | Phase::Running(since)) = (&member.operation, &member.phase)
+        else {
+            panic!("{} has no try", member.id())
+        };
+        self.run.tries.push((*since, step.id));
+        self.run.outcome.requests.extend(step.has_request.then_some(step.id));
+        let is_first = member.failed_tries == 0;
+        member.failed_tries += 1;
+        if step.is_flaky && is_first {
+            member.not_before = execution.workflow.clock + if self.timing.is_instant { BACKOFF } else { 0 };
+            member.phase = Phase::Idle;
+            return Ok(());
+        }
+        // After a restore, even a first try can find the provider repaired.
+        let is_repaired =
+            step.failure.as_deref() == Some(BROKEN) && self.facts.is_repaired && (!is_first || self.choices.either());
+        if let Some(kind) = step.failure.clone().filter(|_| !is_repaired) {
+            member.phase = Phase::Held(Reply::Failed(kind));
+            return Ok(());
+        }
+        self.run.outcome.commits.insert(step.id);
+        let result = json!(step.id);
+        self.finish(execution, index, Reply::Value(result))
+    }
+
+    fn end_call(&mut self, execution: &mut Execution<'a>, index: usize) -> Result<(), DeadEnd> {
+        let member = &mut execution.workflow.members[index];
+        let Answer { reply, mut run } = match execution.answers.remove(&member.id()) {
+            Some(answer) => answer,
+            None => self.run_callee(member)?,
+        };
+        self.run.tries.append(&mut run.tries);
+        self.run.outcome.requests.append(&mut run.outcome.requests);
+        self.run.outcome.commits.append(&mut run.outcome.commits);
+        if reply.is_error() {
+            member.phase = Phase::Held(reply);
+            return Ok(());
+        }
+        self.finish(execution, index, reply)
+    }
+
+    fn raise(&mut self, execution: &mut Execution<'a>, index: usize) -> Result<(), DeadEnd> {
+        let workflow = &execution.workflow;
+        let error = workflow.error(&workflow.members[index]).unwrap_or(Reply::Cancelled);
+        if let Reply::Failed(kind) = &error
+            && self.leaves_function(execution, index, &error)
+        {
+            self.suspend(execution, index, kind);
+            return Ok(());
+        }
+        let id = workflow.members[index].id();
+        let raised_at = self.facts.raised_at.get(&id);
+        let has_begun = |member: &&Member| {
+            let requested_at = self.facts.requested_at.get(&member.id()).filter(|_| member.failed_tries == 0);
+            requested_at.zip(raised_at).is_some_and(|(requested_at, raised_at)| requested_at < raised_at)
+        };
+        if let Some(step) = workflow.members.iter().find(has_begun).filter(|_| !self.timing.is_cancelled_after_crashes)
+        {
+            return Err(self.dead_end(format!("the error of {id} has to wait for the try of {}", step.id())));
+        }
+        self.finish(execution, index, error)
+    }
+
+    /// Whether the function would fail if it got this failure, without any operation but cancelled ones.
+    fn leaves_function(&self, execution: &Execution<'a>, index: usize, failure: &Reply) -> bool {
+        let mut workflow = execution.workflow.clone();
+        let mut function = self.start_function(execution.program);
+        for (id, reply) in &workflow.history {
+            function.resume(*id, reply.clone());
+        }
+        function.take_requests();
+        function.resume(workflow.members.remove(index).id(), failure.clone());
+        loop {
+            function.take_requests().into_iter().for_each(|request| workflow.apply(request));
+            if let Some(ending) = function.ending() {
+                return matches!(ending, Err(Error::Failed(_)));
+            }
+            let empty_scope = workflow.empty_scopes().next();
+            if let Some(index) = workflow.members.iter().position(|member| workflow.is_doomed(member)) {
+                function.resume(workflow.members.remove(index).id(), Reply::Cancelled);
+            } else if let Some(id) = empty_scope {
+                function.resume(id, workflow.finish_scope(id));
+            } else {
+                return false;
+            }
+        }
+    }
+
+    /// The function does not get the failure. A caller that survives it ends its callee.
+    fn suspend(&mut self, execution: &mut Execution<'a>, index: usize, kind: &str) {
+        let is_retried = kind == BROKEN && self.case.remedy == Remedy::Retry;
+        let is_cancelled = !execution.workflow.is_shielded(&execution.workflow.members[index])
+            && (execution.next_cancellation().is_some() || self.has_cancelling_operator(execution));
+        if !is_retried && !is_cancelled || execution.is_callee && self.choices.either() {
+            execution.final_failure = Some(Error::Failed(kind.to_owned()));
+        }
+        execution.workflow.members[index].phase = Phase::Suspended;
+    }
+
+    fn finish(&mut self, execution: &mut Execution<'a>, index: usize, reply: Reply) -> Result<(), DeadEnd> {
+        let member = execution.workflow.members.remove(index);
+        if member.is_dropped { Ok(()) } else { self.deliver(execution, member.id(), reply) }
+    }
+
+    fn deliver(&mut self, execution: &mut Execution<'a>, id: Id, reply: Reply) -> Result<(), DeadEnd> {
+        let delivery = (id, reply.clone());
+        match self.observed_reply(execution.program, &execution.workflow) {
+            Some(observed) if *observed != delivery => {
+                return Err(self.dead_end(format!("program {} gets {delivery:?}, not {observed:?}", execution.program)));
+            }
+            Some(_) => self.matched += 1,
+            None => {}
+        }
+        execution.workflow.history.push(delivery);
+        execution.function.resume(id, reply);
+        Ok(())
+    }
+}

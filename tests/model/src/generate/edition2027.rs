@@ -1,0 +1,290 @@
+//! Draws a case of edition 2027 from a seed. Every wait in it can end, and at most one operation fails.
+
+use std::mem::take;
+
+use super::{DELAYS, Generator, Options, START, TIMES, run};
+use crate::case::{
+    BROKEN, CANCELLED, Call, Case, DECLINED, Lock, Message, Millis, Node, Operation, Remedy, SCRIPT, SIGNAL_TYPES,
+    Step, TIMED_OUT,
+};
+
+const TIMEOUTS: [Millis; 5] = [50, 250, 450, 850, 1_550];
+/// Only a lock of size 1 can have the first style.
+const LOCK_STYLES: [&str; 4] = ["chain", "queue", "reversed", "jobs"];
+const MAX_DEPTH: u32 = 2;
+
+/// The code around a node.
+#[derive(Clone, Copy, Default)]
+struct Place {
+    depth: u32,
+    /// A timeout or a cancellation is certain to end its waits.
+    is_bounded: bool,
+}
+
+impl Place {
+    fn nested(self) -> Self {
+        Self { depth: self.depth + 1, ..self }
+    }
+}
+
+pub fn case(seed: u64, options: Options) -> Case {
+    Generator { random: seed, options, signal_types: &SIGNAL_TYPES, ..Generator::default() }.scoped_case()
+}
+
+impl Generator {
+    fn scoped_case(mut self) -> Case {
+        let failure = self.pick(&[None, None, None, Some(DECLINED), Some(BROKEN)]);
+        let failure = failure.filter(|kind| self.options.has_operator || *kind != BROKEN);
+        let remedy = match failure {
+            _ if !self.options.has_operator => Remedy::None,
+            Some(BROKEN) if self.one_in(3) => Remedy::Cancel,
+            _ => Remedy::Retry,
+        };
+        let sends_cancellation = remedy != Remedy::Cancel && self.one_in(2);
+        let restart = (remedy != Remedy::Cancel && self.one_in(8)).then(|| self.short_program());
+        let place = Place { depth: 0, is_bounded: sends_cancellation };
+        let mut blocks = vec![self.scoped_block(place)];
+        match failure {
+            Some(kind) => {
+                blocks.truncate(self.below(2));
+                blocks.insert(self.below(blocks.len() + 1), self.scoped_failure(kind, remedy, place));
+            }
+            None => blocks.extend(self.one_in(3).then(|| self.scoped_block(place.nested()))),
+        }
+        let mut body = Node::Seq(blocks);
+        if self.one_in(2) {
+            let rethrows = self.one_in(2);
+            body = catch(body, self.shielded_work(), Some(CANCELLED), rethrows);
+        }
+        let program = self.add_program(body, restart);
+        self.messages.push((START, Message::Start { workflow: SCRIPT, program }));
+        for _ in 0..self.below(5) {
+            let event_type = self.pick(&SIGNAL_TYPES);
+            self.add_signal(event_type, true);
+        }
+        if sends_cancellation {
+            self.add_cancellation();
+        }
+        self.messages.sort_by_key(|(time, _)| *time);
+        Case { failure, programs: self.programs, messages: self.messages, remedy, last_id: self.last_id }
+    }
+
+    /// Among messages of one time it takes any place, but it follows the start.
+    fn add_cancellation(&mut self) {
+        let time = self.pick(&TIMES).max(START);
+        let position = 1 + self.below(self.messages.len());
+        self.messages.insert(position, (time, Message::Cancel));
+        if self.one_in(5) {
+            let delay = self.pick(&DELAYS);
+            self.messages.push((time + delay, Message::Cancel));
+        }
+    }
+
+    fn scoped_block(&mut self, place: Place) -> Node {
+        if place.depth >= MAX_DEPTH {
+            return self.job(place);
+        }
+        let inner = place.nested();
+        match self.below(14) {
+            0 => self.job(place),
+            1..=3 => {
+                let body = self.scoped_block(Place { is_bounded: true, ..inner });
+                self.with_deadline(body, true)
+            }
+            4 | 5 => {
+                let branches = (0..2 + self.below(2)).map(|_| self.saga(inner)).collect();
+                self.any_join(branches)
+            }
+            6 | 7 => self.pool(None, inner),
+            8 => self.background_work(inner),
+            9 => self.undo_list(None, inner),
+            10 => self.shielded_block(inner),
+            11 => {
+                let parts = vec![self.scoped_block(inner), self.scoped_block(inner)];
+                self.any_join(parts)
+            }
+            12 if self.options.drops_futures => {
+                let parts = vec![self.scoped_block(inner), self.scoped_wait(inner)];
+                Node::Seq(vec![Node::Race { parts, is_wrapped: false }, self.edited_step()])
+            }
+            _ => {
+                let outer = Node::Outer(self.job(inner).into());
+                let parts = vec![outer, self.job(Place { is_bounded: true, ..inner })];
+                self.with_deadline(Node::Settle(parts), true)
+            }
+        }
+    }
+
+    fn job(&mut self, place: Place) -> Node {
+        match self.below(9) {
+            0 => self.edited_step(),
+            1 => self.scoped_wait(place),
+            2 => Node::Seq(vec![self.edited_step(), self.edited_step()]),
+            3 => Node::Seq(vec![self.edited_step(), self.scoped_wait(place)]),
+            4 => self.scoped_call(None),
+            5 => self.saga(place),
+            6 => Node::Seq(vec![self.scoped_wait(place), self.scoped_wait(place)]),
+            _ => Node::Seq(vec![self.scoped_wait(place), self.edited_step()]),
+        }
+    }
+
+    /// A child gets no signals, so it only sleeps.
+    fn scoped_wait(&mut self, place: Place) -> Node {
+        if self.signal_types.is_empty() {
+            return Node::Run(self.sleep());
+        }
+        match self.below(10) {
+            0 => Node::Shielded(self.wait()),
+            1..=3 if place.is_bounded => Node::Run(self.receive(false)),
+            _ => Node::Run(self.wait()),
+        }
+    }
+
+    fn any_join(&mut self, parts: Vec<Node>) -> Node {
+        if self.one_in(2) { Node::All(parts) } else { Node::Settle(parts) }
+    }
+
+    fn scope(&mut self, body: Node, timeout: Option<Millis>, is_cancellable: bool) -> Node {
+        Node::Scope { id: self.id(), body: body.into(), timeout, is_cancellable }
+    }
+
+    fn with_deadline(&mut self, body: Node, is_cancellable: bool) -> Node {
+        let timeout = self.pick(&TIMEOUTS);
+        let scope = self.scope(body, Some(timeout), is_cancellable);
+        catch(scope, self.edited_step(), Some(TIMED_OUT), false)
+    }
+
+    fn shielded_block(&mut self, place: Place) -> Node {
+        let has_deadline = self.one_in(2);
+        let body = self.scoped_block(Place { is_bounded: has_deadline, ..place });
+        if has_deadline { self.with_deadline(body, false) } else { self.scope(body, None, false) }
+    }
+
+    fn shielded_step(&mut self) -> Node {
+        let step = Step { is_cancellable: false, ..self.step() };
+        self.edit_step(step)
+    }
+
+    /// A compensation. Sometimes its author has forgotten the shield.
+    fn shielded_work(&mut self) -> Node {
+        match self.below(8) {
+            0 => self.edited_step(),
+            1 => Node::Seq(vec![Node::Shielded(self.sleep()), self.shielded_step()]),
+            2 => Node::Seq(vec![self.shielded_step(), self.shielded_step()]),
+            3 => self.shielded_block(Place { depth: MAX_DEPTH, is_bounded: false }),
+            _ => self.shielded_step(),
+        }
+    }
+
+    fn with_cleanup(&mut self, body: Node) -> Node {
+        let cleanup = self.shielded_work();
+        match self.below(3) {
+            0 => Node::Finally { body: body.into(), cleanup: cleanup.into() },
+            1 => catch(body, cleanup, None, true),
+            _ => catch(body, cleanup, Some(CANCELLED), true),
+        }
+    }
+
+    /// A step, and a wait whose cancellation undoes it.
+    fn saga(&mut self, place: Place) -> Node {
+        let step = self.edited_step();
+        let wait = self.scoped_wait(place);
+        Node::Seq(vec![step, self.with_cleanup(wait)])
+    }
+
+    fn pool(&mut self, extra_job: Option<Node>, place: Place) -> Node {
+        let size = self.pick(&[1, 1, 2]);
+        let style = self.pick(&LOCK_STYLES[size - 1..]);
+        let lock = Lock { id: self.id(), size, style };
+        let mut jobs = Vec::from_iter((0..size + 1).map(|_| self.job(place)));
+        if let Some(job) = extra_job {
+            jobs.insert(self.below(jobs.len()), job);
+        }
+        self.any_join(jobs.into_iter().map(|job| Node::Locked(lock, job.into())).collect())
+    }
+
+    /// Acts while branches continue. The end of a scope or of the function cancels those that nothing awaits.
+    fn background_work(&mut self, place: Place) -> Node {
+        let branches = Vec::from_iter((0..=self.below(2)).map(|_| self.id()));
+        let mut nodes = Vec::from_iter(branches.iter().map(|id| Node::Spawn(*id, self.job(place).into())));
+        let timeout = (branches.len() == 1 || self.one_in(2)).then(|| self.pick(&TIMEOUTS));
+        nodes.push(Node::Wait { id: self.id(), branches: branches.clone(), timeout });
+        nodes.push(self.edited_step());
+        nodes.extend(self.one_in(2).then(|| Node::Await(branches[0])));
+        if self.one_in(2) { self.scope(Node::Seq(nodes), None, true) } else { Node::Seq(nodes) }
+    }
+
+    /// Books in parallel, and after an error undoes the bookings that it knows of.
+    fn undo_list(&mut self, failing: Option<Node>, place: Place) -> Node {
+        let mut parts = Vec::new();
+        for _ in 0..2 {
+            let mut booking = Vec::from_iter(self.one_in(2).then(|| self.scoped_wait(place)));
+            booking.extend([self.edited_step(), Node::Push(self.shielded_step().into())]);
+            parts.push(Node::Seq(booking));
+        }
+        let rethrows = failing.is_none();
+        parts.push(failing.unwrap_or_else(|| self.scoped_wait(place)));
+        catch(self.scope(Node::All(parts), None, true), Node::Undo, None, rethrows)
+    }
+
+    fn scoped_call(&mut self, failure: Option<&str>) -> Node {
+        let step_names = take(&mut self.step_names);
+        let signal_types = take(&mut self.signal_types);
+        let second = match failure {
+            Some(kind) => self.failing_step(kind, true),
+            None => Node::Run(self.sleep()),
+        };
+        let body = Node::Seq(vec![self.edited_step(), second]);
+        // A callee that has compensated its own failure cannot be repaired.
+        let only = (failure == Some(BROKEN) || self.one_in(2)).then_some(CANCELLED);
+        let rethrows = failure.is_some() || !self.one_in(4);
+        let body = catch(body, self.shielded_work(), only, rethrows);
+        let program = self.add_program(body, None);
+        self.step_names = step_names;
+        self.signal_types = signal_types;
+        Node::Run(Operation::Call(Call {
+            id: self.id(),
+            program,
+            is_cancellable: failure.is_some() || !self.one_in(5),
+        }))
+    }
+
+    fn failing_step(&mut self, kind: &str, is_cancellable: bool) -> Node {
+        run(Step { failure: Some(kind.to_owned()), is_flaky: false, is_cancellable, ..self.step() })
+    }
+
+    /// A `catch` handles [`DECLINED`]. [`BROKEN`] suspends the workflow, or fails it after a compensation.
+    fn scoped_failure(&mut self, kind: &str, remedy: Remedy, place: Place) -> Node {
+        let inner = place.nested();
+        let mut failing = if self.one_in(4) { self.scoped_call(Some(kind)) } else { self.failing_step(kind, true) };
+        if self.one_in(3) {
+            failing = Node::Seq(vec![self.scoped_wait(inner), failing]);
+        }
+        let body = match self.below(8) {
+            0 => failing,
+            1 => self.with_cleanup(failing),
+            2 => self.with_deadline(failing, true),
+            3 => self.pool(Some(failing), inner),
+            4 if kind == DECLINED => return self.undo_list(Some(failing), inner),
+            5 if remedy != Remedy::Cancel => self.failing_compensation(kind, inner),
+            _ => {
+                let mut parts = vec![self.job(inner)];
+                parts.insert(self.below(2), failing);
+                self.any_join(parts)
+            }
+        };
+        let body = if self.one_in(2) { self.scope(body, None, true) } else { body };
+        if kind == BROKEN { body } else { catch(body, self.shielded_work(), None, false) }
+    }
+
+    /// After a timeout or a cancellation, it fails when the join has already raised the other branch's error.
+    fn failing_compensation(&mut self, kind: &str, place: Place) -> Node {
+        let cleanup = self.failing_step(kind, false).into();
+        let parts = vec![self.scoped_wait(place), Node::Finally { body: self.scoped_wait(place).into(), cleanup }];
+        if kind == BROKEN && self.one_in(2) { Node::All(parts) } else { self.with_deadline(Node::All(parts), true) }
+    }
+}
+
+fn catch(body: Node, catch: Node, only: Option<&'static str>, rethrows: bool) -> Node {
+    Node::Catch { body: body.into(), catch: catch.into(), only, rethrows }
+}
