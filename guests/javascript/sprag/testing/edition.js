@@ -13,8 +13,9 @@ function editionIn(directory) {
 /** @type {number | undefined} */
 let edition;
 
-/** The edition in the package.json that is nearest to the test's file. */
+/** The edition of the test's file. A runner such as Vitest hides that file, so its working directory counts. */
 export function findEdition() {
-  edition ??= editionIn(process.argv[1] ? dirname(resolve(process.argv[1])) : process.cwd());
+  const program = process.argv[1] ? resolve(process.argv[1]) : undefined;
+  edition ??= editionIn(program && !program.includes("/node_modules/") ? dirname(program) : process.cwd());
   return edition;
 }
