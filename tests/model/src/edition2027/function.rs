@@ -111,8 +111,10 @@ impl<'a> Function<'a> {
     pub fn resume(&mut self, id: Id, reply: Reply) -> bool {
         let mut state = self.state.lock();
         let Some(member) = state.open.remove(&id) else { return false };
-        if let Reply::Failed(kind) = &reply {
-            state.note_failure(member.membership, kind);
+        if let Reply::Failed(kind) = &reply
+            && !member.membership.is_cancellable
+        {
+            state.note_failure(member.membership.scope, kind);
         }
         state.replies.insert(id, reply);
         drop(state);
@@ -144,9 +146,9 @@ fn poll_once(task: &mut BoxFuture<'_, ()>) -> Poll<()> {
 }
 
 impl State<'_> {
-    /// A shielded member that fails after its scope's body has ended fails that scope.
-    fn note_failure(&mut self, membership: Membership, kind: &str) {
-        if let Some(late_failure) = self.closed.get_mut(&membership.scope).filter(|_| !membership.is_cancellable) {
+    /// A shielded operation or a nested scope that fails after its scope's body has ended fails that scope.
+    fn note_failure(&mut self, scope: Id, kind: &str) {
+        if let Some(late_failure) = self.closed.get_mut(&scope) {
             late_failure.get_or_insert(Error::Failed(kind.to_owned()));
         }
     }
@@ -343,7 +345,7 @@ impl<'a> Context<'a> {
         let inner = Self { scopes: [&self.scopes[..], &[id]].concat(), ..self.clone() };
         let ending = self.close_scope(id, inner.evaluate(body).await).await;
         if let Err(Error::Failed(kind)) = &ending {
-            self.state.lock().note_failure(membership, kind);
+            self.state.lock().note_failure(membership.scope, kind);
         }
         ending
     }

@@ -217,6 +217,15 @@ fn a_failed_compensation_of_another_branch_fails_the_workflow() {
 }
 
 #[test]
+fn a_failed_compensation_in_a_nested_scope_fails_the_workflow() {
+    let mut w = Builder::default();
+    let first = w.receive("A", None);
+    let second = catch(w.receive("B", None), None, w.shielded_step("refund!", 5));
+    let body = all([first, w.scope(second, None, true)]);
+    w.check(body, &[(2, CANCEL)], "refund!, failed: refund!");
+}
+
+#[test]
 fn a_loop_that_catches_timeouts_ends_when_it_is_cancelled() {
     let mut w = Builder::default();
     let rounds = [(); 3].map(|()| {

@@ -178,9 +178,9 @@ impl Workflow {
 
     /// The closed scopes in which nothing is open.
     pub(super) fn empty_scopes(&self) -> impl Iterator<Item = Id> {
-        let closing = self.scopes.iter().filter(|(_, scope)| scope.is_closed && !scope.is_finished);
-        closing.map(|(id, _)| *id).filter(|id| {
-            let scopes = self.scopes.values().filter(|scope| !scope.is_finished).filter_map(|scope| scope.membership);
+        let closing = || self.scopes.iter().filter(|(_, scope)| scope.is_closed && !scope.is_finished);
+        closing().map(|(id, _)| *id).filter(move |id| {
+            let scopes = closing().filter_map(|(_, scope)| scope.membership);
             let mut open = self.members.iter().map(|member| member.membership).chain(scopes);
             !open.any(|membership| self.is_within(membership.scope, *id))
         })
