@@ -57,7 +57,7 @@ class _Operation:
 
     def fail(self, error: Exception) -> None:
         if not self.future.is_cancellable:
-            self.scope.note_shielded_failure(error)
+            self.scope.note_failure(error)
         self.future.set_exception(error)
 
 
@@ -152,8 +152,8 @@ class Scope:
             if self._task and not self._is_cancellable:
                 self._task.leave_shield(self)
         reported = self.late_failure or (None if isinstance(failure, TimedOut) else failure)
-        if reported and not self._is_cancellable:
-            self._parent.note_shielded_failure(reported)
+        if reported:
+            self._parent.note_failure(reported)
         if self.late_failure:
             raise self.late_failure
         if has_elapsed and error and not failure and _has_scope_cancellation(error):
@@ -163,7 +163,8 @@ class Scope:
         self.is_closed = True
         self._execution.requests.append(host.Request_CloseScope(host.ScopeClosing(self.id, has_failed)))
 
-    def note_shielded_failure(self, error: BaseException) -> None:
+    def note_failure(self, error: BaseException) -> None:
+        """Of a shielded operation or a nested scope. After the body's end, no code may be left to read it."""
         if self.is_closed and self.late_failure is None:
             self.late_failure = error
 
