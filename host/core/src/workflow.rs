@@ -6,15 +6,15 @@
 //! Edition 2027 has its rules in `scopes` and `scoped_agenda`.
 //!
 //! From the bottom up, the layers are: `protocol` and `keys`; `control` and `journal`; `record`; `turn` and `history`;
-//! `mailbox`; `agenda`; `messages`, `operations`, `cancellation`, `tries` and `calls`; `run`. `settings` decides
-//! whether a workflow can continue with changed environment variables.
+//! `mailbox`; `agenda`; `messages`, `operations`, `cancellation`, `tries` and `calls`; `run`. `settings` and
+//! `arguments` have the facts from which `run/changes` decides whether a workflow continues after a change of `env`.
 
 mod agenda;
+mod arguments;
 mod calls;
 mod cancellation;
 pub mod control;
 mod history;
-mod inputs;
 mod journal;
 pub mod keys;
 mod mailbox;
@@ -29,7 +29,6 @@ mod run;
 mod scoped_agenda;
 mod scopes;
 mod settings;
-mod slots;
 #[cfg(test)]
 mod tests;
 mod tries;
@@ -37,10 +36,10 @@ mod turn;
 
 pub use self::{
     agenda::{Due, Source},
+    arguments::ArgumentCheck,
     calls::{CallAnswer, CallRoutes},
     cancellation::CancelRequest,
     history::History,
-    inputs::{Baseline, InputKind, Inputs, Settings},
     journal::{Details, Entry, Journal, Mismatch, ReplayCheck, SentCall, StepTry},
     mailbox::{KeptSignal, SignalSlot},
     messages::Start,
@@ -56,8 +55,7 @@ pub use self::{
         Action, Event, FunctionError, InputBacklog, JournalPart, Repair, Replayed, RunningSteps, StepTicket, Trial,
         Trigger, TryResult, TurnContext, TurnRun,
     },
-    settings::SettingsCheck,
-    slots::Slots,
+    settings::Settings,
     tries::FAILING_TRIES,
     turn::Turn,
 };

@@ -163,6 +163,10 @@ impl HandlerConfig {
         Self { name: Some(name.into()), ..Self::default() }
     }
 
+    pub(crate) fn settings(&self) -> sprag_core::workflow::Settings {
+        sprag_core::workflow::Settings::new(&self.env, &self.secret_variables)
+    }
+
     /// The secrets in `config` by their keys, and those in `env` as `env.NAME`.
     pub fn secrets(&self) -> BTreeMap<String, String> {
         self.select_values(|_, is_secret| is_secret)

@@ -10,7 +10,6 @@ use crate::{
     edition::Edition,
     http::Outbound,
     recording::{Redactor, SecretMask},
-    workflow::variables::WorkflowVariables,
 };
 
 /// The bytes that a guest may pass in one call in addition to a body: properties, ids, or a state value of 1 MiB.
@@ -26,7 +25,9 @@ pub(crate) struct Shared {
     pub(crate) http: Option<Outbound>,
     pub(crate) redactor: Redactor,
     pub(crate) mask: Option<Arc<SecretMask>>,
-    pub(crate) variables: Option<WorkflowVariables>,
+    /// Lets a workflow of edition 2026 continue after the rotation of a secret in its arguments.
+    pub(crate) argument_mask: Option<SecretMask>,
+    pub(crate) settings: sprag_core::workflow::Settings,
     /// The component gets its variables when it is loaded, and not through WASI.
     pub(crate) is_initialized: bool,
     /// The address of CPython's state, in a Python component.

@@ -12,6 +12,7 @@ mod error;
 mod hash_order;
 pub(crate) mod input_backlog;
 mod inputs;
+mod late_steps;
 mod messages;
 mod moves;
 mod prefetch;
@@ -21,6 +22,7 @@ mod records;
 mod replay;
 mod routing;
 mod services;
+mod signal_copies;
 mod step_kinds;
 pub(crate) mod step_progress;
 mod step_run;
@@ -34,6 +36,7 @@ pub(crate) use self::{
     prefetch::PrefetchedRecords,
     routing::{WorkflowFacts, may_concern, must_pass_block, route},
     services::WorkflowServices,
+    signal_copies::drop_received_copies,
     tries::ClaimTries,
     turn::PlannedTurn,
     turn_access::RunResources,

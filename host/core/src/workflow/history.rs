@@ -3,17 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    journal::{Details, Entry, Journal},
+    arguments::{ArgumentCheck, Difference},
+    journal::{Details, Entry, Journal, Mismatch},
     protocol::{Attention, Command, Membership, Operation, OperationId, Resolution, StoredMessage, WORKFLOW_SCOPE},
     record::{Wait, Workflow},
-    settings::SettingsCheck,
+    settings::Settings,
 };
 use crate::{identity::derived, ids::EventId, problem::Problem, time::Timestamp};
 
 #[derive(Debug, Clone, Default)]
 pub struct History {
     pub(super) start: Option<StoredMessage>,
-    pub environment: SettingsCheck,
+    /// Of the instance's variables.
+    pub settings: Settings,
+    pub arguments: ArgumentCheck,
     /// The time that the function sees.
     clock: Timestamp,
     open: BTreeMap<OperationId, Opened>,
@@ -102,12 +105,15 @@ impl History {
             self.start = Some(message.clone());
         }
         self.has_cancellation |= matches!(entry, Entry::Cancelled { scope: WORKFLOW_SCOPE, .. });
+        if let Entry::Opened { id, arguments, .. } = entry
+            && let Some(opened) = self.open.get(id)
+        {
+            let previous = self.last.as_ref().map(|(_, operation)| operation);
+            self.arguments.compare(*id, &opened.operation, arguments.as_deref(), previous);
+        }
         let Entry::Finished { id, resolution, details, at } = entry else { return };
         self.outcomes += 1;
         self.clock = *at;
-        if let Resolution::Returned(Some(result)) = resolution {
-            self.environment.note_result(result);
-        }
         let id = *id;
         self.identities.remove(&id);
         self.deadlines.remove(&id);
@@ -178,6 +184,7 @@ impl History {
             match command {
                 Command::Open(id, operation) => {
                     self.identify(*id, operation);
+                    self.arguments.note_opened(*id, operation);
                     if let Some(timeout) = operation.timeout() {
                         self.deadlines.entry(*id).or_insert(self.clock.after(timeout));
                     }
@@ -202,7 +209,6 @@ impl History {
                     open.is_deferred &= *attention != Attention::Awaited;
                     open.attention = *attention;
                 }
-                Command::NoteInputs(new) => self.environment.inputs.add(new.digest.to_le_bytes().into(), new.kind),
                 Command::SetStatus(_) | Command::End(_) => {}
             }
         }
@@ -307,6 +313,15 @@ impl History {
     pub fn has_repeated_names(&self) -> bool {
         let names = self.counts.keys().map(|name| name.lines().next());
         self.counts.values().any(|it| it.count > 1) || names.clone().zip(names.skip(1)).any(|(one, next)| one == next)
+    }
+
+    /// The first operation whose arguments differ from the journal's, unless an operator has accepted these arguments.
+    pub fn argument_mismatch(&self, workflow: &Workflow) -> Option<Mismatch> {
+        self.unaccepted_difference(workflow).map(|difference| difference.first.clone())
+    }
+
+    pub(super) fn unaccepted_difference(&self, workflow: &Workflow) -> Option<&Difference> {
+        self.arguments.difference.as_ref().filter(|difference| Some(difference.digest) != workflow.accepted_arguments)
     }
 
     /// Whether the function waits for its open operations as the stored workflow does.

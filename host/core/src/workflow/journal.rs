@@ -26,8 +26,8 @@ pub enum Entry {
     Opened {
         id: OperationId,
         name: String,
-        /// The digest of a step's arguments, or of a receive's key. If the arguments contain a secret or an address from
-        /// `env`, a space and the digest without it follow. Either may match, so that the value can change.
+        /// The digest of a step's arguments, or of a receive's key. In edition 2026, further words can follow; see
+        /// `Operation::digest_masked_arguments`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         arguments: Option<String>,
         /// `None`: the workflow. Only timelines read it.
@@ -204,7 +204,7 @@ pub struct Mismatch {
 }
 
 /// Compares a function's commands with the journal. Pass every entry to [`Self::entry`]; after a `Started` or
-/// `Finished` one, run the function and pass its commands to [`Self::respond`].
+/// `Finished` one, run the function and pass its commands to [`Self::respond`]. The history compares the arguments.
 #[derive(Debug, Default)]
 pub struct ReplayCheck {
     /// The commands since the last outcome that no entry has matched yet.
@@ -230,17 +230,9 @@ impl ReplayCheck {
         }
         let found = self.unmatched.pop_front();
         match (entry, found.as_ref().and_then(Entry::of)) {
-            (
-                Entry::Opened { id, name, arguments, .. },
-                Some(Entry::Opened { id: new_id, name: new_name, arguments: new, .. }),
-            ) if *id == new_id && *name == new_name => {
-                // A version may begin or cease to declare them.
-                if let (Some(recorded), Some(new)) = (arguments, &new)
-                    && !recorded.split(' ').any(|digest| new.split(' ').any(|other| other == digest))
-                {
-                    let found = format!("`{name}` with other arguments");
-                    return Err(Mismatch { found, ..self.mismatch(Some(entry), None) });
-                }
+            (Entry::Opened { id, name, .. }, Some(Entry::Opened { id: new_id, name: new_name, .. }))
+                if *id == new_id && *name == new_name =>
+            {
                 self.names.insert(*id, new_name);
             }
             (_, Some(same)) if same == *entry => {}

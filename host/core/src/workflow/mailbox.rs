@@ -59,9 +59,21 @@ impl Workflow {
 
     /// The keys of the kept signals of a type, oldest first.
     pub fn signal_keys(&self, event_type: &EventType) -> Vec<String> {
-        let slots =
-            std::iter::successors(self.kept_from(event_type, 0), |slot| self.kept_from(event_type, slot.number + 1));
-        slots.map(|slot| self.signal_key(&slot)).collect()
+        self.slots_of(event_type).map(|slot| self.signal_key(&slot)).collect()
+    }
+
+    /// Where all of its signals are kept.
+    pub fn signal_slots(&self) -> Vec<SignalSlot> {
+        self.signals.keys().flat_map(|event_type| self.slots_of(event_type)).collect()
+    }
+
+    fn slots_of(&self, event_type: &EventType) -> impl Iterator<Item = SignalSlot> {
+        std::iter::successors(self.kept_from(event_type, 0), |slot| self.kept_from(&slot.event_type, slot.number + 1))
+    }
+
+    /// Whether its end may have to drop copies that are kept for workflows that have not started.
+    pub fn may_share_signals(&self) -> bool {
+        !self.is_sole_recipient && !self.has_ended()
     }
 
     pub fn signal_key(&self, slot: &SignalSlot) -> String {
@@ -180,6 +192,11 @@ impl Workflow {
 }
 
 impl KeptSignal {
+    /// Whether another workflow of the session has got the same signal.
+    pub fn was_sent_to(&self, workflow: &EventType) -> bool {
+        self.other_recipients.contains_key(workflow)
+    }
+
     pub(super) fn receipt(&self) -> Receipt {
         self.receipt.unwrap_or(Receipt { at: self.message.enqueued_at, position: 0 })
     }
@@ -207,6 +224,7 @@ impl Turn {
             self.note(text.clone());
             return Err(Failure::new(kind::LIMIT, text));
         }
+        workflow.is_sole_recipient &= other_recipients.values().all(|is_running| *is_running);
         message.enqueued_at = message.enqueued_at.min(self.now);
         let receipt = Some(Receipt { at: durable_at.min(self.now), position: workflow.next_position() });
         let queue = workflow.queues.entry(event_type.clone()).or_default();
@@ -312,6 +330,17 @@ impl Turn {
                 cursor.found = None;
             }
         }
+    }
+
+    /// Removes a signal from a workflow that has not started, because `receiver` has received it and has ended.
+    pub fn drop_copy(&mut self, slot: &SignalSlot, signal: &KeptSignal, receiver: &EventType) {
+        self.remove_signal(slot, &signal.message);
+        let event_id = &signal.message.event_id;
+        self.note(format!(
+            "signal {event_id} was for {receiver}, and is no longer kept for {}",
+            self.workflow.event_type
+        ));
+        self.is_expired = self.workflow.signals.is_empty();
     }
 
     /// Replaces a kept signal's message. It keeps its position.

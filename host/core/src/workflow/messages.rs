@@ -71,6 +71,7 @@ impl Turn {
             phase: Phase::Running,
             ids: turn.workflow.ids,
             origin,
+            is_sole_recipient: !turn.workflow.may_share_signals(),
             signals: std::mem::take(&mut turn.workflow.signals),
             queues: std::mem::take(&mut turn.workflow.queues),
             version: Some(start.version),
@@ -135,7 +136,8 @@ impl Turn {
         if self.workflow.version.as_ref().is_some_and(|pinned| pinned.digest != version.digest) {
             self.note(format!("moved to {} {:.12}", version.handler, version.digest));
         }
-        self.workflow.version = Some(version);
+        let baseline = self.workflow.version.take().and_then(|pinned| pinned.baseline);
+        self.workflow.version = Some(PinnedVersion { baseline, ..version });
     }
 
     /// The wake has failed, and waits for an operator. It stays valid, so that its resubmission continues.

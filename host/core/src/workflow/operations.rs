@@ -12,6 +12,7 @@ use super::{
     journal::{Details, Entry},
     protocol::{Attention, Call, Command, Document, Ending, Operation, OperationId, Resolution, StoredMessage, kind},
     record::{CallWait, OpenOperation, Phase, ScopeWait, StepRetry, StepWait, Wait},
+    scopes::HUNG,
     turn::Turn,
 };
 use crate::{
@@ -86,7 +87,7 @@ impl Turn {
         // A workflow that has failed at a limit needs room for its compensation.
         let room: u8 = if workflow.cancellation.is_some() { 2 } else { 1 };
         let exceeded = if awaited.is_empty() && !workflow.has_scopes() {
-            return Err(invalid("the function waits for something that is not a step, a sleep, a receive or a call"));
+            return Err(invalid(HUNG));
         } else if awaited.len() > MAX_OPEN {
             format!("at most {MAX_OPEN} operations can be open at a time; start them in groups")
         } else if operations > MAX_OPERATIONS * u32::from(room) {
@@ -161,12 +162,7 @@ impl Turn {
                 Command::Attend(id, attention) => self.attend(id, attention, history),
                 Command::Join(..) | Command::Close { .. } | Command::Cancel(_) => {}
                 Command::SetStatus(status) => self.workflow.status = status,
-                Command::NoteInputs(_) => self.save_baseline(history),
-                Command::End(ending) => {
-                    self.workflow.has_restarted_at_position =
-                        matches!(&ending, Ending::Restarted(Some(input)) if history.environment.is_position(input));
-                    return Some(ending);
-                }
+                Command::End(ending) => return Some(ending),
             }
         }
         if has_scopes {
@@ -178,15 +174,8 @@ impl Turn {
         None
     }
 
-    fn save_baseline(&mut self, history: &History) {
-        if let Some(version) = &mut self.workflow.version {
-            version.baseline = history.environment.baseline();
-        }
-    }
-
     /// Takes from a replay what the journal does not record, and another version may have changed.
     pub(super) fn adopt(&mut self, history: &History) {
-        self.save_baseline(history);
         if self.workflow.has_scopes() {
             self.adopt_scopes(history);
         }
@@ -415,9 +404,6 @@ impl Turn {
         // Every version fits an empty journal.
         if let Some(version) = &mut workflow.version {
             version.unfit = None;
-            if let Some(baseline) = &mut version.baseline {
-                baseline.inputs = 0;
-            }
         }
         self.note("the workflow has restarted".to_owned());
     }

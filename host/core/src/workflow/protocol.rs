@@ -6,7 +6,6 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-use super::inputs::Inputs;
 use crate::{
     ids::{Digest, EventId, EventType, MessageId, SessionId},
     problem::Problem,
@@ -287,8 +286,6 @@ pub enum Command {
     },
     Cancel(OperationId),
     SetStatus(Option<Document>),
-    /// Of the steps and calls that this response opens. The runtime adds it if the handler has variables.
-    NoteInputs(Inputs),
     End(Ending),
 }
 

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     control::{self, CallFailure, ReturnAddress},
-    inputs::Baseline,
     journal::{Journal, SentCall, StepTry},
     keys::DataKeys,
     protocol::{Attention, Document, Membership, OperationId},
+    settings::SettingsLog,
 };
 use crate::{
     call,
@@ -75,9 +75,10 @@ pub struct PinnedVersion {
     /// As in its definition. A workflow never moves to a version of another edition.
     #[serde(default, skip_serializing_if = "is_default")]
     pub edition: Option<u32>,
-    /// `None` if the handler has no environment variables. Another version's closures can capture other values.
+    /// Release 0.5.0's digests of the handler's variables. They are only kept, because a host of that release may stop a
+    /// workflow without them.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub baseline: Option<Baseline>,
+    pub baseline: Option<serde_json::Value>,
 }
 
 /// The call that has started the workflow. Its record is the workflow's to change from then on.
@@ -339,9 +340,15 @@ pub struct Workflow {
     /// The steps and calls up to this one were opened by a version with another order of sets.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) reordered_until: Option<OperationId>,
-    /// The input of its last restart has a number, whose meaning an environment variable can change.
+    /// `None` until its first replay, and if an earlier release has written the record.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(super) has_restarted_at_position: bool,
+    pub(super) settings: Option<SettingsLog>,
+    /// The digest of the arguments that differ from the journal's, and that an operator has accepted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) accepted_arguments: Option<u64>,
+    /// No signal of this workflow was also kept for another that had not started. False if that is unknown.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_sole_recipient: bool,
     pub phase: Phase,
     /// `None` until it starts.
     pub version: Option<PinnedVersion>,
@@ -409,7 +416,9 @@ impl Workflow {
             ids: 0,
             origin: String::new(),
             has_named_keys: false,
-            has_restarted_at_position: false,
+            settings: None,
+            accepted_arguments: None,
+            is_sole_recipient: true,
             reordered_until: None,
             phase: Phase::NotStarted,
             version: None,
@@ -451,6 +460,10 @@ impl Workflow {
 
     pub fn is_running(&self) -> bool {
         self.phase == Phase::Running
+    }
+
+    pub fn has_ended(&self) -> bool {
+        !matches!(self.phase, Phase::NotStarted | Phase::Running)
     }
 
     /// Which of a message's type names is a signal of this running workflow.

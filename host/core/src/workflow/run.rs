@@ -9,6 +9,7 @@
 mod actions;
 mod advance;
 mod callees;
+mod changes;
 mod failures;
 mod previews;
 mod repairs;

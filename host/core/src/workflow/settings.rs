@@ -1,120 +1,112 @@
-//! Decides whether a workflow can continue after its handler's environment variables have changed.
-//!
-//! A replay can fit the journal although its steps now mean something else, as in a loop over a reordered list. The
-//! record therefore keeps a digest of the settings, and one of the inputs that the function has given its operations.
+//! Digests of a handler's environment variables, and which of them a workflow's names were first used with.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 
-use super::{
-    inputs::{Baseline, InputKind, Inputs, Settings},
-    protocol::{Document, kind},
-    record::Workflow,
-    slots::{self, Fingerprint},
-};
-use crate::outcome::Failure;
+use super::{journal::chain, protocol::OperationId};
+use crate::ids::Digest;
 
-/// A longer result could have the fingerprints by chance.
-const MAX_COPY: usize = 4 << 10;
-
-/// The settings of one instance of a function, and the inputs that it has given so far.
-#[derive(Debug, Clone, Default)]
-pub struct SettingsCheck {
-    /// `None` if the handler has no variables. Its inputs are then not reported.
-    settings: Option<Settings>,
-    pub(super) inputs: Inputs,
-    /// The values that had moved when the replay began.
-    displaced: BTreeSet<Fingerprint>,
-    /// One step has returned all of them, so the function works from its own copy.
-    has_copy: bool,
+/// The digests of a handler's variables. Each is zero if there is no such variable.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// Of the values that are written in the configuration.
+    pub(super) written: u64,
+    /// Of the values from anywhere else, such as an `env:` or `file:` reference.
+    pub(super) referenced: u64,
 }
 
-impl SettingsCheck {
-    /// For an instance that is about to replay the workflow's journal.
-    pub fn new(settings: Option<Settings>, workflow: &Workflow) -> Self {
-        let mut check = Self { settings, ..Self::default() };
-        check.displaced = check.displaced_since(workflow);
-        check
-    }
-
-    pub fn baseline(&self) -> Option<Baseline> {
-        self.settings.clone().map(|settings| Baseline { settings, inputs: self.inputs.digest })
-    }
-
-    pub(super) fn note_result(&mut self, result: &Document) {
-        if !self.displaced.is_empty() && result.body.0.len() <= MAX_COPY {
-            self.has_copy |= slots::contains_all(&String::from_utf8_lossy(&result.body.0), &self.displaced);
+impl Settings {
+    /// `references` are the names whose values are not written in the configuration.
+    pub fn new(variables: &BTreeMap<String, String>, references: &BTreeSet<String>) -> Self {
+        let mut settings = Self::default();
+        for (name, value) in variables {
+            // Only 16 bits of a value count, so that no number of records can confirm a guess of a secret.
+            let fingerprint = &Digest::of(value.trim().as_bytes()).0[..2];
+            let digest = if references.contains(name) { &mut settings.referenced } else { &mut settings.written };
+            *digest = chain(*digest, [fingerprint, name.as_bytes()].concat());
         }
-    }
-
-    /// Whether a restart with this input may continue at an index or an offset whose meaning depends on a variable.
-    pub(super) fn is_position(&self, input: &Document) -> bool {
-        self.settings.is_some() && serde_json::from_slice(&input.body.0).is_ok_and(|input| has_number(&input))
-    }
-
-    /// Why an instance that has replayed the workflow's journal must not continue it.
-    pub fn conflict(&self, workflow: &Workflow) -> Option<&'static str> {
-        let has_begun = workflow.journal.operations > 0 || workflow.has_restarted_at_position;
-        let version = workflow.version.as_ref().filter(|_| has_begun)?;
-        let least = if workflow.has_restarted_at_position { InputKind::Position } else { InputKind::Fixed };
-        if let Some(conflict) = self.compare(version.baseline.as_ref(), self.inputs.kind.max(least)) {
-            return Some(conflict);
-        }
-        let displaced = self.displaced_since(workflow);
-        let is_unaffected = displaced.is_empty() || (self.has_copy && displaced == self.displaced);
-        (!is_unaffected).then_some("a value has moved within a list or to another variable")
-    }
-
-    fn displaced_since(&self, workflow: &Workflow) -> BTreeSet<Fingerprint> {
-        let baseline = workflow.version.as_ref().and_then(|version| version.baseline.as_ref());
-        match (baseline, &self.settings) {
-            (Some(old), Some(new)) => old.settings.slots.displaced_in(&new.slots),
-            _ => BTreeSet::new(),
-        }
-    }
-
-    fn compare(&self, baseline: Option<&Baseline>, kind: InputKind) -> Option<&'static str> {
-        const UNKNOWN: &str = "the inputs of its earlier steps cannot be compared";
-        if baseline.map_or(0, |old| old.settings.all) == self.settings.as_ref().map_or(0, |new| new.all) {
-            return None;
-        }
-        let Some(new) = &self.settings else { return Some(UNKNOWN) };
-        let Some(baseline) = baseline else { return (kind != InputKind::Fixed).then_some(UNKNOWN) };
-        match kind {
-            InputKind::Unknown => Some(UNKNOWN),
-            _ if self.inputs.digest != baseline.inputs => Some("an earlier step or call would now get other inputs"),
-            InputKind::Position if baseline.settings.sizes != new.sizes => {
-                Some("an index or an offset of an earlier step or restart may now refer to other work")
-            }
-            InputKind::Fixed | InputKind::Varying | InputKind::Position => None,
-        }
-    }
-
-    pub(super) fn failure(&self, conflict: &str) -> Failure {
-        let text = format!(
-            "{}, and {conflict}, so the workflow could repeat or skip work. Restore the previous values, then run \
-             `sprag workflows retry`. A retry without restoring them accepts the new values",
-            self.describe_change()
-        );
-        Failure::new(kind::ENVIRONMENT_CHANGED, text)
-    }
-
-    /// Whether the failure was about these very settings, so that its resubmission accepts them.
-    pub(super) fn is_reported_by(&self, failure: &Failure) -> bool {
-        failure.kind == kind::ENVIRONMENT_CHANGED && failure.text.starts_with(&self.describe_change())
-    }
-
-    fn describe_change(&self) -> String {
-        let checksum = self.settings.as_ref().map_or(0, |it| (it.all ^ it.slots.checksum()) & 0xff_ffff);
-        format!("the handler's `env` has changed (checksum {checksum:06x})")
+        settings
     }
 }
 
-fn has_number(value: &Value) -> bool {
-    match value {
-        Value::Array(items) => items.iter().any(has_number),
-        Value::Object(members) => members.values().any(has_number),
-        other => other.is_number(),
+/// The settings of a workflow's turns. This is a stored format.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct SettingsLog {
+    /// As in the [`Settings`] of the last turn.
+    written: u64,
+    referenced: u64,
+    /// Earlier values of `written`, each under the last operation that introduced a name with it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    earlier: BTreeMap<OperationId, u64>,
+    /// The last operation that introduced a name before a reference changed, until the host has warned about that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    before_new_reference: Option<OperationId>,
+}
+
+impl SettingsLog {
+    pub(super) fn new(settings: Settings) -> Self {
+        Self { written: settings.written, referenced: settings.referenced, ..Self::default() }
+    }
+
+    /// `last_new_name` is the journal's last operation that has introduced a name.
+    pub(super) fn update(&mut self, settings: Settings, last_new_name: Option<OperationId>) {
+        let Some(last_new_name) = last_new_name else {
+            *self = Self::new(settings);
+            return;
+        };
+        if self.written != settings.written {
+            self.earlier.entry(last_new_name).or_insert(self.written);
+            self.written = settings.written;
+        }
+        if self.referenced != settings.referenced {
+            self.before_new_reference = Some(last_new_name);
+            self.referenced = settings.referenced;
+        }
+    }
+
+    /// Whether the written values differ from those with which this operation was opened.
+    pub(super) fn has_written_changed_since(&self, id: OperationId) -> bool {
+        self.earlier.range(id..).next().is_some_and(|(_, written)| *written != self.written)
+    }
+
+    pub(super) fn has_reference_changed_since(&self, id: OperationId) -> bool {
+        self.before_new_reference.is_some_and(|last| id <= last)
+    }
+
+    pub(super) fn accept_written(&mut self) {
+        self.earlier.clear();
+    }
+
+    pub(super) fn accept_references(&mut self) {
+        self.before_new_reference = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Settings, SettingsLog};
+
+    fn settings(regions: &str, key: &str) -> Settings {
+        let variables = [("REGIONS".to_owned(), regions.to_owned()), ("KEY".to_owned(), key.to_owned())];
+        Settings::new(&variables.into(), &["KEY".to_owned()].into())
+    }
+
+    #[test]
+    fn a_restored_value_affects_only_the_names_that_were_introduced_meanwhile() {
+        let mut log = SettingsLog::new(settings("eu,us", "a"));
+        log.update(settings("us,eu", "a"), Some(1));
+        assert_eq!([1, 2].map(|id| log.has_written_changed_since(id)), [true, false]);
+        log.update(settings("eu,us", "a"), Some(2));
+        assert_eq!([1, 2, 3].map(|id| log.has_written_changed_since(id)), [false, true, false]);
+        assert!(!log.has_reference_changed_since(1));
+    }
+
+    #[test]
+    fn many_wrong_guesses_have_the_digest_of_a_secret_whatever_the_other_values_are() {
+        let is_alike = |guess: &String| settings("eu", guess) == settings("eu", "hunter2");
+        let guess = (0..1_000_000).map(|number: u32| number.to_string()).find(is_alike).expect("16 bits collide");
+        assert_eq!(settings("us", &guess), settings("us", "hunter2"));
     }
 }

@@ -485,30 +485,32 @@ fn a_key_follows_its_step_when_another_is_inserted() {
 
 #[test]
 fn a_replay_compares_arguments_if_both_versions_have_them() {
-    let fits = |recorded: Option<&str>, found: Option<&str>| {
-        let arguments = found.map(str::to_owned);
-        let mut check = ReplayCheck::default();
-        check.respond(vec![Command::Open(
-            0,
-            Operation::Step {
-                limits: Default::default(),
-                name: "pay".into(),
-                give_up_after: None,
-                is_cancellable: true,
-                arguments,
-            },
-        )]);
-        check
-            .entry(&Entry::Opened {
-                id: 0,
-                name: "step pay".into(),
-                arguments: recorded.map(str::to_owned),
-                scope: None,
-            })
-            .is_ok()
+    let replay = |recorded: Option<&str>, found: Option<&str>| {
+        let mut history = History::default();
+        for id in 0..2 {
+            let mut operation = step("pay", None);
+            if let Operation::Step { arguments, .. } = &mut operation {
+                *arguments = found.map(str::to_owned);
+            }
+            history.note_commands(&[Command::Open(id, operation)]);
+            let arguments = recorded.map(str::to_owned);
+            history.note_entry(2, &Entry::Opened { id, name: "step pay".into(), arguments, scope: None });
+        }
+        (history.arguments.difference.is_none(), history.arguments.repeated_step().is_none())
     };
-    assert!(fits(Some("a"), Some("a")) && fits(None, Some("a")) && fits(Some("a"), None));
-    assert!(!fits(Some("a"), Some("b")));
+    for (recorded, found, fits, is_told_apart) in [
+        (Some("a"), Some("a"), true, true),
+        (Some("a"), Some("b"), false, true),
+        (None, Some("a"), true, false),
+        (Some("a"), None, true, false),
+        (Some("a masked references"), Some("b masked references"), true, false),
+        (Some("a masked references"), Some("b other references"), false, true),
+        // Release 0.5.0 has let the workflow continue after a change of the secret or the address in these arguments.
+        (Some("a masked"), Some("a"), true, true),
+        (Some("a masked"), Some("b"), true, false),
+    ] {
+        assert_eq!(replay(recorded, found), (fits, is_told_apart), "{recorded:?}, {found:?}");
+    }
 }
 
 #[test]

@@ -37,7 +37,7 @@ pub struct Turn {
     superseded: Vec<MessageId>,
     /// What has happened, for the event's history.
     notes: Vec<String>,
-    is_expired: bool,
+    pub(super) is_expired: bool,
     stored_status: WorkflowStatus,
     pub(super) keeps_recording: bool,
     /// The next wake is sent for no earlier time.

@@ -13,7 +13,6 @@ use crate::{
     instances::{Kept, Restored},
     recording::{Redactor, SecretMask},
     shared::Shared,
-    workflow::variables::WorkflowVariables,
 };
 
 impl Handler {
@@ -81,7 +80,8 @@ impl Handler {
     fn with_outbound(&self, config: HandlerConfig, http: Option<Outbound>) -> Self {
         let redactor = Redactor::for_handler(&config);
         let mask = SecretMask::for_handler(&config);
-        let variables = WorkflowVariables::for_handler(&config);
+        let argument_mask = SecretMask::for_whole_values(&config);
+        let settings = config.settings();
         Self {
             this: Weak::new(),
             runtime: self.runtime.clone(),
@@ -94,7 +94,8 @@ impl Handler {
                 http,
                 redactor,
                 mask,
-                variables,
+                argument_mask,
+                settings,
                 ..*self.shared
             }),
             info: self.info.clone(),

@@ -142,17 +142,17 @@ impl SecretMask {
     /// Also finds the parts of a value, such as the password in a URL. `None` if the handler has no secret variable.
     pub(crate) fn for_handler(config: &HandlerConfig) -> Option<Arc<Self>> {
         let secrets = &config.secret_variables;
-        (!secrets.is_empty()).then(|| Arc::new(Self::new(config, |name| secrets.contains(name), usize::MAX)))
+        (!secrets.is_empty()).then(|| Arc::new(Self::new(config, usize::MAX)))
     }
 
     /// Replaces only whole values, so that the members of a list stay distinct.
-    pub(crate) fn for_whole_values(config: &HandlerConfig, is_masked: impl Fn(&str) -> bool) -> Self {
-        Self::new(config, is_masked, 1)
+    pub(crate) fn for_whole_values(config: &HandlerConfig) -> Option<Self> {
+        (!config.secret_variables.is_empty()).then(|| Self::new(config, 1))
     }
 
-    fn new(config: &HandlerConfig, is_masked: impl Fn(&str) -> bool, parts_per_value: usize) -> Self {
+    fn new(config: &HandlerConfig, parts_per_value: usize) -> Self {
         let mut pairs = Vec::new();
-        for (name, value) in config.env.iter().filter(|(name, _)| is_masked(name)) {
+        for (name, value) in config.env.iter().filter(|(name, _)| config.secret_variables.contains(*name)) {
             for part in parts(value).iter().take(parts_per_value).filter(|part| part.len() >= MIN_SECRET) {
                 pairs.extend(encodings(part).map(|(text, _)| (text, format!("[env:{name}]"))));
             }

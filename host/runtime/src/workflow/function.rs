@@ -79,9 +79,9 @@ pub trait WorkflowFunction: Send {
         None
     }
 
-    /// `None` if the handler has no environment variables.
-    fn settings(&self) -> Option<Settings> {
-        None
+    /// The digests of the handler's environment variables.
+    fn settings(&self) -> Settings {
+        Settings::default()
     }
 
     /// Differs between two loads of one component, which can have different grants and settings.

@@ -23,6 +23,7 @@ use crate::{
     calls,
     context::{Live, Step, decided},
     erasure, observer, resolver, session_changes,
+    workflows::{self, WorkflowError, WorkflowRecords},
 };
 
 /// `run` is the run that led to `concluded`, if there was one.
@@ -49,6 +50,14 @@ pub(super) async fn commit(
     };
     if let Some(run) = run {
         erasure::guard_recording(config, &mut commit, &run.output.end, run.started_at).await.map_err(commit_error)?;
+    }
+    if let Some(workflow) = context.workflow {
+        let records = WorkflowRecords(config);
+        let dropped = workflows::drop_received_copies(records, &workflow.records, &mut commit, context.known.now);
+        Box::pin(dropped).await.map_err(|error| match error {
+            WorkflowError::Store(error) => commit_error(error),
+            error => CommitError::Unavailable(error.to_string()),
+        })?;
     }
     let after = Live::after(&context.known, arrival, &commit);
     context.observer.committing(context.known.state, &after.state, &mut commit);

@@ -16,7 +16,7 @@ use sprag_core::{
     time::Timestamp,
     workflow::{
         Action, CallAnswer, Document, Event, History, OperationId, Phase, Replayed, Resolution, StoredMessage, Trial,
-        Trigger, Turn, TurnContext, TurnRun, Workflow, WorkflowStatus, control::Control, kind,
+        Trigger, Turn, TurnContext, TurnRun, Workflow, control::Control, kind,
     },
 };
 use sprag_runtime::{RunInput, RunOutput, workflow::Moment};
@@ -31,6 +31,7 @@ use super::{
     services::WorkflowServices,
     tries::{ClaimTries, Tries},
     turn_access::RunResources,
+    versions::RepairNeed,
 };
 use crate::{handlers::RunSummary, outbox::kafka_key, state::Overlay, timers::not_run, workflows::input_backlog};
 
@@ -57,7 +58,7 @@ pub(super) struct Driver<'a> {
     reports_attention: bool,
     /// Its tries so far have only returned values, so further such results can join them.
     may_join_results: bool,
-    needs_repair: bool,
+    repair: RepairNeed,
     /// Cleared by a try that must commit at once.
     may_run_ahead: bool,
     /// The effects of the steps that have returned.
@@ -91,7 +92,7 @@ impl<'a> Driver<'a> {
             started: Vec::new(),
             instance: None,
             start_message: None,
-            needs_repair: false,
+            repair: RepairNeed::None,
             may_run_ahead,
             unit: UnitOfWork::default(),
             bytes: 0,
@@ -102,8 +103,7 @@ impl<'a> Driver<'a> {
 
     pub(super) async fn run(mut self, turn: Turn, trigger: Trigger) -> (RunOutput, RunSummary) {
         let is_start = trigger == Trigger::Start;
-        let workflow = turn.workflow();
-        self.needs_repair = matches!(workflow.overall_status(), WorkflowStatus::Failed | WorkflowStatus::Failing);
+        self.repair = RepairNeed::of(turn.workflow());
         let key = turn.key().to_owned();
         let (idle, earlier_tries) = self.services.cache.take(&self.delivery.endpoint, &key);
         self.idle = idle;
@@ -169,7 +169,18 @@ impl<'a> Driver<'a> {
         }
     }
 
-    fn commit(&mut self, run: TurnRun, is_start: bool) -> RunOutput {
+    fn commit(&mut self, mut run: TurnRun, is_start: bool) -> RunOutput {
+        if let Some(operation) = run.take_repeat_after_new_reference() {
+            let workflow = run.turn().workflow();
+            warn!(
+                endpoint = %self.delivery.endpoint,
+                session = %workflow.session,
+                workflow = %workflow.event_type,
+                operation,
+                "a reference in `env` has changed while a workflow repeats a name without `args`; if the value selects \
+                 the loop's work, read it in a step"
+            );
+        }
         let is_only_start = is_start && !run.has_tried();
         let (turn, history) = run.into_turn();
         let now = turn.now();
@@ -226,7 +237,7 @@ impl<'a> Driver<'a> {
                 (version, self.services.replay_own(&*handler, workflow, &mut self.idle, self.delivery).await?)
             }
             None => {
-                let loaded = self.services.load(workflow, &mut self.idle, self.needs_repair, self.delivery).await?;
+                let loaded = self.services.load(workflow, &mut self.idle, self.repair, self.delivery).await?;
                 self.idle.switch_to(&*loaded.handler);
                 self.summary.digest = loaded.handler.digest();
                 self.summary.version = Some(loaded.handler);

@@ -15,7 +15,7 @@ use crate::handlers::{Handler, Handlers, VersionError};
 
 #[derive(Clone, Copy)]
 pub(super) enum HashOrder {
-    /// The version is the same, or the workflow has done nothing.
+    /// The version is the same, the workflow has done nothing, or it has edition 2027.
     Irrelevant,
     SameHasher,
     OtherHasher,
@@ -34,7 +34,7 @@ impl HashOrder {
         delivery: &RunInput,
     ) -> Result<Self, WorkflowError> {
         let Some(own) = &workflow.version else { return Ok(Self::Irrelevant) };
-        if own.digest == version.digest || workflow.journal.operations == 0 {
+        if own.digest == version.digest || workflow.journal.operations == 0 || workflow.has_scopes() {
             return Ok(Self::Irrelevant);
         }
         let order = if own.hash_order == version.hash_order { Self::SameHasher } else { Self::OtherHasher };

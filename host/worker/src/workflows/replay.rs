@@ -6,9 +6,7 @@ use sprag_core::{
     ids::Digest,
     run::End,
     time::Timestamp,
-    workflow::{
-        Command, Entry, History, JournalPosition, Mismatch, OperationId, Preview, ReplayCheck, SettingsCheck, Workflow,
-    },
+    workflow::{Command, Entry, History, JournalPosition, Mismatch, OperationId, Preview, ReplayCheck, Workflow},
 };
 use sprag_runtime::{
     RunInput,
@@ -61,10 +59,14 @@ pub(super) async fn replay(
     purpose: Purpose<'_>,
 ) -> Result<Result<Instance, Mismatch>, WorkflowError> {
     let mut history = History::default();
-    history.environment = SettingsCheck::new(function.settings(), workflow);
+    history.settings = function.settings();
     let mut instance =
         Instance { function, input: Arc::default(), history, unrecorded: None, seen: 0, position: None, tried: None };
-    match instance.follow_all(records, workflow, delivery, purpose).await {
+    let followed = instance.follow_all(records, workflow, delivery, purpose).await;
+    // The turn decides about other arguments itself, before it tries any step, because an operator can accept them.
+    let is_trial = matches!(purpose, Purpose::Check(_) | Purpose::Preview(_));
+    let arguments = instance.history.argument_mismatch(workflow).filter(|_| is_trial);
+    match followed.map(|fit| arguments.map_or(fit, Err)) {
         Ok(Ok(())) => Ok(Ok(instance)),
         Ok(Err(mismatch)) => {
             instance.function.close().await;
@@ -78,11 +80,6 @@ pub(super) async fn replay(
 }
 
 impl Instance {
-    /// Whether its replay has shown that the handler's current variables leave the workflow's steps as they were.
-    pub(super) fn fits_environment(&self, workflow: &Workflow) -> bool {
-        self.history.environment.conflict(workflow).is_none()
-    }
-
     /// In edition 2027, every try sees the variables as they were after the step's opening.
     fn can_try(&self, id: OperationId, workflow: &Workflow) -> bool {
         if workflow.has_scopes() { self.history.has_just_opened(id) } else { self.history.operation(id).is_some() }

@@ -11,7 +11,7 @@ use sprag_core::{
     session_state::SessionState,
     time::Timestamp,
     workflow::{
-        CANCEL_TYPE, Definition, Phase, Repair, StoredWorkflow, Trigger, Workflow,
+        CANCEL_TYPE, Definition, Repair, StoredWorkflow, Trigger, Workflow,
         control::{Control, RejectedSignal, SignalRepair},
         keys, kind,
     },
@@ -304,10 +304,14 @@ impl Ordinary<'_> {
         let first_other = others.first().map(|(_, recipient)| recipient.workflow.clone());
         // A signal for an ended workflow must not reach the next one, nor may a start become its own workflow's signal.
         others.retain(|(record, recipient)| {
-            let has_ended =
-                record.workflow.as_ref().is_some_and(|it| !matches!(it.phase, Phase::NotStarted | Phase::Running));
-            !has_ended && recipient.signal != recipient.workflow
+            !record.workflow.as_ref().is_some_and(Workflow::has_ended) && recipient.signal != recipient.workflow
         });
+        if !running.is_empty() {
+            // Only the first edition also keeps it for the workflows that have not started.
+            let is_first_edition =
+                |name: &EventType| own.iter().any(|it| it.event_type == *name && it.edition.is_none());
+            others.retain(|(_, recipient)| is_first_edition(&recipient.workflow));
+        }
         running.append(&mut others);
         if running.is_empty() {
             return Ok(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use sprag_core::{
     ids::{EndpointName, EventType},
     outcome::Failure,
-    workflow::{Mismatch, PinnedVersion, Workflow, kind},
+    workflow::{History, Mismatch, PinnedVersion, Workflow, WorkflowStatus, kind},
 };
 use sprag_runtime::RunInput;
 use sprag_store::workflows::{VersionMove, VersionMoves};
@@ -61,11 +61,48 @@ pub async fn check_fit(
     if !instance.history.waits_like(workflow) {
         return Ok(Fit::Differs("it awaits an open operation that the workflow does not await yet".to_owned()));
     }
-    let environment = instance.history.environment;
-    if let Some(conflict) = environment.conflict(workflow) {
-        return Ok(Fit::Differs(format!("`env` has changed, and {conflict}")));
+    let own = workflow.version.as_ref();
+    if let Some(obstacle) = doubt_about_move(&instance.history, workflow)
+        && own.is_some_and(|own| own.digest != version.digest)
+    {
+        return Ok(Fit::Differs(obstacle));
     }
-    Ok(Fit::Fits(PinnedVersion { baseline: environment.baseline(), ..version }))
+    Ok(Fit::Fits(PinnedVersion { baseline: own.and_then(|own| own.baseline.clone()), ..version }))
+}
+
+/// Why a replay that fits another version does not prove that its steps stand for the same work.
+fn doubt_about_move(history: &History, workflow: &Workflow) -> Option<String> {
+    if let Some(name) = &history.arguments.uncertain {
+        return Some(format!("the arguments of `{name}` differ, and perhaps not only in a secret or an address"));
+    }
+    let name = history.arguments.repeated_step().filter(|_| workflow.has_scopes())?;
+    Some(format!(
+        "the workflow has repeated `{name}` without `args`, so a replay cannot tell those steps apart; give that step \
+         `args` or distinct names, so that later workflows can move"
+    ))
+}
+
+/// How urgently a workflow needs a corrected version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RepairNeed {
+    None,
+    /// A step keeps failing.
+    Failing,
+    /// An operator has resubmitted the failed workflow, or has retried its failing step.
+    Requested,
+}
+
+impl RepairNeed {
+    /// `workflow` is the record before its wake.
+    pub(super) fn of(workflow: &Workflow) -> Self {
+        let is_retried = || workflow.operations.keys().any(|id| workflow.step(*id).is_some_and(|it| it.is_requested));
+        match workflow.overall_status() {
+            WorkflowStatus::Failed => Self::Requested,
+            WorkflowStatus::Failing if is_retried() => Self::Requested,
+            WorkflowStatus::Failing => Self::Failing,
+            _ => Self::None,
+        }
+    }
 }
 
 /// `None` if the handler has no such workflow.
@@ -90,15 +127,15 @@ pub(super) struct Loaded {
 }
 
 impl WorkflowServices {
-    /// `needs_repair`: it has failed, or its step keeps failing.
     pub(super) async fn load(
         &self,
         workflow: &Workflow,
         idle: &mut IdleInstances,
-        needs_repair: bool,
+        repair: RepairNeed,
         delivery: &RunInput,
     ) -> Result<Loaded, WorkflowError> {
         let mut own = workflow.version.clone().ok_or_else(|| WorkflowError::Missing("`version`".to_owned()))?;
+        let needs_repair = repair != RepairNeed::None;
         let mut handler = None;
         if let Some((serving, version)) = serving_version(&*self.handlers, &self.config.name, workflow) {
             // A corrected function must be able to reach a workflow whose hash order no build has any more. If a Rust
@@ -118,14 +155,14 @@ impl WorkflowServices {
                 let order =
                     HashOrder::compare(self.records(), handlers, workflow, &*serving, &version, delivery).await?;
                 let keeps_order = |instance: &Instance| order.is_kept_by(instance);
-                let mut unfit = Some(version.digest.clone());
+                let is_proven = |instance: &Instance| {
+                    instance.history.argument_mismatch(workflow).is_none()
+                        && (repair == RepairNeed::Requested || doubt_about_move(&instance.history, workflow).is_none())
+                };
                 match self.replay_on(&*serving, workflow, delivery, Purpose::Continue).await {
-                    // The new code may be the cause. Its own version can tell, and the next turn then moves it.
-                    Ok(Ok(instance)) if !needs_repair && !instance.fits_environment(workflow) => {
-                        instance.function.close().await;
-                        unfit = own.unfit.take();
-                    }
-                    Ok(Ok(mut instance)) if keeps_order(&instance) || is_repair(&instance) => {
+                    Ok(Ok(mut instance))
+                        if is_proven(&instance) && (keeps_order(&instance) || is_repair(&instance)) =>
+                    {
                         if !keeps_order(&instance) {
                             instance.history.note_other_hash_order();
                         }
@@ -135,7 +172,7 @@ impl WorkflowServices {
                     Ok(Err(_)) => {}
                     Err(error) => return Ok(Loaded { handler: serving, version, instance: Err(error) }),
                 }
-                own.unfit = unfit;
+                own.unfit = Some(version.digest);
             }
         }
         if handler.is_none()
@@ -174,11 +211,9 @@ impl WorkflowServices {
             let Some((handler, mut version)) = moved_version(handlers, moved, workflow).await? else { continue };
             let order = HashOrder::compare(self.records(), handlers, workflow, &*handler, &version, delivery).await?;
             if let Ok(instance) = self.replay_on(&*handler, workflow, delivery, Purpose::Continue).await? {
-                if !instance.fits_environment(workflow) {
-                    instance.function.close().await;
-                    continue;
-                }
-                if order.is_kept_by(&instance) {
+                let is_proven = instance.history.argument_mismatch(workflow).is_none()
+                    && doubt_about_move(&instance.history, workflow).is_none();
+                if is_proven && order.is_kept_by(&instance) {
                     version.unfit = own.unfit.take();
                     return Ok(Some(Loaded { handler, version, instance: Ok(instance) }));
                 }

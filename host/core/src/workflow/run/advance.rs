@@ -44,7 +44,6 @@ impl TurnRun {
         replayed: Replayed,
         context: &dyn TurnContext,
     ) -> Result<Stage, Failure> {
-        self.check_environment(&replayed.history.environment)?;
         self.turn.pin(replayed.version);
         self.turn.adopt(&replayed.history);
         if self.turn.workflow.journal.operations == 0 {
@@ -52,6 +51,7 @@ impl TurnRun {
             self.turn.workflow.has_named_keys = context.reports_attention();
         }
         self.history = replayed.history;
+        self.check_changes()?;
         self.note_hash_order()?;
         self.is_spent = false;
         if matches!(stage, Stage::Load)
@@ -288,6 +288,7 @@ impl TurnRun {
         context: &dyn TurnContext,
     ) -> Result<Stage, Failure> {
         self.check_repeated_compensation(&commands)?;
+        self.check_repeats(&commands)?;
         if matches!(commands.last(), Some(Command::End(_))) {
             self.turn.abort_losers(&commands);
             if self.turn.workflow.has_running_steps() {

@@ -18,7 +18,6 @@ use crate::{
         mailbox::SignalSlot,
         protocol::{Command, Document, Resolution, StoredMessage, kind},
         record::{OpenOperation, Wait},
-        settings::SettingsCheck,
     },
 };
 
@@ -55,14 +54,6 @@ impl TurnRun {
         let failures = Vec::from_iter(self.history.failures.iter().filter(is_quoted).cloned());
         let has_changes = !failures.is_empty() || !provisional.is_empty();
         has_changes.then_some(Stage::Bisect(Bisection { bounds: 0..failures.len(), failures, longest: None }))
-    }
-
-    /// Stops a workflow that new environment variables may have corrupted, until an operator restores or accepts them.
-    pub(super) fn check_environment(&self, check: &SettingsCheck) -> Result<(), Failure> {
-        let Some(conflict) = check.conflict(&self.turn.workflow) else { return Ok(()) };
-        let is_accepted = matches!(self.trigger, Trigger::Resubmission(_))
-            && self.earlier_failure.as_ref().is_some_and(|(error, _)| check.is_reported_by(error));
-        if is_accepted { Ok(()) } else { Err(check.failure(conflict)) }
     }
 
     /// Notes a move to a version with another order of sets, until an operator confirms that the order does not matter.

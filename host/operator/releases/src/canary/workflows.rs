@@ -1,7 +1,7 @@
 //! Decides which of a withdrawn canary's failed workflows are resubmitted.
 
 use sprag_api::Result;
-use sprag_core::workflow::{Workflow, keys};
+use sprag_core::workflow::{Workflow, keys, kind};
 use sprag_store::query::EventRow;
 use sprag_worker::{
     EndpointConfig,
@@ -42,14 +42,15 @@ async fn woken_by(config: &EndpointConfig, row: &EventRow) -> Result<Option<Work
     Ok(stored.workflow.filter(|workflow| workflow.is_woken_by(event_id)))
 }
 
-/// Only an operator may send a skipped call again. And a workflow that no other version fits would fail on the
-/// withdrawn one again, each time that a host starts.
+/// Only an operator may send a skipped call again, or accept changed variables. And a workflow that no other version
+/// fits would fail on the withdrawn one again, each time that a host starts.
 async fn is_repaired_by_withdrawal(
     config: &EndpointConfig,
     handlers: &dyn Handlers,
     workflow: &Workflow,
 ) -> std::result::Result<bool, WorkflowError> {
-    if may_repeat_operation(config, workflow).await? {
+    let awaits_acceptance = workflow.failure.as_ref().is_some_and(|failure| failure.kind == kind::ENVIRONMENT_CHANGED);
+    if awaits_acceptance || may_repeat_operation(config, workflow).await? {
         return Ok(false);
     }
     let Some((handler, _)) = serving_version(handlers, &config.name, workflow) else { return Ok(false) };

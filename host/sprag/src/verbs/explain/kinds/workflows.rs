@@ -42,12 +42,13 @@ pub(super) const WORKFLOWS: Group = Group {
             meaning: "The workflow's function did not repeat the operations in its journal. The error shows the first \
                       difference.",
             advice: "Restore the code or the values that produced the journal, then run `sprag workflows retry`. If \
-                     that is impossible, cancel the workflow with `--force`.",
+                     only `args` differ, a retry without restoring them accepts the change. Otherwise, cancel the \
+                     workflow with `--force`.",
         },
         Kind {
             name: "environment-changed",
-            meaning: "The handler's `env` has changed, and an earlier step or call may now get other inputs. The \
-                      workflow could repeat or skip work.",
+            meaning: "A value that is written in the handler's `env` has changed, and the workflow repeats a step or a \
+                      call without `args`. If that value selects the loop's work, the workflow could repeat or skip work.",
             advice: "Restore the previous values, then run `sprag workflows retry`. If the change does not affect the \
                      finished steps, retry without restoring them, which accepts the new values.",
         },

@@ -1,0 +1,87 @@
+//! Stops a workflow whose finished operations may stand for other work, until an operator restores or accepts a change.
+//!
+//! Each failure has a checksum of the new state. A resubmission accepts only the state that its failure has named.
+
+use super::{actions::Trigger, state::TurnRun};
+use crate::{
+    outcome::Failure,
+    workflow::{
+        protocol::{Command, kind},
+        settings::SettingsLog,
+    },
+};
+
+const REMEDY: &str = "then run `sprag workflows retry`. A retry without restoring them accepts the change";
+
+fn checksum(digest: u64) -> String {
+    format!("(checksum {:06x})", digest & 0xff_ffff)
+}
+
+impl TurnRun {
+    /// Follows each replay.
+    pub(super) fn check_changes(&mut self) -> Result<(), Failure> {
+        self.check_arguments()?;
+        let settings = self.history.settings;
+        let is_accepted = self.accepts(kind::ENVIRONMENT_CHANGED, settings.written);
+        // A record of an earlier release does not say which values it had.
+        let log = self.turn.workflow.settings.get_or_insert_with(|| SettingsLog::new(settings));
+        log.update(settings, self.history.arguments.last_new_name());
+        if is_accepted {
+            log.accept_written();
+        }
+        let repeated = self.history.arguments.find_repeated(|first| log.has_written_changed_since(first));
+        repeated.map_or(Ok(()), |name| Err(self.environment_changed(&name)))
+    }
+
+    /// A value may have changed during the first round of a loop, whose second would then repeat the same work.
+    pub(super) fn check_repeats(&self, commands: &[Command]) -> Result<(), Failure> {
+        let Some(log) = &self.turn.workflow.settings else { return Ok(()) };
+        let repeated = self.history.arguments.find_repeat_in(commands, |first| log.has_written_changed_since(first));
+        repeated.map_or(Ok(()), |name| Err(self.environment_changed(&name)))
+    }
+
+    /// A name that is repeated without arguments after a reference has changed. Call this before the commit, and log
+    /// the name: later turns do not report the same change.
+    pub fn take_repeat_after_new_reference(&mut self) -> Option<String> {
+        let log = self.turn.workflow.settings.as_mut()?;
+        let name = self.history.arguments.find_repeated(|first| log.has_reference_changed_since(first))?;
+        log.accept_references();
+        self.turn.note(format!("a reference in `env` has changed, and `{name}` repeats without `args`"));
+        Some(name)
+    }
+
+    fn check_arguments(&mut self) -> Result<(), Failure> {
+        let Some(difference) = self.history.unaccepted_difference(&self.turn.workflow) else { return Ok(()) };
+        if !self.accepts(kind::NONDETERMINISTIC, difference.digest) {
+            let text = format!(
+                "the function did not repeat its journal: {} {}. If values in `env` or `config` have changed, restore \
+                 them, {REMEDY}",
+                difference.first,
+                checksum(difference.digest)
+            );
+            return Err(Failure::new(kind::NONDETERMINISTIC, text));
+        }
+        self.turn.workflow.accepted_arguments = Some(difference.digest);
+        if let Some(version) = &mut self.turn.workflow.version {
+            // These arguments may be the only reason why the serving version has not fitted.
+            version.unfit = None;
+        }
+        self.turn.note("an operator has accepted other arguments".to_owned());
+        Ok(())
+    }
+
+    fn accepts(&self, kind: &str, digest: u64) -> bool {
+        let is_named = |failure: &Failure| failure.kind == kind && failure.text.contains(&checksum(digest));
+        matches!(self.trigger, Trigger::Resubmission(_))
+            && self.earlier_failure.as_ref().is_some_and(|(failure, _)| is_named(failure))
+    }
+
+    fn environment_changed(&self, name: &str) -> Failure {
+        let text = format!(
+            "a value in the handler's `env` has changed {}, and `{name}` repeats without `args`, so the workflow could \
+             repeat or skip work. Restore the previous values, {REMEDY}",
+            checksum(self.history.settings.written)
+        );
+        Failure::new(kind::ENVIRONMENT_CHANGED, text)
+    }
+}
