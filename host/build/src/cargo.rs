@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::edition::oldest_edition;
 use crate::files::{read, remove, toml_at, toml_file, write};
 use crate::shared_sdk::{PACKAGE as SDK, SharedSdk, without_workspace};
 use crate::workspace::{Kind, Workspace};
@@ -171,7 +172,9 @@ pub(crate) fn update_sdk(project: &Project) -> Result<(), Error> {
     let shared = inherited_path(&project.folder, SDK)?.and_then(|path| fs::canonicalize(path).ok());
     match shared.filter(|path| path.ends_with(SDK) && path.starts_with(&workspace.root)) {
         Some(shared) if !project.folder.join(SDK).exists() => {
-            sdk::install(shared.parent().expect("the path ends with the SDK's name"), Language::Rust)?;
+            let is_user = |it: &Project| it.language == Language::Rust && !sdk::own_copy(it).exists();
+            let edition = oldest_edition(&workspace.root, is_user)?.min(project.edition()?);
+            sdk::install(shared.parent().expect("the path ends with the SDK's name"), Language::Rust, edition)?;
             fit_sdk(&shared, SDK)
         }
         _ => sdk::update_sdk(project).and_then(|()| rename_sdk(&project.folder, &project.name)),

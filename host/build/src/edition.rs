@@ -4,6 +4,7 @@ use std::path::Path;
 
 use sprag_runtime::Edition;
 
+use crate::discover::discover;
 use crate::files::{json_file, not_readable, read, toml_at, toml_file};
 use crate::{Error, Language, Project};
 
@@ -23,6 +24,15 @@ impl Project {
         let Some(value) = declared_in(&file, self.language)? else { return Ok(Edition::default()) };
         value.trim_matches('"').parse().map_err(|error| not_readable(&file, &error))
     }
+}
+
+/// The oldest edition that an SDK in `root` must serve. `is_user` selects among the handlers at and below it.
+pub(crate) fn oldest_edition(root: &Path, is_user: impl Fn(&Project) -> bool) -> Result<Edition, Error> {
+    let discovery = discover(root)?;
+    let handlers = discovery.handlers.into_iter().filter_map(|(_, project)| project.ok()).chain(discovery.separate);
+    // An invalid manifest is reported by its own handler's build.
+    let editions = handlers.filter(is_user).map(|project| project.edition().unwrap_or_default());
+    Ok(editions.min().unwrap_or(Edition::E2027))
 }
 
 fn declared_in(file: &Path, language: Language) -> Result<Option<String>, Error> {

@@ -1,5 +1,9 @@
 //! The contract and the SDKs, carried in the binary: nothing is published anywhere, so what a new project needs comes from here.
 
+use std::path::Path;
+
+use sprag_runtime::Edition;
+
 use crate::Language;
 
 /// `wit/handler.wit`.
@@ -8,6 +12,8 @@ pub(crate) const CONTRACT: &str = include_str!("../../../wit/handler.wit");
 pub(crate) const VERSION: &str = "@0.1.6";
 
 pub(crate) const FIRST_VERSION: &str = "@0.1.0";
+/// The first contract whose SDKs have edition 2027.
+pub(crate) const EDITIONS_VERSION: &str = "@0.1.6";
 
 /// A version and its text.
 pub(crate) type Contract = (&'static str, &'static str);
@@ -52,7 +58,30 @@ pub(crate) fn contract_file(language: Language) -> &'static str {
     }
 }
 
-pub(crate) fn sdk_files(language: Language) -> impl Iterator<Item = File> {
+/// The directory of an SDK with the code that only edition 2026 needs.
+pub(crate) fn frozen_directory(language: Language) -> Option<&'static str> {
+    match language {
+        Language::Rust => Some("src/edition2026"),
+        Language::JavaScript => Some("edition2026"),
+        Language::Python => Some("_edition2026"),
+        Language::C => None,
+    }
+}
+
+fn is_frozen(language: Language, path: &str) -> bool {
+    frozen_directory(language).is_some_and(|directory| Path::new(path).starts_with(directory))
+}
+
+pub(crate) fn frozen_files(language: Language) -> impl Iterator<Item = File> {
+    all_files(language).filter(move |(path, _)| is_frozen(language, path))
+}
+
+/// The files of an SDK that serves this edition and the later ones.
+pub(crate) fn sdk_files(language: Language, edition: Edition) -> impl Iterator<Item = File> {
+    all_files(language).filter(move |(path, _)| edition == Edition::E2026 || !is_frozen(language, path))
+}
+
+fn all_files(language: Language) -> impl Iterator<Item = File> {
     let files = match language {
         Language::Rust => RUST,
         Language::JavaScript => JAVASCRIPT,
@@ -92,7 +121,6 @@ fn wit_name(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::path::Path;
 
     use super::*;
 

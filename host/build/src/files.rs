@@ -19,6 +19,11 @@ pub(crate) fn mentions(file: &Path, text: &str) -> bool {
     fs::read(file).is_ok_and(|content| String::from_utf8_lossy(&content).contains(text))
 }
 
+/// Whether the file has exactly this text. A Windows checkout may have converted the line endings.
+pub(crate) fn has_text(file: &Path, text: &str) -> bool {
+    fs::read_to_string(file).is_ok_and(|content| content.replace("\r\n", "\n") == text)
+}
+
 pub(crate) fn json_file(file: &Path) -> Result<serde_json::Value, Error> {
     serde_json::from_str(read(file)?.trim_start_matches('\u{feff}')).map_err(|error| not_readable(file, &error))
 }

@@ -31,6 +31,7 @@ mod requirements;
 mod rust;
 mod scaffold;
 mod sdk;
+mod sdk_edition;
 mod sdk_link;
 mod sdk_use;
 mod shared_sdk;
@@ -100,6 +101,8 @@ pub fn build_project(
 ) -> Result<Built, Error> {
     let started = sprag_clock::real::instant();
     let file = output_file(project, out);
+    let edition = project.edition()?;
+    sdk_edition::prepare(project, edition, report)?;
     let compiler = Compiler::find(project.language, &project.folder, sdk_use::is_current(project), toolbox)?;
     match &compiler {
         Compiler::Rust(toolchain) => {
@@ -109,7 +112,6 @@ pub fn build_project(
         Compiler::JavaScript(_) => npm::prepare(project, toolbox, report)?,
         Compiler::Python(_) | Compiler::C(_) => {}
     }
-    let edition = project.edition()?;
     let sources = project.sources_digest()?;
     let tools = [&compiler.version(), &edition.to_string(), embedded::CONTRACT, embedded::WASI_HTTP].join("\0");
     let tools = project::digest(tools.as_bytes());

@@ -99,7 +99,7 @@ pub fn add_handler(
         remove(&directory.join(crate::sdk::own_directory(language)))?;
         sdk_link::link(&directory, shared, joined.map(|workspace| workspace.kind))?;
         if !shared.exists() {
-            shared.install()?;
+            shared.install(sdk::edition_of(shared)?)?;
             changed.push(shared.package());
         }
     } else if joined.is_some_and(|workspace| workspace.kind == Kind::Cargo) {

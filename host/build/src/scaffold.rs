@@ -5,6 +5,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use sprag_runtime::Edition;
+
 use crate::error::Doing;
 use crate::{Error, Import, Language, embedded, files, project, sdk};
 
@@ -67,7 +69,7 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
             write("Makefile", include_str!("../templates/c/Makefile"))?;
         }
     }
-    sdk::install(&folder, language)?;
+    sdk::install(&folder, language, Edition::E2027)?;
     // The SDKs in Rust and C bring their world with them; a component of theirs imports what it calls.
     if matches!(language, Language::JavaScript | Language::Python) {
         write("wit/world.wit", &embedded::world("guest", name, &with))?;

@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use sprag_runtime::Edition;
+
 use crate::embedded::{self, CONTRACTS, Contract};
 use crate::files::{read, write};
-use crate::moved_modules::remove_moved_modules;
+use crate::moved_modules::remove_obsolete_files;
 use crate::sources::source_files;
 use crate::{Error, Language, Project};
 
@@ -17,10 +19,10 @@ pub(crate) fn own_copy(project: &Project) -> PathBuf {
     project.folder.join(own_directory(project.language))
 }
 
-pub(crate) fn install(project: &Path, language: Language) -> Result<(), Error> {
+pub(crate) fn install(project: &Path, language: Language, edition: Edition) -> Result<(), Error> {
     let directory = project.join(own_directory(language));
-    remove_moved_modules(&directory)?;
-    embedded::sdk_files(language).try_for_each(|(path, text)| write(&directory.join(path), text))
+    remove_obsolete_files(&directory, language, edition)?;
+    embedded::sdk_files(language, edition).try_for_each(|(path, text)| write(&directory.join(path), text))
 }
 
 /// Overwrites the project's copy of the SDK and of the contract with the current ones.
@@ -33,7 +35,7 @@ pub(crate) fn update_sdk(project: &Project) -> Result<(), Error> {
             directory.display()
         )));
     }
-    install(&project.folder, project.language)?;
+    install(&project.folder, project.language, project.edition()?)?;
     update_world(project)
 }
 
@@ -75,6 +77,7 @@ mod tests {
             ("workflow.js", "import './workflow-execution.js';"),
             ("workflow-execution.js", "import './workflow-errors.js';"),
             ("workflow-errors.js", "import './workflow-execution.js';"),
+            ("testing/workflow-turn.js", ""),
         ];
         let own = [("workflow-helpers.js", "import './workflow-report.js';"), ("workflow-report.js", "// mine")];
         for copy in &copies {
@@ -83,11 +86,12 @@ mod tests {
             }
         }
 
-        install(root.path(), Language::JavaScript).unwrap();
-        shared.install().unwrap();
+        install(root.path(), Language::JavaScript, Edition::E2026).unwrap();
+        shared.install(Edition::E2026).unwrap();
 
         for copy in &copies {
-            assert!(copy.join("workflow/execution.js").is_file());
+            assert!(copy.join("edition2026/workflow/execution.js").is_file());
+            assert!(!copy.join("testing/workflow-turn.js").exists());
             assert!(!copy.join("workflow-execution.js").exists());
             assert!(!copy.join("workflow-errors.js").exists());
             for (name, text) in own {

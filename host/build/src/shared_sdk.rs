@@ -1,10 +1,11 @@
 //! The SDK that the handlers of a repository share: `sprag-sdk/LANGUAGE`, a package in that language's format.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::files::{mentions, toml_at, toml_file, write};
-use crate::moved_modules::remove_moved_modules;
+use sprag_runtime::Edition;
+
+use crate::files::{has_text, mentions, toml_at, toml_file, write};
+use crate::moved_modules::remove_obsolete_files;
 use crate::{Error, Language, embedded};
 
 pub(crate) const DIRECTORY: &str = "sprag-sdk";
@@ -64,14 +65,15 @@ impl SharedSdk {
         self.sources().join(embedded::contract_file(self.language)).is_file()
     }
 
-    pub(crate) fn is_up_to_date(&self) -> Result<bool, Error> {
-        Ok(self.outdated_files()?.is_empty())
+    pub(crate) fn is_up_to_date(&self, edition: Edition) -> Result<bool, Error> {
+        Ok(self.outdated_files(edition)?.is_empty())
     }
 
-    /// Writes only the files that differ, because builds compare modification times.
-    pub(crate) fn install(&self) -> Result<(), Error> {
-        remove_moved_modules(&self.sources())?;
-        for (file, text) in self.outdated_files()? {
+    /// Writes only the files that differ, because builds compare modification times. `edition` is the oldest
+    /// among the handlers.
+    pub(crate) fn install(&self, edition: Edition) -> Result<(), Error> {
+        remove_obsolete_files(&self.sources(), self.language, edition)?;
+        for (file, text) in self.outdated_files(edition)? {
             write(&file, &text)?;
         }
         for (name, text) in [("README.md", README), (".gitignore", GITIGNORE)] {
@@ -83,9 +85,9 @@ impl SharedSdk {
         Ok(())
     }
 
-    fn outdated_files(&self) -> Result<Vec<(PathBuf, String)>, Error> {
+    fn outdated_files(&self, edition: Edition) -> Result<Vec<(PathBuf, String)>, Error> {
         let mut files = Vec::new();
-        for (path, text) in embedded::sdk_files(self.language) {
+        for (path, text) in embedded::sdk_files(self.language, edition) {
             let text = if path == "Cargo.toml" { shared_manifest(text) } else { text.to_owned() };
             files.push((self.sources().join(path), text));
         }
@@ -100,8 +102,7 @@ impl SharedSdk {
             }
             Language::Rust | Language::C => {}
         }
-        // A Windows checkout may have converted the line endings.
-        files.retain(|(file, text)| !fs::read_to_string(file).is_ok_and(|old| old.replace("\r\n", "\n") == *text));
+        files.retain(|(file, text)| !has_text(file, text));
         Ok(files)
     }
 

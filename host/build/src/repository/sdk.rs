@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
+use sprag_runtime::Edition;
+
 use super::edits::{Edits, package_named};
+use crate::edition::oldest_edition;
 use crate::files::{toml_at, toml_file, write};
 use crate::shared_sdk::{DIRECTORY, PACKAGE, SharedSdk};
 use crate::sources::source_files;
@@ -37,6 +40,11 @@ pub(super) fn choose(
         )));
     }
     Ok(Some(shared))
+}
+
+/// The oldest edition among the handlers that use a shared SDK.
+pub(super) fn edition_of(shared: &SharedSdk) -> Result<Edition, Error> {
+    oldest_edition(&shared.root, |project| project.language == shared.language && sdk_use::expects_shared(project))
 }
 
 /// Whether `directory` is above the root of the repository's Git checkout, so that a clone would lack it.
@@ -91,7 +99,7 @@ pub(crate) fn update_shared_sdk(project: &Project) -> Result<bool, Error> {
     let Some(shared) = choose(handler, project.language, repository, workspace.as_ref())? else { return Ok(false) };
     let mut edits = Edits::default();
     edits.register_sdk(&shared, workspace.as_ref())?;
-    shared.install()?;
+    shared.install(edition_of(&shared)?.min(project.edition()?))?;
     for (file, text) in &edits.files {
         write(file, text)?;
     }
@@ -146,7 +154,7 @@ impl Edits {
     pub(super) fn explain_sdk(&mut self, shared: &SharedSdk, repository: &Path, is_member: bool) -> Result<(), Error> {
         let path = SharedSdk::package_path(shared.language);
         if shared.exists() {
-            if !shared.is_up_to_date()? {
+            if !shared.is_up_to_date(edition_of(shared)?)? {
                 self.notes.push(format!("{path} differs from this release's SDK; run `sprag build --update-sdk`"));
             }
         } else {
