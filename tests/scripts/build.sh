@@ -54,7 +54,7 @@ load_released_interpreters() {
 build_core_handlers() {
   guests/test/build
   "$sprag" build guests/conformance/{rust,javascript} --out guests/out
-  "$sprag" build guests/workflows/{rust,javascript} --out guests/out
+  "$sprag" build guests/workflows/{rust,rust-2027,javascript} --out guests/out
   "$sprag" invoke guests/out/conformance-javascript.wasm --config guests/conformance/invoke.toml \
     --type Conformance --body '{}'
 }

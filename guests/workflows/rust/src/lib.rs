@@ -1,6 +1,7 @@
 //! The workflow suite's handler in Rust. `../README.md` specifies it.
 
 mod actions;
+mod branches;
 #[cfg(test)]
 mod scenarios;
 mod script;

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::future::poll_fn;
 use std::hint::black_box;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,6 +14,7 @@ use sprag_handler::workflow::{Context, Error, join_all, race, try_join_all};
 use sprag_handler::{Failure, Message, Outgoing, context, http, sql, state};
 
 use crate::actions::{self, Action};
+use crate::branches::{Branches, Locks};
 use crate::wait::{Evaluation, Wait};
 
 #[derive(Deserialize)]
@@ -23,6 +25,12 @@ enum Node {
     Later { later: Wait, after: Box<Node> },
     Open { open: Wait, r#as: String },
     Await { r#await: String },
+    Scope { scope: Box<Node>, timeout: Option<u64>, cancellable: Option<bool> },
+    Outer { outer: Box<Node> },
+    Spawn { spawn: Box<Node>, r#as: String },
+    First { wait: Vec<String>, timeout: Option<u64> },
+    Lock { lock: String, size: Option<usize>, r#do: Box<Node> },
+    Push { push: Box<Node> },
     ParseLater { parse_later: Vec<String> },
     Settle { settle: Vec<Node> },
     Set { set: Vec<String> },
@@ -46,7 +54,8 @@ enum Node {
 #[derive(Deserialize)]
 struct Try {
     r#try: Node,
-    catch: Node,
+    catch: Option<Node>,
+    finally: Option<Node>,
     only: Option<String>,
     #[serde(default)]
     rethrow: bool,
@@ -71,6 +80,7 @@ enum Single {
     Restart(Value),
     Elapsed(serde::de::IgnoredAny),
     Random(serde::de::IgnoredAny),
+    Undo(serde::de::IgnoredAny),
 }
 
 #[derive(Deserialize)]
@@ -100,6 +110,9 @@ struct Step {
     max_attempts: Option<u32>,
     timeout: Option<u64>,
     cancellable: Option<bool>,
+    push: Option<Node>,
+    #[serde(default)]
+    length: bool,
     progress: Option<Value>,
     #[serde(default)]
     spin: bool,
@@ -121,23 +134,41 @@ struct Step {
 }
 
 pub(crate) async fn run(w: Context, message: Message) -> Result<Value, Error> {
-    let root: Node = message.json()?;
-    Script { w, began: context::now(), opened: RefCell::default() }.evaluate(&root).await
+    // A branch can outlive the node that has started it.
+    let root: &'static Node = Box::leak(message.json()?);
+    let shared = Rc::new(Shared::default());
+    let script = Script { w, outer: None, began: context::now(), shared };
+    if String::from_utf8_lossy(message.payload()).contains(r#""spawn""#) {
+        script.shared.branches.run_beside(script.evaluate(root)).await
+    } else {
+        script.evaluate(root).await
+    }
 }
 
+/// Evaluates nodes in one scope.
+#[derive(Clone)]
 struct Script {
     w: Context,
+    outer: Option<Rc<Script>>,
     began: SystemTime,
+    shared: Rc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
     opened: RefCell<BTreeMap<String, Evaluation<'static>>>,
+    branches: Branches,
+    locks: Locks,
+    undo: RefCell<Vec<&'static Node>>,
 }
 
 impl Script {
     /// Boxes the recursion.
-    fn evaluate<'a>(&'a self, node: &'a Node) -> Evaluation<'a> {
+    fn evaluate(&self, node: &'static Node) -> Evaluation<'_> {
         Box::pin(self.evaluate_node(node))
     }
 
-    async fn evaluate_node(&self, node: &Node) -> Result<Value, Error> {
+    async fn evaluate_node(&self, node: &'static Node) -> Result<Value, Error> {
         let w = &self.w;
         match node {
             Node::Step(step) => self.step(step).await,
@@ -149,12 +180,28 @@ impl Script {
             }
             Node::Open { open, r#as } => {
                 let wait = open.open(w).await;
-                self.opened.borrow_mut().insert(r#as.clone(), wait);
+                self.shared.opened.borrow_mut().insert(r#as.clone(), wait);
                 Ok(Value::Null)
             }
             Node::Await { r#await: name } => {
-                let wait = self.opened.borrow_mut().remove(name);
-                wait.ok_or_else(|| format!("no operation is open as {name}"))?.await
+                let wait = self.shared.opened.borrow_mut().remove(name);
+                wait.map_or_else(|| self.shared.branches.result_of(name), Ok)?.await
+            }
+            Node::Scope { scope, timeout, cancellable } => self.scope(scope, *timeout, *cancellable).await,
+            Node::Outer { outer } => self.outer.as_ref().ok_or("the node `outer` needs a scope")?.evaluate(outer).await,
+            Node::Spawn { spawn, r#as } => {
+                let script = self.clone();
+                self.shared.branches.spawn(r#as, Box::pin(async move { script.evaluate(spawn).await })).await;
+                Ok(Value::Null)
+            }
+            Node::First { wait, timeout } => self.wait(wait, *timeout).await,
+            Node::Lock { lock, size, r#do } => {
+                let _ticket = self.shared.locks.acquire(lock, size.unwrap_or(1)).await;
+                self.evaluate(r#do).await
+            }
+            Node::Push { push } => {
+                self.shared.undo.borrow_mut().push(push);
+                Ok(Value::Null)
             }
             Node::ParseLater { parse_later } => {
                 let signals = try_join_all(parse_later.iter().map(|event_type| w.receive(event_type))).await?;
@@ -200,11 +247,50 @@ impl Script {
             Node::Single(Single::Restart(input)) => w.restart(input),
             Node::Single(Single::Elapsed(_)) => Ok(json!(context::now().duration_since(self.began)?.as_millis())),
             Node::Single(Single::Random(_)) => self.random().await,
+            Node::Single(Single::Undo(_)) => self.undo().await,
         }
     }
 
-    async fn step(&self, node: &Step) -> Result<Value, Error> {
-        let mut step = self.w.step(&node.step, |key| act(&self.w, node, key));
+    async fn scope(
+        &self,
+        node: &'static Node,
+        timeout: Option<u64>,
+        cancellable: Option<bool>,
+    ) -> Result<Value, Error> {
+        let outer = Some(Rc::new(self.clone()));
+        let mut scope = self.w.scope(async |w| Self { w, outer, ..self.clone() }.evaluate(node).await);
+        if let Some(timeout) = timeout {
+            scope = scope.timeout(Duration::from_millis(timeout));
+        }
+        scope.cancellable(cancellable.unwrap_or(true)).await
+    }
+
+    async fn wait(&self, names: &[String], timeout: Option<u64>) -> Result<Value, Error> {
+        let branches = names.iter().map(|name| self.shared.branches.result_of(name));
+        let mut branches = branches.collect::<Result<Vec<_>, _>>()?;
+        let wait = self.w.wait(&mut branches);
+        let first = match timeout {
+            Some(timeout) => wait.timeout(Duration::from_millis(timeout)).await?,
+            None => Some(wait.await?),
+        };
+        first.map_or(Ok(Value::Null), |(_, result)| result)
+    }
+
+    async fn undo(&self) -> Result<Value, Error> {
+        let mut values = Vec::new();
+        let pop = || self.shared.undo.borrow_mut().pop();
+        while let Some(node) = pop() {
+            values.push(self.evaluate(node).await?);
+        }
+        Ok(Value::Array(values))
+    }
+
+    async fn step(&self, node: &'static Step) -> Result<Value, Error> {
+        let mut step = self.w.step(&node.step, |key| {
+            self.shared.undo.borrow_mut().extend(&node.push);
+            let value = act(&self.w, node, key)?;
+            Ok(if node.length { json!(self.shared.undo.borrow().len()) } else { value })
+        });
         if let Some(args) = &node.args {
             step = step.args(args);
         }
@@ -223,13 +309,19 @@ impl Script {
         step.await
     }
 
-    async fn try_catch(&self, node: &Try) -> Result<Value, Error> {
-        let error = match self.evaluate(&node.r#try).await {
-            Err(error @ Error::Cancelled(_)) => error,
+    async fn try_catch(&self, node: &'static Try) -> Result<Value, Error> {
+        let result = self.evaluate(&node.r#try).await;
+        if let Some(finally) = &node.finally {
+            self.evaluate(finally).await?;
+        }
+        let Some(catch) = &node.catch else { return result };
+        let is_selected = |error: &Error| node.only.as_ref().is_none_or(|kind| kind == error.kind());
+        let error = match result {
+            Err(error @ (Error::Cancelled(_) | Error::TimedOut)) if is_selected(&error) => error,
             Err(error @ Error::Failure(Failure::Failed(_))) if node.only.is_none() => error,
             result => return result,
         };
-        let mut value = json!({ "error": error.kind(), "then": self.evaluate(&node.catch).await? });
+        let mut value = json!({ "error": error.kind(), "then": self.evaluate(catch).await? });
         if node.rethrow {
             return Err(error);
         }
@@ -252,7 +344,7 @@ impl Script {
         Ok(())
     }
 
-    async fn pay_by_version(&self, node: &Each) -> Result<(), Error> {
+    async fn pay_by_version(&self, node: &'static Each) -> Result<(), Error> {
         let mut names = Vec::from_iter(&node.each);
         if let Some(capacity) = node.capacities[usize::from(!black_box("version-1").ends_with('1'))] {
             let mut set = HashSet::with_capacity(capacity);
@@ -269,7 +361,7 @@ impl Script {
         Ok(())
     }
 
-    async fn count_polls(&self, node: &Node) -> Result<Value, Error> {
+    async fn count_polls(&self, node: &'static Node) -> Result<Value, Error> {
         let mut evaluation = self.evaluate(node);
         let mut polls = 0;
         let counted = poll_fn(|context| {

@@ -14,7 +14,7 @@ pub(crate) type Evaluation<'a> = Pin<Box<dyn Future<Output = Result<Value, Error
 #[derive(Clone, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Wait {
-    Sleep { sleep: u64 },
+    Sleep { sleep: u64, cancellable: Option<bool> },
     Receive(Receive),
     Call { call: String, r#type: String, session: Option<String>, json: Option<Value>, cancellable: Option<bool> },
 }
@@ -25,6 +25,7 @@ pub(crate) struct Receive {
     timeout: Option<u64>,
     key: Option<Value>,
     member: Option<String>,
+    cancellable: Option<bool>,
 }
 
 impl Wait {
@@ -39,7 +40,10 @@ impl Wait {
 
     pub(crate) async fn evaluate(self, w: Context) -> Result<Value, Error> {
         match self {
-            Self::Sleep { sleep } => w.sleep(Duration::from_millis(sleep)).await.map(|()| Value::Null),
+            Self::Sleep { sleep, cancellable } => {
+                w.sleep(Duration::from_millis(sleep)).cancellable(cancellable.unwrap_or(true)).await?;
+                Ok(Value::Null)
+            }
             Self::Receive(receive) => receive.evaluate(&w).await,
             Self::Call { call, r#type, session, json, cancellable } => {
                 let mut call = w.call(call, r#type).json(&json);
@@ -57,7 +61,7 @@ impl Wait {
 
 impl Receive {
     async fn evaluate(self, w: &Context) -> Result<Value, Error> {
-        let mut receive = w.receive_any(self.receive);
+        let mut receive = w.receive_any(self.receive).cancellable(self.cancellable.unwrap_or(true));
         if let Some(key) = &self.key {
             receive = receive.key(key);
         }
