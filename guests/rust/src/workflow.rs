@@ -95,8 +95,8 @@ use crate::{DeadLetter, Failed, Failure, Handler, Message, Success, Transient, a
 pub const CANCEL_WORKFLOW: &str = "sprag.CancelWorkflow";
 
 #[cfg(not(edition2026))]
-pub(crate) const MISSING_EDITION_2026: &str = "this copy of the SDK has no workflows of edition 2026. If Cargo.toml names \
-    2026 or no edition, run `sprag build --update-sdk`; if it names 2027, build the component with `sprag build`";
+pub(crate) const MISSING_EDITION_2026: &str = "this copy of the SDK has no workflows of edition 2026. Run `sprag build`, \
+    which adds them or marks the component as edition 2027, or else `sprag build --update-sdk`";
 
 /// An entry of [`Handler::WORKFLOWS`].
 ///

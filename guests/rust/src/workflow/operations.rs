@@ -420,7 +420,7 @@ impl Drop for Handle {
 
 fn needs_edition_2027(feature: &str) -> Failure {
     let remedy = "set `edition = \"2027\"` under `[package.metadata.sprag]` in Cargo.toml";
-    Failure::failed("workflow-invalid", format!("{feature} needs edition 2027; {remedy}"))
+    Failure::failed("needs-edition", format!("{feature} needs edition 2027; {remedy}"))
 }
 
 fn to_key(key: &impl Serialize) -> serde_json::Result<String> {

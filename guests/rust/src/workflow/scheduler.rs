@@ -99,7 +99,7 @@ enum Kind {
 #[derive(Default)]
 struct OpenScope {
     has_body_ended: bool,
-    /// The first failure of a shielded member after the body's end.
+    /// The first failure of a shielded operation or of a nested scope after the body's end.
     late_failure: Option<Error>,
     waker: Option<Waker>,
 }
@@ -138,10 +138,10 @@ impl State {
         member.id
     }
 
-    /// Returns whether the member's scope will fail with this error.
-    fn record_late_failure(&mut self, member: Membership, error: &Error) -> bool {
-        let Some(scope) = self.scopes.get_mut(&member.scope) else { return false };
-        if member.cancellable || !scope.has_body_ended || scope.late_failure.is_some() {
+    /// Returns whether the scope will fail with this error.
+    fn record_late_failure(&mut self, scope: u32, error: &Error) -> bool {
+        let Some(scope) = self.scopes.get_mut(&scope) else { return false };
+        if !scope.has_body_ended || scope.late_failure.is_some() {
             return false;
         }
         scope.late_failure = Some(error.clone());
@@ -226,7 +226,7 @@ impl Scheduler {
     pub(super) fn record_scope_failure(&self, member: Membership, error: &Error) {
         let mut state = self.state.borrow_mut();
         state.shielded_failures += u64::from(!member.cancellable);
-        state.record_late_failure(member, error);
+        state.record_late_failure(member.scope, error);
     }
 
     /// Forgets a scope whose future has been dropped.
@@ -277,7 +277,7 @@ impl Scheduler {
         let mut is_handled = false;
         let waker = if let Some(open) = state.operations.remove(&id) {
             if let Err(error @ Error::Failure(_)) = &outcome {
-                is_handled = state.record_late_failure(open.member, error);
+                is_handled = !open.member.cancellable && state.record_late_failure(open.member.scope, error);
             }
             Some(open.waker)
         } else if let Some(scope) = state.scopes.remove(&id) {

@@ -32,8 +32,11 @@ impl Context {
     /// # }
     /// ```
     ///
-    /// In edition 2026 it fails as `workflow-invalid`.
-    pub fn scope<'a, T: 'a>(&self, body: impl AsyncFnOnce(Context) -> Result<T, Error> + 'a) -> Scope<'a, T> {
+    /// In edition 2026 it fails as `needs-edition`.
+    pub fn scope<'a, T: 'a, F>(&self, body: impl FnOnce(Context) -> F + 'a) -> Scope<'a, T>
+    where
+        F: Future<Output = Result<T, Error>> + 'a,
+    {
         let options = Rc::new(Options { timeout: Cell::new(None), is_cancellable: Cell::new(true) });
         Scope { future: Box::pin(run(self.clone(), Rc::clone(&options), body)), options }
     }
@@ -75,10 +78,10 @@ impl<T> Future for Scope<'_, T> {
     }
 }
 
-async fn run<T>(
+async fn run<T, F: Future<Output = Result<T, Error>>>(
     outer: Context,
     options: Rc<Options>,
-    body: impl AsyncFnOnce(Context) -> Result<T, Error>,
+    body: impl FnOnce(Context) -> F,
 ) -> Result<T, Error> {
     let scheduler = outer.require_scopes("`scope`")?;
     let member = scheduler.open_scope(outer.scope, options.is_cancellable.get(), options.timeout.get());

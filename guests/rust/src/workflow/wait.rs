@@ -28,7 +28,7 @@ impl Context {
     /// ```
     ///
     /// After the wait, the open operations of the other futures continue, but their code runs only when they are polled
-    /// again. In edition 2026 it fails as `workflow-invalid`.
+    /// again. In edition 2026 it fails as `needs-edition`.
     pub fn wait<'a, F>(&self, futures: impl IntoIterator<Item = &'a mut F>) -> Wait<'a, F>
     where
         F: Future + Unpin + ?Sized,

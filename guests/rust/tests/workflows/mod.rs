@@ -4,6 +4,7 @@ mod attention;
 mod cancellation;
 mod errors;
 mod overlap;
+mod scopes;
 mod steps;
 mod waits;
 
