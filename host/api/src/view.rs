@@ -22,8 +22,8 @@ pub use self::{
     stall::{Stall, StallKind},
     workflow::{
         CalledWorkflow, FailingWorkflows, OperationKind, OperationState, Remedy, StepTry, WorkflowActionItem,
-        WorkflowActionResult, WorkflowCounts, WorkflowDetail, WorkflowGroup, WorkflowLine, WorkflowOperation,
-        WorkflowRef,
+        WorkflowActionResult, WorkflowCancellation, WorkflowCounts, WorkflowDetail, WorkflowGroup, WorkflowLine,
+        WorkflowOperation, WorkflowRef,
     },
 };
 use super::{Part, time::Time};

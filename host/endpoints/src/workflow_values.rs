@@ -106,9 +106,11 @@ impl<'a> MaskedValues<'a> {
                 self.hides_errors |= matches!(details, Some(Details::Call(_)));
                 self.add_error_data(problem.data);
             }
-            Entry::Finished { resolution: Resolution::Cancelled(reason), .. } => self.add_cancellation(&reason),
+            Entry::Finished { resolution: Resolution::Cancelled(reason), .. } | Entry::Cancelled { reason, .. } => {
+                self.add_cancellation(&reason);
+            }
             Entry::Opened { name, .. } => _ = self.operation_names.insert(name),
-            Entry::Abandoned { .. } | Entry::Cancelled { .. } | Entry::Finished { .. } => {}
+            Entry::Abandoned { .. } | Entry::Finished { .. } => {}
         }
         Ok(())
     }

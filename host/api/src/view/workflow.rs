@@ -84,8 +84,22 @@ pub struct WorkflowDetail {
     pub remedies: Vec<Remedy>,
     /// Up to 1,000 operations, in the order in which they were opened.
     pub timeline: Vec<WorkflowOperation>,
+    /// The cancellations that took effect among these operations, oldest first. Empty in edition 2026.
+    #[serde(default)]
+    pub cancellations: Vec<WorkflowCancellation>,
     /// Pass it as `before` for the operations that precede these. Null if there are none.
     pub earlier: Option<u32>,
+}
+
+/// The cancellation of a workflow, or the timeout of one of its scopes.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowCancellation {
+    pub at: Time,
+    /// The position of the last operation that was opened before it.
+    pub after: u32,
+    /// The position of the scope that it cancelled. Null for the whole workflow.
+    pub scope: Option<u32>,
+    pub reason: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -95,6 +109,7 @@ pub enum OperationKind {
     Sleep,
     Receive,
     Call,
+    Scope,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -104,7 +119,9 @@ pub enum OperationState {
     /// A step whose last try has failed, and which is tried again at `due_at`.
     Retrying,
     Completed,
-    /// A receive that got no signal in time.
+    /// A scope that has settled without its timeout. Its body may have returned or thrown.
+    Ended,
+    /// A receive that got no signal in time, or a scope that its timeout has cancelled.
     TimedOut,
     /// Without `ended_at`, it can still be repaired.
     Failed,
@@ -113,7 +130,7 @@ pub enum OperationState {
     Abandoned,
 }
 
-/// A step, a sleep, a receive or a call.
+/// A step, a sleep, a receive, a call or a scope.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WorkflowOperation {
     /// From 1.
@@ -121,6 +138,9 @@ pub struct WorkflowOperation {
     pub kind: OperationKind,
     /// Such as `step pay`, `sleep`, `receive Approved` or `call Ship at shipping`.
     pub name: String,
+    /// The position of the scope that it belongs to. Null for the workflow itself.
+    #[serde(default)]
+    pub scope: Option<u32>,
     pub state: OperationState,
     pub opened_at: Time,
     pub ended_at: Option<Time>,

@@ -32,6 +32,7 @@ import { table } from "./table.js";
  * @property {number} position
  * @property {string} kind
  * @property {string} name
+ * @property {number | null} scope
  * @property {string} state
  * @property {string} opened_at
  * @property {string | null} ended_at
@@ -48,8 +49,10 @@ import { table } from "./table.js";
  * @property {Callee | null} call
  */
 
+/** @typedef {{ at: string, after: number, scope: number | null, reason: string }} Cancellation */
+
 /** @type {Record<string, string>} */
-const DUE_LABELS = { step: "Next try", sleep: "Ends", receive: "Times out" };
+const DUE_LABELS = { step: "Next try", sleep: "Ends", receive: "Times out", scope: "Times out" };
 
 /** @param {Operation} operation */
 function needsAttention({ state, ended_at: endedAt, tries }) {
@@ -92,9 +95,10 @@ function resultPreview({ state, error, signal, result, call }) {
 /** @param {Operation} operation @param {number} origin */
 function rowSummary(operation, origin) {
   const lastTry = operation.tries.at(-1)?.number ?? 0;
+  const scope = operation.scope !== null && h("span", { class: "hint" }, ` in scope #${number(operation.scope)}`);
   return [
     h("span", { class: "position" }, number(operation.position)),
-    h("span", { class: "label" }, breakable(operation.name), resultPreview(operation)),
+    h("span", { class: "label" }, breakable(operation.name), scope, resultPreview(operation)),
     h("span", { class: "state" }, badge(operation.state), lastTry > 1 && h("span", {}, `${number(lastTry)} tries`)),
     h("span", { class: "duration" }, took(operation.duration_ms)),
     track(operation, origin),
@@ -116,6 +120,18 @@ function tryTable(tries, endpoint) {
     h("div", { class: "page" }, table("Tries", columns, tries)),
     tries[0].number > 1 && h("p", { class: "hint" }, omitted),
   ];
+}
+
+/** @param {Cancellation[]} cancellations */
+export function cancellationTable(cancellations) {
+  /** @type {[string, (cancellation: Cancellation) => unknown, string?][]} */
+  const columns = [
+    ["Cancelled", ({ scope }) => text(scope === null ? "The workflow" : `Scope #${number(scope)}`)],
+    ["Time", ({ at }) => timestamp(at), "when"],
+    ["After operation", ({ after }) => number(after), "count"],
+    ["Reason", ({ reason }) => h("span", { class: "clip", title: reason }, reason), "wide"],
+  ];
+  return h("div", { class: "page" }, table("Cancellations", columns, cancellations));
 }
 
 /** @param {Callee} callee */

@@ -26,11 +26,11 @@ import {
 import { suspectSignalNotice } from "../suspect-signal.js";
 import { CANCEL, RETRY, SIGNAL, actionButton, oneWorkflow } from "../workflow-actions.js";
 import { errorLine, operationNames, statusBadges, workflowAddress, workflowLink } from "../workflow-table.js";
-import { operationTimeline } from "../workflow-timeline.js";
+import { cancellationTable, operationTimeline } from "../workflow-timeline.js";
 
 /** @import { Content } from "../content.js" */
 /** @import { WorkflowLine, WorkflowRef } from "../workflow-table.js" */
-/** @import { Operation } from "../workflow-timeline.js" */
+/** @import { Cancellation, Operation } from "../workflow-timeline.js" */
 /**
  * @typedef {object} WorkflowJournal
  * @property {string | null} start_event_id
@@ -42,6 +42,7 @@ import { operationTimeline } from "../workflow-timeline.js";
  * @property {string[]} receives
  * @property {Record<string, number>} kept_signals
  * @property {Operation[]} timeline
+ * @property {Cancellation[]} cancellations
  * @property {number | null} earlier
  */
 /** @typedef {WorkflowLine & WorkflowJournal} WorkflowDetail */
@@ -167,7 +168,7 @@ export function workflow(main, { id: session, query }, life) {
       return;
     }
     const { timeline: operations, ...summary } = detail;
-    const { input, output, custom_status: status } = detail;
+    const { input, output, cancellations, custom_status: status } = detail;
     redraw(
       values,
       input && keep("input", input, () => contentDisclosure("Input", input)),
@@ -183,6 +184,8 @@ export function workflow(main, { id: session, query }, life) {
       keep("actions", [detail.status, detail.receives, canRetry(detail)], () => actions(detail, life.again)),
       keep("facts", summary, () => workflowFacts(detail)),
       values,
+      cancellations.length > 0 &&
+        keep("cancellations", cancellations, () => section("Cancellations", cancellationTable(cancellations))),
       timelineSection,
     );
   };

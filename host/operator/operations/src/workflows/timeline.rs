@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 use sprag_api::{
     Result, Viewer,
     view::{
-        self, CalledWorkflow, Content, OperationKind, OperationState, WorkflowDetail, WorkflowOperation, WorkflowRef,
+        self, CalledWorkflow, Content, OperationKind, OperationState, WorkflowCancellation, WorkflowDetail,
+        WorkflowOperation, WorkflowRef,
     },
 };
 use sprag_core::{
@@ -50,6 +51,8 @@ pub(super) async fn describe(
         start: None,
         operations: Vec::new(),
         unfinished: BTreeMap::new(),
+        scope_positions: BTreeMap::new(),
+        cancellations: Vec::new(),
     };
     let mut retracted = workflow.journal.retracted.clone();
     // A provisional failure can still be repaired, so its call is shown as unfinished.
@@ -85,6 +88,7 @@ pub(super) async fn describe(
         receives: workflow.version.as_ref().map(|version| version.receives.clone()).unwrap_or_default(),
         kept_signals: workflow.kept_signals(),
         remedies: remedies::list(&endpoint.name, workflow),
+        cancellations: std::mem::take(&mut builder.cancellations),
         timeline: builder.finish(),
         earlier: (first > 1).then_some(first),
     })
@@ -104,6 +108,9 @@ struct TimelineBuilder<'a> {
     /// Those that have ended.
     operations: Vec<WorkflowOperation>,
     unfinished: BTreeMap<OperationId, WorkflowOperation>,
+    /// Includes the scopes of earlier pages.
+    scope_positions: BTreeMap<OperationId, u32>,
+    cancellations: Vec<WorkflowCancellation>,
 }
 
 impl TimelineBuilder<'_> {
@@ -113,14 +120,20 @@ impl TimelineBuilder<'_> {
                 self.clock = at;
                 self.start = Some((at, message));
             }
-            Entry::Opened { id, name, .. } => {
+            Entry::Opened { id, name, scope, .. } => {
                 self.opened += 1;
                 // An abandoned call keeps its id until it ends, or until the function uses that id again.
                 self.operations.extend(self.unfinished.remove(&id));
+                if kind_of(&name) == OperationKind::Scope {
+                    self.scope_positions.insert(id, self.opened);
+                }
                 if self.shown.contains(&self.opened) {
-                    self.unfinished.insert(id, new_operation(self.opened, name, self.clock));
+                    let scope = scope.and_then(|scope| self.scope_positions.get(&scope).copied());
+                    let operation = new_operation(self.opened, name, self.clock);
+                    self.unfinished.insert(id, WorkflowOperation { scope, ..operation });
                 }
             }
+            Entry::Cancelled { scope, at, reason } => self.add_cancellation(scope, at, reason),
             Entry::Abandoned { id } => {
                 if let Some(operation) = self.unfinished.get_mut(&id) {
                     operation.state = OperationState::Abandoned;
@@ -147,6 +160,17 @@ impl TimelineBuilder<'_> {
         Ok(())
     }
 
+    fn add_cancellation(&mut self, scope: OperationId, at: Timestamp, mut reason: String) {
+        if !self.shown.contains(&self.opened) {
+            return;
+        }
+        if !self.viewer.sees_unmasked_errors {
+            self.mask.mask_error(&mut reason);
+        }
+        let scope = self.scope_positions.get(&scope).copied();
+        self.cancellations.push(WorkflowCancellation { at: at.into(), after: self.opened, scope, reason });
+    }
+
     /// Shows an outcome that replays skip. A retracted failure is already among the operation's tries.
     fn retract(&self, operation: &mut WorkflowOperation, resolution: Resolution) -> Result<()> {
         match resolution {
@@ -166,6 +190,9 @@ impl TimelineBuilder<'_> {
         operation.ended_at = Some(self.clock.into());
         operation.state = OperationState::Completed;
         match resolution {
+            Resolution::Returned(_) if operation.kind == OperationKind::Scope => {
+                operation.state = OperationState::Ended;
+            }
             Resolution::Returned(result) => operation.result = self.value(result.as_ref(), MAX_RESULT_BYTES),
             Resolution::Received(signal) => {
                 operation.result = self.payload(&signal, MAX_RESULT_BYTES)?;
@@ -238,6 +265,7 @@ impl TimelineBuilder<'_> {
                 }
             }
             Wait::Sleep { until } => operation.due_at = Some((*until).into()),
+            Wait::Scope(scope) => operation.due_at = scope.until.map(Into::into),
             Wait::Receive { until, key, .. } => {
                 operation.due_at = until.map(Into::into);
                 let key = key.as_ref().filter(|_| self.viewer.sees_values);
@@ -305,17 +333,22 @@ impl TimelineBuilder<'_> {
     }
 }
 
-fn new_operation(position: u32, name: String, opened_at: Timestamp) -> WorkflowOperation {
-    let kind = match name.split(' ').next() {
+fn kind_of(name: &str) -> OperationKind {
+    match name.split(' ').next() {
         Some("step") => OperationKind::Step,
         Some("receive") => OperationKind::Receive,
         Some("call") => OperationKind::Call,
+        Some("scope") => OperationKind::Scope,
         _ => OperationKind::Sleep,
-    };
+    }
+}
+
+fn new_operation(position: u32, name: String, opened_at: Timestamp) -> WorkflowOperation {
     WorkflowOperation {
         position,
-        kind,
+        kind: kind_of(&name),
         name,
+        scope: None,
         state: OperationState::Open,
         opened_at: opened_at.into(),
         ended_at: None,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprag_api::{
-    view::{OperationState, Remedy, WorkflowDetail, WorkflowOperation},
+    view::{OperationState, Remedy, WorkflowCancellation, WorkflowDetail, WorkflowOperation},
     workflows::GetWorkflow,
 };
 use sprag_assembly::{
@@ -37,7 +37,7 @@ pub(super) fn show(request: &GetWorkflow, plain: &PlainArgs) -> Outcome {
     }
     print_facts(&detail)?;
     if !detail.timeline.is_empty() {
-        let rows = detail.timeline.iter().flat_map(rows_of).collect();
+        let rows = timeline_rows(&detail);
         output::line("")?;
         output::line(&output::format_table(&["#", "BEGAN", "OPERATION", "STATE", "TOOK", "RESULT"], rows))?;
     }
@@ -91,13 +91,35 @@ fn print_facts(detail: &WorkflowDetail) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Each cancellation follows the last operation that was opened before it.
+fn timeline_rows(detail: &WorkflowDetail) -> Vec<Vec<Cell>> {
+    let mut rows = Vec::new();
+    for operation in &detail.timeline {
+        rows.extend(rows_of(operation));
+        let cancellations = detail.cancellations.iter().filter(|it| it.after == operation.position);
+        rows.extend(cancellations.map(cancellation_row));
+    }
+    rows
+}
+
+fn cancellation_row(cancellation: &WorkflowCancellation) -> Vec<Cell> {
+    let name = match cancellation.scope {
+        Some(position) => format!("cancellation of scope #{position}"),
+        None => "cancellation of the workflow".to_owned(),
+    };
+    vec![cell(""), time(cancellation.at), cell(name), cell(""), cell(""), cell(error_summary(&cancellation.reason))]
+}
+
 /// An operation's row, one for each of its details, and one for each try if any has failed.
 fn rows_of(operation: &WorkflowOperation) -> Vec<Vec<Cell>> {
     let took = |millis| cell(output::duration(Duration::from_millis(millis)));
-    let name = match &operation.call {
+    let mut name = match &operation.call {
         Some(call) => format!("{} in {}", operation.name, terminal::id(call.session.as_str())),
         None => operation.name.clone(),
     };
+    if let Some(position) = operation.scope {
+        name = format!("{name} (scope #{position})");
+    }
     let mut rows = vec![vec![
         cell(operation.position),
         time(operation.opened_at),
@@ -144,6 +166,7 @@ fn state_cell(state: OperationState) -> Cell {
         OperationState::Open => ("open", WAITING),
         OperationState::Retrying => ("retrying", BAD),
         OperationState::Completed => ("completed", GOOD),
+        OperationState::Ended => ("ended", FAINT),
         OperationState::TimedOut => ("timed out", FAINT),
         OperationState::Failed => ("failed", BAD),
         OperationState::Cancelled => ("cancelled", FAINT),
