@@ -61,7 +61,7 @@ pub(crate) fn conclude(output: Output, has_signal: bool) -> Result<Ending, Failu
         Ok(document) => return Ok(Ending::Returned(document)),
         Err(Error::Cancelled(_)) => return Ok(Ending::Cancelled),
         Err(Error::Exit(Exit(ending))) => return Ok(ending),
-        Err(error @ Error::TimedOut) => Failure::failed(error.kind(), error.text()),
+        Err(error @ Error::TimedOut) => Failure::failed("timed-out", error.text()),
         Err(Error::Failure(failure)) => failure,
     };
     let annotation = annotations::find(&failure);

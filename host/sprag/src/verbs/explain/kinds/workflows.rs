@@ -28,6 +28,16 @@ pub(super) const WORKFLOWS: Group = Group {
             advice: "Move that code into a step and deploy the handler, then run `sprag workflows retry`.",
         },
         Kind {
+            name: "needs-edition",
+            meaning: "A workflow of edition 2026 used a scope, `wait`, or `cancellable` on a sleep or a receive.",
+            advice: "Set the edition to 2027 in the project's manifest, and build the handler again.",
+        },
+        Kind {
+            name: "timed-out",
+            meaning: "A scope's timeout cancelled its body, and the workflow's function did not catch `TimedOut`.",
+            advice: "Catch `TimedOut` around the scope and deploy the handler, then run `sprag workflows retry`.",
+        },
+        Kind {
             name: "nested-operation",
             meaning: "A step used the workflow's context, or awaited one of its operations.",
             advice: "Return a value from the step, and use the context in the workflow's function.",
