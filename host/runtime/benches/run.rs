@@ -297,6 +297,15 @@ mod bare {
         fn get_step_progress(&mut self, _: String) -> Vec<workflow::StepProgress> {
             Vec::new()
         }
+        fn get_task(&mut self) -> workflow::Task {
+            panic!("the bare benchmark host runs no workflows")
+        }
+        fn submit(&mut self, _: Vec<workflow::Request>) {
+            panic!("the bare benchmark host runs no workflows")
+        }
+        fn set_step_result(&mut self, _: Option<workflow::Document>) {
+            panic!("the bare benchmark host runs no workflows")
+        }
     }
     impl config::Host for State {
         fn get(&mut self, _: String) -> Option<String> {

@@ -7,7 +7,10 @@ mod overflow;
 pub mod query;
 mod reconfigure;
 mod restore;
+mod undo;
 mod workflow;
+mod workflow_instance;
+mod workflow_tasks;
 
 use std::{
     pin::pin,
@@ -33,7 +36,7 @@ use wasmtime_wasi::{
 };
 
 use self::{
-    compile::Compiled,
+    compile::{Compiled, SnapshotNeed},
     initialize::{Uninitialized, read_mark},
     overflow::Overflow,
 };
@@ -61,7 +64,6 @@ use crate::{
         hash_order::{find_address, hash_order},
         memory::Image,
     },
-    workflow::variables::WorkflowVariables,
 };
 
 /// Time that `describe` has, and instantiation before it: a big component starts slowly on a busy machine.
@@ -141,7 +143,7 @@ impl Runtime {
         let mut handler = self.prepare(bytes, config, component::check, false, &progress)?;
         handler.initialize()?;
         handler.info = handler.describe()?;
-        if !handler.info.workflows.is_empty() {
+        if !handler.info.workflows.is_empty() && handler.shared.edition == Edition::E2026 {
             let order = match handler.rust_hash_keys {
                 Some(keys) => keys.hash_order(handler.digest),
                 None => hash_order(bytes).map_err(|error| invalid(&error))?,
@@ -177,7 +179,8 @@ impl Runtime {
             imports_wasi: outside.imports_wasi(),
             inherits_correlation: outside.inherits_correlation(),
             mask: SecretMask::for_handler(&config),
-            variables: WorkflowVariables::for_handler(&config),
+            argument_mask: SecretMask::for_whole_values(&config),
+            settings: config.settings(),
             is_initialized: mark.is_some(),
             // Only a timeout's text needs it, so a component with another layout still loads.
             python_runtime: find_address(&whole, crate::python_stack::RUNTIME_SYMBOL).ok().flatten(),
@@ -190,10 +193,17 @@ impl Runtime {
         shared.config.folders.iter().try_for_each(check_folder)?;
 
         let needs_snapshot = needs_snapshot || mark.is_some();
-        let prepared = if outside.imports("workflow") { HashKeys::prepare(&whole) } else { Ok(None) };
+        // From edition 2027, a step's changes to memory are undone, so the keys of its hash maps cannot affect a replay.
+        let has_tasks = outside.imports("workflow") && shared.edition != Edition::E2026;
+        let prepared = if outside.imports("workflow") && !has_tasks { HashKeys::prepare(&whole) } else { Ok(None) };
         let (rust_hash_keys, rewritten) = prepared.map_err(|error| invalid(&error))?.unzip();
         let whole = rewritten.flatten().map_or(whole, Into::into);
-        let Compiled { component, image, cached } = self.compile(&whole, &shared.config, needs_snapshot, progress)?;
+        let snapshot_need = match (needs_snapshot, has_tasks) {
+            (true, _) => SnapshotNeed::Required,
+            (false, true) => SnapshotNeed::Preferred,
+            (false, false) => SnapshotNeed::IfFaster,
+        };
+        let Compiled { component, image, cached } = self.compile(&whole, &shared.config, snapshot_need, progress)?;
         progress(Compile::Ready { took: started.elapsed(), cached });
 
         Ok(Handler {
@@ -284,6 +294,7 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
             linker.allow_shadowing(false);
             crate::suspension::add_to_linker(&mut linker)?;
             linker.allow_shadowing(true);
+            crate::snapshot::resources::add_to_linker(&mut linker, RunState::is_pinned)?;
             cli::environment::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
             clocks::wall_clock::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
             clocks::monotonic_clock::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
@@ -540,7 +551,7 @@ impl Handler {
         let mut table = ResourceTable::new();
         table.set_max_capacity(MAX_HANDLES);
         let http = self.shared.http.is_some().then(|| Http::new(self.shared.clone(), sink.clone(), refusals.clone()));
-        Ok(Wasi { ctx: builder.build(), table, http })
+        Ok(Wasi { ctx: builder.build(), table, http, pinned: Vec::new() })
     }
 
     fn describe(&self) -> Result<Info, LoadError> {

@@ -78,6 +78,8 @@ pub(crate) struct Wasi {
     pub(crate) table: ResourceTable,
     /// Only where the component imports `http` or `wasi:http`.
     pub(crate) http: Option<Http>,
+    /// The resources of a workflow's function, which outlast a step that drops their handles.
+    pub(crate) pinned: Vec<u32>,
 }
 
 /// The parts of an instance that a restore needs. It lives in the instance's store.
@@ -220,6 +222,10 @@ impl RunState {
         self.work = Work::default();
         self.workflow = None;
         self.progress = None;
+    }
+
+    pub(crate) fn is_pinned(&self, resource: u32) -> bool {
+        self.wasi.as_ref().is_some_and(|wasi| wasi.pinned.contains(&resource))
     }
 
     /// An outage must not look like a slow handler, which would fail its event and block its session.

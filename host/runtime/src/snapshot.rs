@@ -9,6 +9,7 @@ pub(crate) mod handles;
 pub(crate) mod hash_order;
 pub(crate) mod memory;
 mod reset;
+pub(crate) mod resources;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +22,7 @@ use wasmparser::{
 };
 use wasmtime::{Result, bail, ensure};
 
-pub(crate) use self::reset::{RESET, RESET_WASI, START};
+pub(crate) use self::reset::{LOAD_GLOBALS, RESET, RESET_WASI, SAVE_GLOBALS, START};
 use self::{
     binary::{WASM_PAGE, constant, custom_section, memory_type, sections},
     reset::CoreModule,

@@ -1,17 +1,18 @@
-//! A workflow's function, suspended inside its component between the host's instructions.
+//! A workflow's function, which waits inside its component between the host's instructions.
 //!
-//! The component's `handle` stays on its own stack, in a call to `next`. [`WorkflowFunction`] continues it one section
-//! at a time: either the function, which is deterministic, or one step. `handler/workflow.rs` implements the trait.
+//! [`WorkflowFunction`] continues it one section at a time: either the function, which is deterministic, or one step.
+//! In edition 2027, each section is a call of `handle` (`handler/workflow_tasks.rs`). In 2026, `handle` stays on its own
+//! stack, in a call to `next` (`handler/workflow.rs`).
 
 mod convert;
+mod environment;
 mod function;
 mod guard;
 mod host;
-mod inputs;
 pub(crate) mod polls;
 pub(crate) mod section;
 mod steps;
-pub(crate) mod variables;
+mod tasks;
 
 pub use sprag_core::workflow::FunctionError;
 

@@ -20,12 +20,21 @@ pub(super) struct Compiled {
     pub(super) cached: bool,
 }
 
+/// Whether a component is compiled separately from its initial memory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SnapshotNeed {
+    IfFaster,
+    /// Without an image, a workflow is replayed after each step, because the step's changes cannot be undone.
+    Preferred,
+    Required,
+}
+
 impl Runtime {
     pub(super) fn compile(
         &self,
         bytes: &[u8],
         config: &HandlerConfig,
-        needs_snapshot: bool,
+        need: SnapshotNeed,
         progress: &dyn Fn(Compile),
     ) -> Result<Compiled, LoadError> {
         let stack = config.limits.stack;
@@ -34,18 +43,25 @@ impl Runtime {
             progress(Compile::Started { bytes: bytes.len() });
             Ok(())
         };
-        if needs_snapshot {
+        if need == SnapshotNeed::Required {
             let compiled = Split::new(bytes).and_then(|split| self.compile_snapshot(&split, stack, announce));
             return compiled.map_err(|error| invalid(&error));
         }
+        let is_preferred = need == SnapshotNeed::Preferred;
         // Snapshot memories need as much address space as pool slots do.
-        if matches!(self.mode(), Mode::Pool { .. }) {
+        if is_preferred || matches!(self.mode(), Mode::Pool { .. }) {
             let compiled = Split::new(bytes).and_then(|split| {
-                wasmtime::ensure!(split.is_large() || restores_quickly(config), "the instance pool is faster");
+                let is_useful = is_preferred || split.is_large() || restores_quickly(config);
+                wasmtime::ensure!(is_useful, "the instance pool is faster");
                 self.compile_snapshot(&split, stack, announce)
             });
             match compiled {
                 Ok(compiled) => return Ok(compiled),
+                Err(reason) if is_preferred => tracing::warn!(
+                    "the workflows of {} will be replayed after each step, because its memory cannot be restored: \
+                     {reason:#}",
+                    config.name()
+                ),
                 Err(reason) => tracing::debug!("the component is compiled together with its data: {reason:#}"),
             }
         }

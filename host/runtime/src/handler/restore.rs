@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use wasmtime::{ResourceLimiter as _, Result, Store, bail, component::ResourceTable, ensure};
+use wasmtime::{ResourceLimiter as _, Result, Store, bail, ensure};
 
 use super::Handler;
 use crate::{
@@ -20,12 +20,15 @@ use crate::{
     refusals::Refusals,
     run_clock::RunClock,
     run_state::{RunState, SnapshotInstance},
-    snapshot::{Data, RESET, RESET_WASI, START, faults::PageFaults, handles::HandleRange, memory::GuestMemory},
+    snapshot::{
+        Data, RESET, RESET_WASI, START, faults::PageFaults, handles::HandleRange, memory::GuestMemory,
+        resources::peak_resources,
+    },
 };
 
 const CANCEL_POLL: Duration = Duration::from_millis(100);
 /// An instance that held this many resources at a time is dropped, because its handle table would stay that large.
-const MAX_RESOURCES: u32 = 1_000;
+pub(super) const MAX_RESOURCES: u32 = 1_000;
 
 /// The input of an idle instance.
 static NO_INPUT: LazyLock<Arc<RunInput>> = LazyLock::new(|| Arc::new(nothing()));
@@ -78,18 +81,15 @@ impl Handler {
         state.limiter.set_memory(image.size);
         // Releases the message and its transaction.
         state.begin(NO_INPUT.clone(), Arc::clone(&state.clock));
-        let mut handles = HandleRange(0);
         if resources > 0 {
             // Dropping the old context closes the run's streams and aborts its tasks. A task that is still being
             // polled on another thread keeps the old sink, so it cannot write to the next message's log.
             state.sink = Sink::new(self.name().clone(), self.shared.mask.clone(), NO_INPUT.clone(), 0);
             state.refusals = Refusals::new(self.shared.clone(), state.sink.clone());
             state.wasi = Some(Box::new(self.wasi(&state.sink, &state.refusals)?));
-            // Each handle refers to a resource of its own, and both tables reuse free slots before they grow.
-            handles = HandleRange(resources + 1);
         }
         suspend_deadline(store);
-        reset.call_async(store, (handles,)).await?;
+        reset.call_async(store, (HandleRange::for_resources(resources),)).await?;
         Ok(true)
     }
 
@@ -125,18 +125,8 @@ pub(super) async fn restart(store: &mut Store<RunState>) -> Result<()> {
 }
 
 /// The run's deadline does not apply to the host's own short functions.
-fn suspend_deadline(store: &mut Store<RunState>) {
+pub(super) fn suspend_deadline(store: &mut Store<RunState>) {
     store.set_epoch_deadline(u32::MAX.into());
-}
-
-/// The most resources that the table has held at a time. Unless that is zero, the table is unusable afterwards.
-fn peak_resources(table: &mut ResourceTable) -> u32 {
-    let capacity = table.max_capacity();
-    table.set_max_capacity(0);
-    // Without capacity, a push succeeds only by reusing a freed entry.
-    while table.push(()).is_ok() {}
-    table.set_max_capacity(capacity);
-    u32::try_from(table.iter_mut().count()).unwrap_or(u32::MAX)
 }
 
 impl Runtime {

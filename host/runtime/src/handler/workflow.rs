@@ -1,4 +1,4 @@
-//! Runs a workflow's function in an instance that stays suspended between calls.
+//! Runs a workflow's function of edition 2026 in an instance that stays suspended between calls.
 
 use std::{
     pin::{Pin, pin},
@@ -7,31 +7,26 @@ use std::{
 
 use bytes::Bytes;
 use sprag_core::{
-    outcome::kind,
-    run::End,
     time::Timestamp,
-    workflow::{self, OperationId, Resolution},
+    workflow::{self, OperationId, Resolution, kind},
 };
 use sprag_macros::async_trait;
 use tokio::sync::{mpsc, oneshot};
-use wasmtime::Store;
 
-use super::{Handler, restore};
+use super::{
+    Handler,
+    workflow_instance::{ENDED, Place, WorkflowInstance, host_error},
+    workflow_tasks::TaskFunction,
+};
 use crate::{
-    bindings::Everything,
-    convert::{Parts, properties, to_guest},
-    ends::{self, Came},
-    headroom::{self, Parked, Usage},
+    edition::Edition,
+    ends::Came,
     input::RunInput,
-    instances::Live,
-    random::{Generator, HashKeys},
     run_clock::RunClock,
-    run_state::RunState,
-    snapshot::faults::PageFaults,
     workflow::{
-        FunctionError, Moment, Response, Signal, StepResult, WorkflowFunction,
+        Moment, Response, Signal, StepResult, WorkflowFunction,
         polls::Polls,
-        section::{Directive, Report, Section, WorkflowState, Yielded},
+        section::{Channels, Directive, Protocol, Report, Yielded},
     },
 };
 
@@ -39,10 +34,13 @@ impl Handler {
     /// A new instance for one of the handler's workflows. It is fresh or restored, whatever the handler's isolation is.
     pub fn workflow_function(&self) -> Box<dyn WorkflowFunction> {
         let handler = self.this.upgrade().expect("a loaded handler is in an `Arc`");
+        if self.shared.edition != Edition::E2026 {
+            return Box::new(TaskFunction::new(handler));
+        }
         Box::new(ComponentFunction {
             handler,
             guest: None,
-            place: None,
+            place: Place::Running,
             keepable_size: None,
             has_run_step: false,
             has_drawn_bulk: false,
@@ -55,22 +53,11 @@ impl Handler {
     }
 }
 
-/// The host's memory for an instance, besides the guest's: its stack, tables and page tables.
-const INSTANCE_OVERHEAD: usize = 256 << 10;
-/// An interpreter modifies about one in so many pages of its snapshot, and shares the others.
-const PAGES_PER_MODIFIED: usize = 16;
-
-/// The room of an instance that is not running. A running one was admitted by its endpoint, and never waits for room.
-enum Place {
-    Reserved { _room: Usage },
-    Parked { _room: Parked },
-}
-
 struct ComponentFunction {
     handler: Arc<Handler>,
     /// `None` before the start, and once `handle` has ended.
     guest: Option<Guest>,
-    place: Option<Place>,
+    place: Place,
     keepable_size: Option<usize>,
     has_run_step: bool,
     has_drawn_bulk: bool,
@@ -95,16 +82,13 @@ struct Guest {
 
 struct Returned {
     came: Came,
-    store: Store<RunState>,
-    /// `None` unless the instance was created.
-    exports: Option<Everything>,
-    runs: u32,
+    instance: WorkflowInstance,
 }
 
 impl ComponentFunction {
     /// Runs the guest until it yields or ends. The error is `None` if it had ended before.
     async fn advance(&mut self, directive: Option<Directive>) -> Result<Yielded, Option<Box<Returned>>> {
-        self.place = None;
+        self.place = Place::Running;
         let mut guest = self.guest.take().ok_or(None)?;
         let limit = self.handler.config().limits.time;
         let clock = match &directive {
@@ -138,41 +122,20 @@ impl ComponentFunction {
     }
 
     async fn run_function(&mut self, directive: Option<Directive>) -> Response {
-        let invalid = |text: &str| End::failed(workflow::kind::INVALID, text);
-        let mut returned = match self.advance(directive).await {
+        match self.advance(directive).await {
             Ok(Yielded::Commands(commands)) => {
                 // Release 0.4.0's SDK has no opening polls.
                 if let Some(polls) = self.polls.as_mut().filter(|_| self.reports_attention) {
                     polls.note_commands(&commands);
                 }
-                return Ok(commands);
+                Ok(commands)
             }
-            Ok(Yielded::Step(_)) | Err(None) => {
-                return Err(FunctionError {
-                    end: invalid("the function's instance has ended"),
-                    log_tail: None,
-                    raised: None,
-                });
+            Ok(Yielded::Step(_)) | Err(None) => Err(host_error(kind::INVALID, ENDED)),
+            Err(Some(returned)) => {
+                let complaint = "`handle` returned without reporting the end of the workflow";
+                Err(self.handler.fail_function(returned.instance, returned.came, complaint).await)
             }
-            Err(Some(returned)) => returned,
-        };
-        let is_healthy = matches!(returned.came, Came::Answered(_));
-        let state = returned.store.data_mut();
-        state.sink.end();
-        let is_raised = matches!(returned.came, Came::Answered(Err(_))) && state.limiter.denied.is_none();
-        let raised = is_raised.then(|| state.take_error_details());
-        let came = std::mem::replace(&mut returned.came, Came::TimedOut);
-        let end = match ends::name(came, state) {
-            End::Done | End::Discard { .. } | End::Handoff { .. } => {
-                invalid("`handle` returned without reporting the end of the workflow")
-            }
-            failed => failed,
-        };
-        let log_tail = state.sink.take_tail(self.handler.config());
-        if is_healthy {
-            self.handler.restore_function(*returned).await;
         }
-        Err(FunctionError { end, log_tail, raised })
     }
 }
 
@@ -182,52 +145,18 @@ impl WorkflowFunction for ComponentFunction {
         let handler = Arc::clone(&self.handler);
         let clock = RunClock::start(handler.config().limits.time);
         let first_clock = Arc::clone(&clock);
-        let (mut store, exports, runs) = match handler.image.as_ref().and_then(|_| handler.restored.take()) {
-            Some(mut live) => {
-                live.store.data_mut().begin(Arc::clone(&moment.input), clock);
-                live.store.set_epoch_deadline(1);
-                (live.store, Some(live.exports), live.runs)
-            }
-            None => match handler.store(Arc::clone(&moment.input), clock) {
-                Ok(store) => (store, None, 0),
-                Err(stop) => {
-                    let end = End::failed(kind::HOST_CAPABILITY, stop.to_string());
-                    return Err(FunctionError { end, log_tail: None, raised: None });
-                }
-            },
-        };
         let (report_sender, reports) = mpsc::unbounded_channel();
         let (directives, directive_receiver) = mpsc::unbounded_channel();
         let (time_out, timed_out) = oneshot::channel();
-        let state = store.data_mut();
-        state.sink.set_muted(moment.is_replay);
-        state.workflow = Some(Box::new(WorkflowState {
-            digest: handler.digest,
-            section: Section::Function,
-            at: moment.at,
-            started_at: moment.at,
-            generator: Generator::new(seed),
-            has_drawn_bulk: handler.rust_hash_keys == Some(HashKeys::Hidden),
-            has_drawn_hash_seed: false,
-            has_fixed_hash_key: matches!(handler.rust_hash_keys, Some(HashKeys::Fixed(_) | HashKeys::Mixed(_))),
-            is_rust: handler.rust_hash_keys.is_some(),
-            drawn_words: 0,
-            has_read_variables: handler.shared.is_initialized,
-            reports_attention: false,
-            error_details: workflow::ErrorDetails::default(),
-            outcome_data: None,
-            preview: None,
-            reports: report_sender,
-            directives: directive_receiver,
-        }));
+        let protocol = Protocol::Suspended(Channels { reports: report_sender, directives: directive_receiver });
+        let mut instance = handler.prepare_function(&moment, seed, clock, protocol)?;
         let call = Box::pin(async move {
-            let mut exports = exports;
             let came = tokio::select! {
                 biased;
                 _ = timed_out => Came::TimedOut,
-                called = handler.call_function(&mut store, &mut exports, &moment.input) => called,
+                called = handler.call_function(&mut instance, &moment.input) => called,
             };
-            Returned { came, store, exports, runs }
+            Returned { came, instance }
         });
         self.guest = Some(Guest { call, directives, reports, first_clock, time_out });
         self.run_function(None).await
@@ -246,12 +175,12 @@ impl WorkflowFunction for ComponentFunction {
         let error = |text: &str| StepResult::Error { text: text.to_owned(), retry_after: None };
         let finished = match self.advance(Some(Directive::RunStep { input: Arc::new(input), now, id, key })).await {
             Ok(Yielded::Step(finished)) => *finished,
-            Ok(Yielded::Commands(_)) | Err(None) => return error("the function's instance has ended"),
+            Ok(Yielded::Commands(_)) | Err(None) => return error(ENDED),
             Err(Some(returned)) => {
-                let Returned { came, mut store, .. } = *returned;
+                let Returned { came, mut instance } = *returned;
                 match came {
                     Came::Answered(Ok(_)) => return error("`handle` returned during a step"),
-                    came => store.data_mut().finish_step(came, None),
+                    came => instance.store.data_mut().finish_step(came, None),
                 }
             }
         };
@@ -276,8 +205,8 @@ impl WorkflowFunction for ComponentFunction {
         self.handler.rust_hash_keys.map(|keys| keys.may_have_maps(self.has_drawn_hash_seed))
     }
 
-    fn settings(&self) -> Option<workflow::Settings> {
-        self.handler.shared.variables.as_ref().map(|variables| variables.settings.clone())
+    fn settings(&self) -> workflow::Settings {
+        self.handler.shared.settings
     }
 
     fn load_id(&self) -> usize {
@@ -294,20 +223,11 @@ impl WorkflowFunction for ComponentFunction {
     }
 
     fn try_reserve(&mut self) -> bool {
-        let Some(room) = headroom::try_reserve() else { return false };
-        self.place = Some(Place::Reserved { _room: room });
-        true
+        self.place.try_reserve()
     }
 
     fn park(&mut self) -> bool {
-        if matches!(self.place, Some(Place::Parked { .. })) {
-            return true;
-        }
-        let Some(size) = self.keepable_size else { return false };
-        let shared = self.handler.image.as_ref().map_or(0, |image| image.size - image.size / PAGES_PER_MODIFIED);
-        let Some(room) = headroom::try_park(size.saturating_sub(shared) + INSTANCE_OVERHEAD) else { return false };
-        self.place = Some(Place::Parked { _room: room });
-        true
+        self.place.park(&self.handler, self.keepable_size)
     }
 
     async fn close(mut self: Box<Self>) {
@@ -315,38 +235,7 @@ impl WorkflowFunction for ComponentFunction {
             && let Err(Some(returned)) = self.advance(Some(Directive::Stop)).await
             && matches!(returned.came, Came::Answered(_))
         {
-            self.handler.restore_function(*returned).await;
-        }
-    }
-}
-
-impl Handler {
-    async fn call_function(
-        &self,
-        store: &mut Store<RunState>,
-        exports: &mut Option<Everything>,
-        input: &RunInput,
-    ) -> Came {
-        let parts = Parts::of(input, std::slice::from_ref(&input.event_type), true);
-        let properties = properties(&parts);
-        let called = async {
-            let exports = match exports {
-                Some(restored) => {
-                    restore::restart(store).await?;
-                    restored
-                }
-                None => exports.insert(self.instantiate(store).await?),
-            };
-            exports.call_handle(store, to_guest(input, &parts, &properties)).await
-        };
-        called.await.map_or_else(Came::Broke, Came::Answered)
-    }
-
-    async fn restore_function(&self, returned: Returned) {
-        if let Some(exports) = returned.exports {
-            let mut live = Live::new(returned.store, exports);
-            live.runs = returned.runs;
-            self.restore(live, PageFaults::Possible).await;
+            self.handler.restore_function(returned.instance).await;
         }
     }
 }

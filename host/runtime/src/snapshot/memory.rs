@@ -2,6 +2,8 @@
 
 #![expect(unsafe_code, reason = "Wasmtime's interface for host-provided memory is unsafe")]
 
+mod checkpoint;
+
 use std::{
     fs::File,
     io,
@@ -19,6 +21,7 @@ use rustix::mm::{self, MapFlags, MprotectFlags, ProtFlags};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
 
+use self::checkpoint::Checkpoint;
 use super::{Data, Split, binary::WASM_PAGE, faults::PageFaults};
 use crate::headroom::{self, COMPACTED_BYTES, Usage};
 
@@ -109,8 +112,7 @@ impl Image {
         assert!(self.private_blocks.is_empty() && memory.len() >= self.size);
         let size = memory.len();
         let is_file_safe = sprag_platform::current().has_memory_files();
-        // SAFETY: the mapping has this size, and is read-only.
-        let public: &[u8] = unsafe { std::slice::from_raw_parts(self.original.at(0), self.size) };
+        let public = self.contents();
         let file = write_file(&Data::from_memory(if is_file_safe { memory } else { public }), size)?;
         let original = Mapping::new(&file, size, size, ProtFlags::READ | ProtFlags::WRITE)?;
         let mut private_blocks = Vec::new();
@@ -127,6 +129,11 @@ impl Image {
         // SAFETY: the range is that of the mapping, which is no longer borrowed.
         unsafe { mm::mprotect(original.at(0), size, MprotectFlags::READ)? };
         Ok(Arc::new(Self { size, file, original, private_blocks, idle: Mutex::default(), ..*self }))
+    }
+
+    fn contents(&self) -> &[u8] {
+        // SAFETY: the mapping has this size, and is read-only.
+        unsafe { std::slice::from_raw_parts(self.original.at(0), self.size) }
     }
 
     pub(crate) fn release_idle(&self) {
@@ -167,6 +174,7 @@ impl Image {
             mapping: Some(mapping),
             size: self.size.into(),
             modified: Mutex::default(),
+            checkpoint: Mutex::default(),
             is_damaged: false.into(),
         });
         Ok((NEXT_MEMORY.scope(Mutex::new(Some(memory.clone())), instantiation).await?, memory))
@@ -189,6 +197,7 @@ pub(crate) struct GuestMemory {
     size: AtomicUsize,
     /// The ranges that the previous restore overwrote.
     modified: Mutex<Option<Vec<Range<usize>>>>,
+    checkpoint: Mutex<Option<Checkpoint>>,
     /// A restore failed halfway, so the protection of the pages is unknown.
     is_damaged: AtomicBool,
 }
@@ -214,13 +223,15 @@ impl GuestMemory {
     /// The instance must not run, and its memory must not be used, until the result is dropped.
     pub(crate) unsafe fn compact(&self, may_scan: bool) -> Option<Compacted<'_>> {
         let image = &self.image;
+        if let Some(checkpoint) = &mut *self.checkpoint.lock() {
+            checkpoint.compact(image);
+        }
         let platform = sprag_platform::current();
         let whole = || may_scan.then(|| std::iter::once(0..image.size).collect());
         let ranges = platform.modified_ranges(self.mapping().base, image.size).or_else(whole)?;
         // SAFETY: the caller rules out writes.
         let current = unsafe { self.contents() };
-        // SAFETY: the mapping has this size, and is read-only.
-        let original: &[u8] = unsafe { std::slice::from_raw_parts(image.original.at(0), image.size) };
+        let original = image.contents();
         let mut lines = Vec::new();
         let mut modified = 0;
         for start in ranges.into_iter().flat_map(|range| range.step_by(BLOCK)) {
@@ -254,8 +265,9 @@ impl GuestMemory {
     /// The instance must not be running, and its memory must not be borrowed. Wasmtime still has the previous size, so
     /// the next call into the instance must be the reset function.
     pub(crate) unsafe fn restore(&self, faults: PageFaults) -> io::Result<()> {
+        self.discard_checkpoint();
         // SAFETY: the caller gives the same guarantees.
-        let restored = unsafe { self.shrink().and_then(|()| self.undo_writes(faults)) };
+        let restored = unsafe { self.shrink(self.image.size).and_then(|()| self.undo_writes(faults)) };
         self.is_damaged.store(restored.is_err(), Relaxed);
         restored
     }
@@ -287,12 +299,12 @@ impl GuestMemory {
         Ok(())
     }
 
-    /// Makes the memory beyond the image's size zero and inaccessible.
+    /// Makes the memory from `start` on zero and inaccessible. That must lie between the image's size and its own.
     ///
     /// # Safety
     /// As for [`Self::restore`].
-    unsafe fn shrink(&self) -> io::Result<()> {
-        let (mapping, start) = (self.mapping(), self.image.size);
+    unsafe fn shrink(&self, start: usize) -> io::Result<()> {
+        let mapping = self.mapping();
         let grown = self.size.swap(start, Relaxed) - start;
         if grown == 0 {
             return Ok(());
@@ -342,6 +354,22 @@ fn encode_line(encoded: &mut Vec<u32>, offset: usize, line: &[u8], original: &[u
     }
 }
 
+/// Writes the words that [`encode_line`] has stored.
+///
+/// # Safety
+/// The lines must be from the image's part of this mapping, which must not be in use.
+unsafe fn apply_lines(mapping: &Mapping, lines: &[u32]) {
+    let mut encoded = lines.iter().copied();
+    while let Some((line, mut mask)) = encoded.next().zip(encoded.next()) {
+        for word in encoded.by_ref().take(mask.count_ones() as usize) {
+            let offset = line as usize + mask.trailing_zeros() as usize * WORD;
+            mask &= mask - 1;
+            // SAFETY: the word is from this aligned place, and the caller rules out other access.
+            unsafe { mapping.at::<u32>(offset).write(word) };
+        }
+    }
+}
+
 /// The differences between a memory and its image. Dropping it writes them back.
 pub(crate) struct Compacted<'a> {
     memory: &'a GuestMemory,
@@ -353,15 +381,9 @@ pub(crate) struct Compacted<'a> {
 impl Drop for Compacted<'_> {
     fn drop(&mut self) {
         // SAFETY: the caller of `compact` rules out other access.
-        unsafe { self.memory.image.copy_private_blocks(self.memory.mapping()) };
-        let mut encoded = self.lines.iter().copied();
-        while let Some((line, mut mask)) = encoded.next().zip(encoded.next()) {
-            for word in encoded.by_ref().take(mask.count_ones() as usize) {
-                let offset = line as usize + mask.trailing_zeros() as usize * WORD;
-                mask &= mask - 1;
-                // SAFETY: the word is from this aligned place, and the caller of `compact` rules out other access.
-                unsafe { self.memory.mapping().at::<u32>(offset).write(word) };
-            }
+        unsafe {
+            self.memory.image.copy_private_blocks(self.memory.mapping());
+            apply_lines(self.memory.mapping(), &self.lines);
         }
     }
 }

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use wasm_encoder::{
     Alias, CanonicalFunctionSection, CodeSection, ComponentAliasSection, ComponentExportKind, ComponentExportSection,
-    ComponentSection as _, ComponentTypeSection, ComponentValType, Encode as _, EntityType, ExportKind, ExportSection,
-    Function, FunctionSection, GlobalType, ImportSection, InstanceSection, Instruction, Module, ModuleArg,
-    ModuleSection, RawSection, SectionId, TypeSection, ValType,
+    ComponentSection as _, ComponentTypeSection, ComponentValType, ConstExpr, Encode as _, EntityType, ExportKind,
+    ExportSection, Function, FunctionSection, GlobalSection, GlobalType, ImportSection, InstanceSection, Instruction,
+    Module, ModuleArg, ModuleSection, RawSection, SectionId, TypeSection, ValType,
 };
 use wasmparser::{BinaryReader, Operator, Parser, Payload, TypeRef, types::TypesRef};
 use wasmtime::{Result, bail};
@@ -16,10 +16,17 @@ use super::binary::{constant, memory_type, sections};
 /// Sets every mutable global to its initial value, and makes Wasmtime read the memory's size again. Returns its
 /// argument, whose conversions empty the handle table (see `HandleRange`).
 pub(crate) const RESET: &str = "sprag-reset";
+/// Copies every mutable global to a spare one.
+pub(crate) const SAVE_GLOBALS: &str = "sprag-save-globals";
+/// As [`RESET`], but with the values that [`SAVE_GLOBALS`] has copied.
+pub(crate) const LOAD_GLOBALS: &str = "sprag-load-globals";
 /// Runs the start function, if there is one.
 pub(crate) const START: &str = "sprag-start";
 /// Makes wasi-libc and the preview 1 adapter forget their handles, which are not valid in another instance.
 pub(crate) const RESET_WASI: &str = "sprag-reset-wasi";
+/// The added functions in their order, each with whether it takes and returns a handle.
+const FUNCTIONS: [(&str, bool); 5] =
+    [(RESET, true), (RESET_WASI, false), (START, false), (SAVE_GLOBALS, false), (LOAD_GLOBALS, true)];
 const WASI_HOOKS: [&str; 2] = ["reset_adapter_state", "__wasilibc_reset_preopens"];
 const PLACEHOLDER: &str = "sprag-placeholder";
 const MEMORY_EXPORT: &str = "sprag:memory";
@@ -115,7 +122,7 @@ pub(super) fn export_state(bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
     Ok(output.finish().into())
 }
 
-/// Appends the exports [`RESET`], [`RESET_WASI`] and [`START`]. Appending leaves all existing indices valid.
+/// Appends the exports in [`FUNCTIONS`]. Appending leaves all existing indices valid.
 pub(super) fn append_functions(component: &mut Vec<u8>, types: TypesRef<'_>, instances: &[(u32, &CoreModule<'_>)]) {
     ModuleSection(&reset_module(instances)).append_to_component(component);
     let arguments = instances.iter().map(|(index, _)| (index.to_string(), ModuleArg::Instance(*index)));
@@ -134,7 +141,8 @@ pub(super) fn append_functions(component: &mut Vec<u8>, types: TypesRef<'_>, ins
     signatures.append_to_component(component);
 
     let mut exports = ComponentExportSection::new();
-    for (offset, (name, signature)) in (0..).zip([(RESET, reset_type), (RESET_WASI, plain_type), (START, plain_type)]) {
+    for (offset, (name, has_handle)) in (0..).zip(FUNCTIONS) {
+        let signature = if has_handle { reset_type } else { plain_type };
         let alias = Alias::CoreInstanceExport { instance: types.core_instance_count(), kind: ExportKind::Func, name };
         ComponentAliasSection::new().alias(alias).append_to_component(component);
         CanonicalFunctionSection::new()
@@ -149,18 +157,27 @@ fn reset_module(instances: &[(u32, &CoreModule<'_>)]) -> Module {
     let mut imports = ImportSection::new();
     let (mut reset, mut reset_wasi, mut start) = (Function::new([]), Function::new([]), Function::new([]));
     let (mut globals, mut functions) = (0, 0);
+    let mut save = Function::new([]);
+    let mut load = Function::new([]);
+    let mut spares = GlobalSection::new();
+    // The module's own globals are numbered after the imported ones.
+    let first_spare = instances.iter().map(|(_, module)| module.globals.len() as u32).sum::<u32>();
     for (index, module) in instances {
         let instance = index.to_string();
         for global in &module.globals {
             let global_type = GlobalType { val_type: global.val_type, mutable: true, shared: false };
             imports.import(&instance, &global.export_name(), global_type);
             reset.instruction(&global.initial).instruction(&Instruction::GlobalSet(globals));
+            spares.global(global_type, &ConstExpr::extended([global.initial.clone()]));
+            save.instructions().global_get(globals).global_set(first_spare + globals);
+            load.instructions().global_get(first_spare + globals).global_set(globals);
             globals += 1;
         }
         if module.defines_memory {
             imports.import(&instance, MEMORY_EXPORT, memory_type(0));
             // Wasmtime caches the size, and refreshes it after every `memory.grow`, even one by zero pages.
             reset.instructions().i32_const(0).memory_grow(0).drop();
+            load.instructions().i32_const(0).memory_grow(0).drop();
         }
         let mut add_call = |caller: &mut Function, name: &str| {
             imports.import(&instance, name, EntityType::Function(0));
@@ -175,16 +192,20 @@ fn reset_module(instances: &[(u32, &CoreModule<'_>)]) -> Module {
         }
     }
     reset.instruction(&Instruction::LocalGet(0));
+    load.instruction(&Instruction::LocalGet(0));
 
     let (mut types, mut exports, mut code) = (TypeSection::new(), ExportSection::new(), CodeSection::new());
     types.ty().function([], []);
     types.ty().function([ValType::I32], [ValType::I32]);
-    for (index, (name, mut body)) in (functions..).zip([(RESET, reset), (RESET_WASI, reset_wasi), (START, start)]) {
+    let mut signatures = FunctionSection::new();
+    let bodies = [reset, reset_wasi, start, save, load];
+    for (index, ((name, has_handle), mut body)) in (functions..).zip(FUNCTIONS.into_iter().zip(bodies)) {
+        signatures.function(has_handle.into());
         exports.export(name, ExportKind::Func, index);
         code.function(body.instruction(&Instruction::End));
     }
     let mut module = Module::new();
-    module.section(&types).section(&imports).section(FunctionSection::new().function(1).function(0).function(0));
+    module.section(&types).section(&imports).section(&signatures).section(&spares);
     module.section(&exports).section(&code);
     module
 }

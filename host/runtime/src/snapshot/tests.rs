@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use wasm_encoder::{
-    CodeSection, ComponentBuilder, ComponentExportKind, ExportKind, ExportSection, Function, FunctionSection,
-    GlobalSection, GlobalType, Instruction, Instruction::*, MemArg, MemorySection, Module, PrimitiveValType, RefType,
-    TableSection, TableType, TypeSection, ValType,
+    BlockType, CodeSection, ComponentBuilder, ComponentExportKind, ExportKind, ExportSection, Function,
+    FunctionSection, GlobalSection, GlobalType, Instruction, Instruction::*, MemArg, MemorySection, Module,
+    PrimitiveValType, RefType, TableSection, TableType, TypeSection, ValType,
 };
 use wasmtime::{Store, component::Linker};
 
@@ -66,6 +66,20 @@ impl Guest {
     fn run(&mut self, argument: usize) -> Result<u32> {
         let run = self.instance.get_typed_func::<(u32,), (u32,)>(&mut self.store, "run")?;
         Ok(run.call(&mut self.store, (argument.try_into()?,))?.0)
+    }
+
+    fn save_checkpoint(&mut self) {
+        let save = self.instance.get_typed_func::<(), ()>(&mut self.store, SAVE_GLOBALS).unwrap();
+        save.call(&mut self.store, ()).unwrap();
+        // SAFETY: no call is in progress.
+        unsafe { self.memory.save_checkpoint() };
+    }
+
+    fn roll_back(&mut self, faults: faults::PageFaults) {
+        // SAFETY: no call is in progress, and the function that loads the globals follows.
+        unsafe { self.memory.roll_back(faults) }.unwrap();
+        let load = self.instance.get_typed_func::<(HandleRange,), (HandleRange,)>(&mut self.store, LOAD_GLOBALS);
+        load.unwrap().call(&mut self.store, (HandleRange(0),)).unwrap();
     }
 
     fn restore(&mut self) {
@@ -174,4 +188,54 @@ async fn a_restored_instance_loses_its_growth() {
         assert_eq!(guest.run(pages).unwrap(), 1, "{pages} pages");
         guest.restore();
     }
+}
+
+#[tokio::test]
+async fn a_checkpoint_restores_the_globals() {
+    let component = component(&vec![1; WASM_PAGE], &[GlobalGet(0), LocalGet(0), GlobalSet(0)]);
+    let split = Split::new(&component).unwrap();
+    let mut guest = Guest::new(&split, &Image::new(&split).unwrap()).await;
+    guest.run(8).unwrap();
+    guest.save_checkpoint();
+    for value in [9, 10] {
+        assert_eq!(guest.run(value).unwrap(), 8);
+        guest.roll_back(faults::PageFaults::Possible);
+    }
+}
+
+#[tokio::test]
+async fn a_checkpoint_restores_the_contents_and_the_size() {
+    // Increments the addressed byte, after growing until the memory has it.
+    let has_byte = [LocalGet(0), I32Const(16), I32ShrU, MemorySize(0), I32LtU, BrIf(1)];
+    let grow = [I32Const(1), MemoryGrow(0), Drop, Br(0), End, End];
+    let increment = [LocalGet(0), LocalGet(0), I32Load8U(BYTE), I32Const(1), I32Add, I32Store8(BYTE), I32Const(0)];
+    let body = [&[Block(BlockType::Empty), Loop(BlockType::Empty)][..], &has_byte, &grow, &increment].concat();
+    let component = component(&vec![1; 96 * WASM_PAGE], &body);
+    let split = Split::new(&component).unwrap();
+    let mut guest = Guest::new(&split, &Image::new(&split).unwrap()).await;
+    // Writes to the image and to growth, in more ranges than one scan returns.
+    (0..112 * WASM_PAGE).step_by(12_289).try_for_each(|address| guest.run(address).map(drop)).unwrap();
+    // SAFETY: the calls have returned.
+    let saved = unsafe { guest.memory.contents() }.to_vec();
+    guest.save_checkpoint();
+    // The second try causes no page fault. The third grows, and the last two compact the memory as a long wait does.
+    for (pages, stride, is_compacted) in
+        [(100, 70_000, false), (100, 70_000, false), (140, 9_000, false), (120, 50_000, true), (100, 70_000, true)]
+    {
+        let write = async {
+            (0..pages * WASM_PAGE).step_by(stride).try_for_each(|address| guest.run(address).map(drop)).unwrap();
+            if is_compacted {
+                // SAFETY: the calls have returned.
+                drop(unsafe { guest.memory.compact(true) }.unwrap());
+            }
+        };
+        let ((), faults) = faults::watch_faults(write).await;
+        guest.roll_back(faults);
+        // SAFETY: the calls have returned.
+        assert!(unsafe { guest.memory.contents() } == saved, "{pages} pages, stride {stride}");
+    }
+    guest.run(139 * WASM_PAGE).unwrap();
+    // SAFETY: the call has returned.
+    let growth = &unsafe { guest.memory.contents() }[saved.len()..];
+    assert_eq!(growth.iter().map(|byte| usize::from(*byte)).sum::<usize>(), 1);
 }

@@ -40,7 +40,7 @@ pub(super) fn from_command(command: wit::Command, mask: Option<&SecretMask>) -> 
     }
 }
 
-/// Fails if a key is not JSON.
+/// Fails if the key of a receive is not JSON. The SDKs of release 0.5.0 also give steps a key, which is ignored.
 pub(super) fn add_notes(
     commands: &mut Vec<Command>,
     notes: Vec<wit::Note>,
@@ -77,12 +77,10 @@ pub(super) fn add_notes(
     Ok(())
 }
 
-/// Arguments with a secret or an address get a second digest, which still matches after that value has changed.
 fn digest_arguments(bytes: &[u8], mask: Option<&SecretMask>) -> String {
-    let digest = Operation::digest_arguments(bytes);
     match mask.map(|mask| mask.apply_to_bytes(bytes.to_vec())).filter(|masked| masked != bytes) {
-        Some(masked) => format!("{digest} {}", Operation::digest_arguments(&masked)),
-        None => digest,
+        Some(masked) => Operation::digest_masked_arguments(bytes, &masked),
+        None => Operation::digest_arguments(bytes),
     }
 }
 
@@ -102,7 +100,7 @@ pub(super) fn to_preview(preview: Preview) -> wit::Preview {
     }
 }
 
-fn from_operation(operation: wit::Operation) -> Operation {
+pub(super) fn from_operation(operation: wit::Operation) -> Operation {
     match operation {
         wit::Operation::Step(step) => Operation::Step {
             name: step.name,

@@ -5,14 +5,17 @@ use std::{sync::Arc, time::Duration};
 use sprag_core::{
     ids::EventType,
     time::Timestamp,
-    workflow::{Command, Definition, Ending, ErrorDetails, Operation, Resolution, RunningStep, Workflow, keys, kind},
+    workflow::{
+        Command, Definition, Ending, ErrorDetails, Operation, OperationId, Resolution, RunningStep, Workflow, keys,
+        kind,
+    },
 };
 use wasmtime::{Error, Result, bail, ensure};
 
 use super::{
     convert,
-    inputs::digest_inputs,
-    section::{Directive, Report, Section, Yielded},
+    function::{Moment, Signal},
+    section::{Directive, Protocol, Report, Section, Yielded},
 };
 use crate::{
     bindings::sprag::handler::{types, workflow as wit},
@@ -40,10 +43,12 @@ impl wit::Host for RunState {
     }
 
     async fn next(&mut self, commands: Vec<wit::Command>) -> Result<wit::Instruction> {
+        self.require_first_edition("next")?;
         self.pass_commands(commands, Vec::new()).await
     }
 
     async fn report(&mut self, commands: Vec<wit::Command>, notes: Vec<wit::Note>) -> Result<wit::Instruction> {
+        self.require_first_edition("report")?;
         if let Some(workflow) = &mut self.workflow {
             workflow.reports_attention = true;
         }
@@ -74,6 +79,7 @@ impl wit::Host for RunState {
     }
 
     async fn end_step(&mut self, tried: wit::StepResult) -> Result<wit::Instruction> {
+        self.require_first_edition("end-step")?;
         ensure!(matches!(self.section()?, Section::Step { .. }), "`end-step` was called outside a step");
         let result = match tried {
             wit::StepResult::Returned(value) => {
@@ -124,6 +130,18 @@ impl wit::Host for RunState {
     async fn get_progress(&mut self, event_type: String) -> Result<Option<wit::Progress>> {
         Ok(self.read_workflow(event_type).await?.and_then(convert::to_progress))
     }
+
+    async fn get_task(&mut self) -> Result<wit::Task> {
+        self.take_task()
+    }
+
+    async fn submit(&mut self, requests: Vec<wit::Request>) -> Result<()> {
+        self.submit_requests(requests)
+    }
+
+    async fn set_step_result(&mut self, value: Option<wit::Document>) -> Result<()> {
+        self.store_step_result(convert::from_document(value))
+    }
 }
 
 /// A speculative try is not listed, because it ends at once and may leave no trace.
@@ -156,12 +174,7 @@ impl RunState {
         }
         let mask = self.shared.mask.as_deref();
         let mut commands: Vec<Command> = commands.into_iter().map(|it| convert::from_command(it, mask)).collect();
-        let variables = self.shared.variables.as_ref();
-        let has_read = self.workflow.as_ref().is_some_and(|workflow| workflow.has_read_variables);
-        if let Some(inputs) = variables.and_then(|variables| digest_inputs(&commands, &notes, variables, has_read)) {
-            commands.insert(0, Command::NoteInputs(inputs));
-        }
-        convert::add_notes(&mut commands, notes, variables.map(|it| &it.argument_mask)).map_err(|error| {
+        convert::add_notes(&mut commands, notes, self.shared.argument_mask.as_ref()).map_err(|error| {
             Error::new(Stop::Workflow(kind::INVALID, format!("the key of a receive is not JSON: {error}")))
         })?;
         commands.iter().try_for_each(|command| self.check_size(command))?;
@@ -169,7 +182,11 @@ impl RunState {
         self.exchange(Yielded::Commands(commands)).await
     }
 
-    fn section(&self) -> Result<Section> {
+    fn require_first_edition(&self, import: &str) -> Result<()> {
+        if self.shared.edition == Edition::E2026 { Ok(()) } else { Err(self.wrong_edition(import)) }
+    }
+
+    pub(super) fn section(&self) -> Result<Section> {
         let Some(workflow) = &self.workflow else {
             let text = format!(
                 "{} is a workflow, which a query, `sprag invoke` and `sprag replay` cannot run; send it to a host, or \
@@ -181,7 +198,7 @@ impl RunState {
         Ok(workflow.section)
     }
 
-    fn check_size(&self, command: &Command) -> Result<()> {
+    pub(super) fn check_size(&self, command: &Command) -> Result<()> {
         let (subject, document) = match command {
             Command::Open(_, Operation::Call(call)) => ("the input of a call", &call.input),
             Command::End(Ending::Returned(output)) => ("the workflow's result", output),
@@ -200,9 +217,8 @@ impl RunState {
     /// Suspends the guest until the worker has decided how it continues.
     async fn exchange(&mut self, yielded: Yielded) -> Result<wit::Instruction> {
         let Some(workflow) = &mut self.workflow else { bail!("no workflow is running") };
+        let Protocol::Suspended(channels) = &mut workflow.protocol else { bail!("the workflow cannot be suspended") };
         workflow.drawn_words = 0;
-        workflow.error_details = ErrorDetails::default();
-        workflow.outcome_data = None;
         let report = Report {
             yielded,
             keepable_size: self.limiter.keepable_size(),
@@ -210,22 +226,14 @@ impl RunState {
             has_drawn_bulk: workflow.has_drawn_bulk,
             has_drawn_hash_seed: workflow.has_drawn_hash_seed,
         };
-        ensure!(workflow.reports.send(report).is_ok(), "the workflow's turn has ended");
-        let Some((directive, clock)) = workflow.directives.recv().await else { bail!("the workflow's turn has ended") };
+        ensure!(channels.reports.send(report).is_ok(), "the workflow's turn has ended");
+        let Some((directive, clock)) = channels.directives.recv().await else { bail!("the workflow's turn has ended") };
         Ok(match directive {
             Directive::Resume { moment, id, resolution } => {
-                if let Resolution::Failed(problem) = &resolution {
-                    workflow.outcome_data.clone_from(&problem.data);
-                }
-                workflow.preview = moment.preview;
-                self.begin_section(Section::Function, moment.input, moment.at, clock);
-                self.sink.set_muted(moment.is_replay);
-                wit::Instruction::Resume(wit::Resumption { id, outcome: convert::to_outcome(resolution) })
+                wit::Instruction::Resume(self.begin_resumption(moment, id, resolution, clock))
             }
             Directive::RunStep { input, now, id, key } => {
-                self.begin_section(Section::Step { began: sprag_clock::real::instant() }, input, now, clock);
-                self.progress = list_try(&self.input);
-                self.begin_http();
+                self.begin_try(input, now, clock);
                 wit::Instruction::RunStep(wit::StepTry { id, key })
             }
             Directive::Stop => {
@@ -237,6 +245,30 @@ impl RunState {
         })
     }
 
+    pub(crate) fn begin_resumption(
+        &mut self,
+        moment: Moment,
+        id: OperationId,
+        resolution: Resolution<Signal>,
+        clock: Arc<RunClock>,
+    ) -> wit::Resumption {
+        self.begin_section(Section::Function, moment.input, moment.at, clock);
+        self.sink.set_muted(moment.is_replay);
+        if let Some(workflow) = &mut self.workflow {
+            workflow.preview = moment.preview;
+            if let Resolution::Failed(problem) = &resolution {
+                workflow.outcome_data.clone_from(&problem.data);
+            }
+        }
+        wit::Resumption { id, outcome: convert::to_outcome(resolution) }
+    }
+
+    pub(crate) fn begin_try(&mut self, input: Arc<RunInput>, now: Timestamp, clock: Arc<RunClock>) {
+        self.begin_section(Section::Step { began: sprag_clock::real::instant() }, input, now, clock);
+        self.progress = list_try(&self.input);
+        self.begin_http();
+    }
+
     /// Each section has its own time limit, output limits and log.
     fn begin_section(&mut self, section: Section, input: Arc<RunInput>, at: Timestamp, clock: Arc<RunClock>) {
         let mut workflow = self.workflow.take();
@@ -244,6 +276,8 @@ impl RunState {
         if let Some(workflow) = &mut workflow {
             workflow.section = section;
             workflow.at = at;
+            workflow.error_details = ErrorDetails::default();
+            workflow.outcome_data = None;
         }
         self.workflow = workflow;
     }

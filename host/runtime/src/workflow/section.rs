@@ -6,12 +6,12 @@ use bytes::Bytes;
 use sprag_core::{
     ids::Digest,
     time::Timestamp,
-    workflow::{Command, ErrorDetails, OperationId, Preview, Resolution},
+    workflow::{Command, Document, ErrorDetails, OperationId, Preview, Resolution},
 };
 use tokio::sync::mpsc;
 
 use super::function::{Moment, Signal, StepResult};
-use crate::{input::RunInput, random::Generator, run_clock::RunClock};
+use crate::{bindings::sprag::handler::workflow as wit, input::RunInput, random::Generator, run_clock::RunClock};
 
 /// A request for this many random bytes may seed or fill a generator in the guest's memory.
 const BULK_BYTES: usize = 32;
@@ -69,8 +69,6 @@ pub(crate) struct WorkflowState {
     pub(crate) is_rust: bool,
     /// The secure 64-bit numbers that the present section has drawn.
     pub(crate) drawn_words: usize,
-    /// The guest's memory has the environment variables.
-    pub(crate) has_read_variables: bool,
     /// The function uses `report`.
     pub(crate) reports_attention: bool,
     /// What the guest has said about the error that ends the present section.
@@ -78,8 +76,28 @@ pub(crate) struct WorkflowState {
     /// The data of the failed outcome that began the present section.
     pub(crate) outcome_data: Option<String>,
     pub(crate) preview: Option<Preview>,
+    pub(crate) protocol: Protocol,
+}
+
+/// How the guest gets its instructions, which its edition decides.
+pub(crate) enum Protocol {
+    Suspended(Channels),
+    Tasks(TaskCall),
+}
+
+/// Connect a suspended call of `handle` with the code that polls it.
+pub(crate) struct Channels {
     pub(crate) reports: mpsc::UnboundedSender<Report>,
     pub(crate) directives: mpsc::UnboundedReceiver<(Directive, Arc<RunClock>)>,
+}
+
+/// The input and the output of the current call of `handle`.
+#[derive(Default)]
+pub(crate) struct TaskCall {
+    pub(crate) task: Option<wit::Task>,
+    pub(crate) commands: Option<Vec<Command>>,
+    pub(crate) has_step_result: bool,
+    pub(crate) step_result: Option<Document>,
 }
 
 impl WorkflowState {

@@ -23,3 +23,4 @@ mod speculation;
 mod state;
 mod support;
 mod variables;
+mod workflow_tasks;

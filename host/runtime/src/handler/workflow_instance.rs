@@ -1,0 +1,168 @@
+//! Creates, parks and ends the instance of a workflow's function, in both editions.
+
+use std::sync::Arc;
+
+use sprag_core::{outcome::kind, run::End, workflow};
+use wasmtime::Store;
+
+use super::{Handler, restore};
+use crate::{
+    bindings::Everything,
+    convert::{Parts, properties, to_guest},
+    ends::{self, Came},
+    headroom::{self, Parked, Usage},
+    input::RunInput,
+    instances::Live,
+    random::{Generator, HashKeys},
+    run_clock::RunClock,
+    run_state::RunState,
+    snapshot::faults::PageFaults,
+    workflow::{
+        FunctionError, Moment,
+        section::{Protocol, Section, WorkflowState},
+    },
+};
+
+/// The host's memory for an instance, besides the guest's: its stack, tables and page tables.
+const INSTANCE_OVERHEAD: usize = 256 << 10;
+/// An interpreter modifies about one in so many pages of its snapshot, and shares the others.
+const PAGES_PER_MODIFIED: usize = 16;
+
+pub(super) const ENDED: &str = "the function's instance has ended";
+
+/// The room of an instance that is not running. A running one was admitted by its endpoint, and never waits for room.
+#[derive(Default)]
+pub(super) enum Place {
+    #[default]
+    Running,
+    Reserved {
+        _room: Usage,
+    },
+    Parked {
+        _room: Parked,
+    },
+}
+
+impl Place {
+    pub(super) fn try_reserve(&mut self) -> bool {
+        let Some(room) = headroom::try_reserve() else { return false };
+        *self = Self::Reserved { _room: room };
+        true
+    }
+
+    pub(super) fn park(&mut self, handler: &Handler, keepable_size: Option<usize>) -> bool {
+        if matches!(self, Self::Parked { .. }) {
+            return true;
+        }
+        let Some(size) = keepable_size else { return false };
+        let shared = handler.image.as_ref().map_or(0, |image| image.size - image.size / PAGES_PER_MODIFIED);
+        let Some(room) = headroom::try_park(size.saturating_sub(shared) + INSTANCE_OVERHEAD) else { return false };
+        *self = Self::Parked { _room: room };
+        true
+    }
+}
+
+pub(super) struct WorkflowInstance {
+    pub(super) store: Store<RunState>,
+    /// `None` until the component has been instantiated.
+    pub(super) exports: Option<Everything>,
+    pub(super) runs: u32,
+}
+
+/// A failure that the function has not raised itself.
+pub(super) fn host_error(kind: &'static str, text: impl Into<String>) -> FunctionError {
+    FunctionError { end: End::failed(kind, text.into()), log_tail: None, raised: None }
+}
+
+impl Handler {
+    /// Takes a restored instance or a new store, and prepares it for the function's start.
+    pub(super) fn prepare_function(
+        &self,
+        moment: &Moment,
+        seed: [u8; 32],
+        clock: Arc<RunClock>,
+        protocol: Protocol,
+    ) -> Result<WorkflowInstance, FunctionError> {
+        let mut instance = match self.image.as_ref().and_then(|_| self.restored.take()) {
+            Some(mut live) => {
+                live.store.data_mut().begin(Arc::clone(&moment.input), clock);
+                live.store.set_epoch_deadline(1);
+                WorkflowInstance { store: live.store, exports: Some(live.exports), runs: live.runs }
+            }
+            None => {
+                let store = self.store(Arc::clone(&moment.input), clock);
+                let store = store.map_err(|stop| host_error(kind::HOST_CAPABILITY, stop.to_string()))?;
+                WorkflowInstance { store, exports: None, runs: 0 }
+            }
+        };
+        let state = instance.store.data_mut();
+        state.sink.set_muted(moment.is_replay);
+        state.workflow = Some(Box::new(WorkflowState {
+            digest: self.digest,
+            section: Section::Function,
+            at: moment.at,
+            started_at: moment.at,
+            generator: Generator::new(seed),
+            has_drawn_bulk: self.rust_hash_keys == Some(HashKeys::Hidden),
+            has_drawn_hash_seed: false,
+            has_fixed_hash_key: matches!(self.rust_hash_keys, Some(HashKeys::Fixed(_) | HashKeys::Mixed(_))),
+            is_rust: self.rust_hash_keys.is_some(),
+            drawn_words: 0,
+            reports_attention: false,
+            error_details: workflow::ErrorDetails::default(),
+            outcome_data: None,
+            preview: None,
+            protocol,
+        }));
+        Ok(instance)
+    }
+
+    /// Calls `handle` with the start message.
+    pub(super) async fn call_function(&self, instance: &mut WorkflowInstance, input: &RunInput) -> Came {
+        let WorkflowInstance { store, exports, .. } = instance;
+        let parts = Parts::of(input, std::slice::from_ref(&input.event_type), true);
+        let properties = properties(&parts);
+        let called = async {
+            let exports = match exports {
+                Some(restored) => {
+                    restore::restart(store).await?;
+                    restored
+                }
+                None => exports.insert(self.instantiate(store).await?),
+            };
+            exports.call_handle(store, to_guest(input, &parts, &properties)).await
+        };
+        called.await.map_or_else(Came::Broke, Came::Answered)
+    }
+
+    /// Ends a function whose `handle` has ended without a response. `complaint` is the error if it has succeeded.
+    pub(super) async fn fail_function(
+        &self,
+        mut instance: WorkflowInstance,
+        came: Came,
+        complaint: &str,
+    ) -> FunctionError {
+        let is_healthy = matches!(came, Came::Answered(_));
+        let state = instance.store.data_mut();
+        state.sink.end();
+        let is_raised = matches!(came, Came::Answered(Err(_))) && state.limiter.denied.is_none();
+        let raised = is_raised.then(|| state.take_error_details());
+        let end = match ends::name(came, state) {
+            End::Done | End::Discard { .. } | End::Handoff { .. } => End::failed(workflow::kind::INVALID, complaint),
+            failed => failed,
+        };
+        let log_tail = state.sink.take_tail(self.config());
+        if is_healthy {
+            self.restore_function(instance).await;
+        }
+        FunctionError { end, log_tail, raised }
+    }
+
+    pub(super) async fn restore_function(&self, instance: WorkflowInstance) {
+        if let Some(exports) = instance.exports {
+            let mut live = Live::new(instance.store, exports);
+            live.runs = instance.runs;
+            self.restore(live, PageFaults::Possible).await;
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Runs a workflow's function of edition 2027, with one call of `handle` for each task.
+//!
+//! Each try of a step starts from a checkpoint, to which the instance then returns. Where that is impossible, the
+//! instance ends, and the worker replays the function in a new one.
+
+use std::{pin::pin, sync::Arc};
+
+use bytes::Bytes;
+use sprag_core::{
+    time::Timestamp,
+    workflow::{self, OperationId, Resolution, kind},
+};
+use sprag_macros::async_trait;
+
+use super::{
+    Handler,
+    undo::Checkpoint,
+    workflow_instance::{ENDED, Place, WorkflowInstance, host_error},
+};
+use crate::{
+    bindings::sprag::handler::{types, workflow as wit},
+    ends::{Came, Stop},
+    input::RunInput,
+    run_clock::RunClock,
+    snapshot::faults::{PageFaults, watch_faults},
+    workflow::{
+        Moment, Response, Signal, StepResult, WorkflowFunction,
+        section::{Protocol, TaskCall},
+    },
+};
+
+pub(super) struct TaskFunction {
+    handler: Arc<Handler>,
+    /// `None` before the start, after a failure of the function, and after a try that could not be undone.
+    instance: Option<WorkflowInstance>,
+    /// Saved before the first try after a response, so a replay has none.
+    checkpoint: Option<Checkpoint>,
+    place: Place,
+    keepable_size: Option<usize>,
+    was_try_local: bool,
+    recording: Option<Bytes>,
+}
+
+impl TaskFunction {
+    pub(super) fn new(handler: Arc<Handler>) -> Self {
+        Self {
+            handler,
+            instance: None,
+            checkpoint: None,
+            place: Place::Running,
+            keepable_size: None,
+            was_try_local: false,
+            recording: None,
+        }
+    }
+
+    async fn respond(&mut self, mut instance: WorkflowInstance, came: Came) -> Response {
+        let state = instance.store.data_mut();
+        let is_done = matches!(came, Came::Answered(Ok(types::Success::Done)));
+        let Some(commands) = state.finish_task().commands.filter(|_| is_done) else {
+            return Err(self.handler.fail_function(instance, came, "`handle` returned without calling `submit`").await);
+        };
+        state.sink.end();
+        self.keepable_size = state.limiter.keepable_size();
+        self.instance = Some(instance);
+        Ok(commands)
+    }
+
+    /// Keeps the instance of a try that has returned, if the try can be undone.
+    async fn undo_try(&mut self, mut instance: WorkflowInstance, checkpoint: Option<Checkpoint>, faults: PageFaults) {
+        let Some(checkpoint) = checkpoint else { return self.handler.restore_function(instance).await };
+        match checkpoint.roll_back(&mut instance.store, faults).await {
+            Ok(true) => {
+                self.instance = Some(instance);
+                self.checkpoint = Some(checkpoint);
+            }
+            Ok(false) => {}
+            Err(error) => {
+                tracing::warn!("cannot undo a step of {}, so its workflow is replayed: {error:#}", self.handler.name());
+            }
+        }
+    }
+
+    fn release_checkpoint(&mut self) {
+        if let Some((checkpoint, instance)) = self.checkpoint.take().zip(self.instance.as_mut()) {
+            checkpoint.release(&mut instance.store);
+        }
+    }
+}
+
+/// Calls `handle` for a task after the start, with a message that has only the workflow's type.
+async fn call_task(instance: &mut WorkflowInstance, task: wit::Task) -> Came {
+    let WorkflowInstance { store, exports, runs } = instance;
+    let exports = exports.as_ref().expect("a function that has responded was instantiated");
+    *runs = runs.saturating_add(1);
+    store.set_epoch_deadline(1);
+    store.data_mut().set_task(task);
+    let input = Arc::clone(&store.data().input);
+    let clock = Arc::clone(&store.data().clock);
+    let message = types::MessageParam {
+        message_id: None,
+        event_id: "",
+        event_type: input.event_type.as_str(),
+        session_id: None,
+        correlation_id: None,
+        content_type: None,
+        subject: None,
+        reply_to: None,
+        enqueued_at: 0,
+        properties: &[],
+        body: &[],
+        body_kind: types::BodyKindParam::None,
+    };
+    let called = clock.drive(pin!(exports.call_handle(store, message))).await;
+    called.map_or(Came::TimedOut, |called| called.map_or_else(Came::Broke, Came::Answered))
+}
+
+#[async_trait]
+impl WorkflowFunction for TaskFunction {
+    async fn start(&mut self, moment: Moment, seed: [u8; 32]) -> Response {
+        self.place = Place::Running;
+        let clock = RunClock::start(self.handler.config().limits.time);
+        let protocol = Protocol::Tasks(TaskCall { task: Some(wit::Task::Start), ..TaskCall::default() });
+        let mut instance = self.handler.prepare_function(&moment, seed, Arc::clone(&clock), protocol)?;
+        let came = clock.drive(pin!(self.handler.call_function(&mut instance, &moment.input))).await;
+        self.respond(instance, came.unwrap_or(Came::TimedOut)).await
+    }
+
+    async fn resume(&mut self, moment: Moment, id: OperationId, resolution: Resolution<Signal>) -> Response {
+        self.place = Place::Running;
+        self.release_checkpoint();
+        let mut instance = self.instance.take().ok_or_else(|| host_error(kind::INVALID, ENDED))?;
+        let clock = RunClock::start(self.handler.config().limits.time);
+        let resumption = instance.store.data_mut().begin_resumption(moment, id, resolution, clock);
+        let came = call_task(&mut instance, wit::Task::Resume(resumption)).await;
+        self.respond(instance, came).await
+    }
+
+    async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult {
+        self.place = Place::Running;
+        self.was_try_local = false;
+        let Some(mut instance) = self.instance.take() else {
+            return StepResult::Error { text: ENDED.to_owned(), retry_after: None };
+        };
+        let checkpoint = match self.checkpoint.take() {
+            Some(checkpoint) => Some(checkpoint),
+            None => match Checkpoint::save(&mut instance.store).await {
+                Ok(checkpoint) => checkpoint,
+                Err(error) => {
+                    let text = format!("the function's state cannot be saved before the step: {error:#}");
+                    return StepResult::Error { text, retry_after: None };
+                }
+            },
+        };
+        let timeout = input.step.as_ref().and_then(|step| step.timeout);
+        let clock = RunClock::start_step(self.handler.config().limits.time, timeout);
+        instance.store.data_mut().begin_try(Arc::new(input), now, clock);
+        let task = wit::Task::RunStep(wit::StepTry { id, key });
+        let (mut came, faults) = watch_faults(call_task(&mut instance, task)).await;
+        let is_healthy = matches!(came, Came::Answered(_));
+        let state = instance.store.data_mut();
+        let call = state.finish_task();
+        if !call.has_step_result && matches!(came, Came::Answered(Ok(_))) {
+            let text = "`handle` returned from a step without calling `set-step-result`";
+            came = Came::Broke(Stop::Workflow(kind::INVALID, text.to_owned()).into());
+        }
+        let finished = state.finish_step(came, call.step_result);
+        self.recording = finished.recording;
+        self.was_try_local = finished.is_local;
+        if is_healthy {
+            self.undo_try(instance, checkpoint, faults).await;
+        }
+        finished.result
+    }
+
+    fn was_try_local(&self) -> bool {
+        self.was_try_local
+    }
+
+    fn reports_attention(&self) -> bool {
+        true
+    }
+
+    fn settings(&self) -> workflow::Settings {
+        self.handler.shared.settings
+    }
+
+    fn load_id(&self) -> usize {
+        Arc::as_ptr(&self.handler).addr()
+    }
+
+    fn take_recording(&mut self) -> Option<Bytes> {
+        self.recording.take()
+    }
+
+    fn can_continue(&self) -> bool {
+        self.instance.is_some()
+    }
+
+    fn try_reserve(&mut self) -> bool {
+        self.place.try_reserve()
+    }
+
+    fn park(&mut self) -> bool {
+        self.release_checkpoint();
+        self.place.park(&self.handler, self.keepable_size)
+    }
+
+    async fn close(mut self: Box<Self>) {
+        self.release_checkpoint();
+        if let Some(instance) = self.instance.take() {
+            self.handler.restore_function(instance).await;
+        }
+    }
+}

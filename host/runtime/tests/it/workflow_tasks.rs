@@ -1,0 +1,152 @@
+//! The workflow protocol of edition 2027, in which a step passes data on only by returning it.
+
+use std::sync::Arc;
+
+use sprag_core::{
+    time::Timestamp,
+    workflow::{Command, Document, Resolution},
+};
+use sprag_runtime::{
+    Edition, Handler, HandlerConfig, Limits, RunInput, Runtime,
+    workflow::{Moment, Response, StepResult, WorkflowFunction},
+};
+
+use crate::{editions::load_as, http, support::*};
+
+fn config() -> HandlerConfig {
+    http::with(&["http:unused.invalid".into()], Limits { memory: 8 << 20, ..Limits::default() })
+}
+
+fn handler() -> Arc<Handler> {
+    load_as(Edition::E2027, "tasks", config())
+}
+
+fn moment(commands: &str) -> Moment {
+    Moment { input: Arc::new(input(commands)), at: Timestamp(0), is_replay: false, preview: None }
+}
+
+fn text(document: Option<&Document>) -> String {
+    String::from_utf8(document.unwrap().body.0.to_vec()).unwrap()
+}
+
+fn status(response: Response) -> String {
+    match &response.unwrap()[..] {
+        [Command::SetStatus(status)] => text(status.as_ref()),
+        other => panic!("expected a status, got {other:?}"),
+    }
+}
+
+/// Its methods run commands of the guest, and return their output.
+struct Function(Box<dyn WorkflowFunction>);
+
+impl Function {
+    async fn start(handler: &Handler, commands: &str) -> Self {
+        let mut function = handler.workflow_function();
+        status(function.start(moment(commands), [7; 32]).await);
+        Self(function)
+    }
+
+    async fn resume(&mut self, commands: &str) -> String {
+        status(self.0.resume(moment(""), 1, Resolution::Cancelled(commands.into())).await)
+    }
+
+    async fn step(&mut self, commands: &str) -> String {
+        match self.0.run_step(RunInput { attempt: 1, ..input("") }, Timestamp(0), 1, commands.into()).await {
+            StepResult::Returned { value, .. } => text(value.as_ref()),
+            failed => format!("error: {}", failed.error().unwrap()),
+        }
+    }
+}
+
+#[tokio::test]
+async fn neither_the_function_nor_a_later_try_sees_a_steps_writes() {
+    let mut bytes = component("tasks");
+    Edition::E2027.write_into(&mut bytes);
+    let without_pool = Runtime::new(pool_off()).unwrap().load(&bytes, untimed(config()), |_| {}).unwrap();
+    for handler in [handler(), without_pool] {
+        let mut function = Function::start(&handler, "count").await;
+        assert_eq!(function.step("count count fail").await, "error: 2 3");
+        assert_eq!(function.step("count").await, "2");
+        assert!(function.0.park());
+        assert_eq!(function.step("count").await, "2");
+        assert_eq!(function.resume("count").await, "2");
+        assert_eq!(function.step("count").await, "3");
+
+        function.0.close().await;
+        assert_eq!(handler.restored_instances(), 1);
+        assert_eq!(Function::start(&handler, "").await.resume("count").await, "1");
+    }
+}
+
+#[tokio::test]
+async fn a_thousand_steps_use_one_instance_and_leave_no_handles() {
+    let handler = handler();
+    for start in ["", "open"] {
+        let mut function = Function::start(&handler, start).await;
+        let handles = function.step("leak").await;
+        for step in 1..=1_000 {
+            assert_eq!(function.step("leak count").await, format!("{handles} {step}"));
+            assert_eq!(function.resume("count").await, step.to_string());
+        }
+        function.0.close().await;
+        assert_eq!(handler.restored_instances(), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_steps_growth_does_not_count_against_later_sections() {
+    let mut function = Function::start(&handler(), "grow").await;
+    let size = function.resume("size").await;
+    for _ in 0..5 {
+        assert_eq!(function.step("grow grow").await, "");
+        assert_eq!(function.resume("size").await, size);
+    }
+    assert!(function.step("grow grow grow grow").await.starts_with("error: memory-limit"));
+}
+
+#[tokio::test]
+async fn the_function_keeps_a_stream_that_a_step_has_closed() {
+    let log = log();
+    let mut function = Function::start(&handler(), "open").await;
+    function.step("print close leak").await;
+    assert_eq!(function.step("print close").await, "");
+    function.resume("print close open").await;
+    assert_eq!(function.step("print").await, "");
+    assert_eq!(log.lines_with("printed").len(), 4);
+}
+
+#[tokio::test]
+async fn the_functions_random_numbers_do_not_depend_on_its_steps() {
+    let handler = handler();
+    let mut function = Function::start(&handler, "").await;
+    let first_try = function.step("random").await;
+    assert_ne!(function.step("random").await, first_try);
+    let mut replay = Function::start(&handler, "").await;
+    assert_eq!(function.resume("random").await, replay.resume("random").await);
+}
+
+#[tokio::test]
+async fn an_instance_ends_if_a_try_cannot_be_undone() {
+    let handler = handler();
+    for (start, step, can_continue) in [("", "headers", true), ("headers", "count", false), ("", "trap", false)] {
+        let mut function = Function::start(&handler, start).await;
+        assert_eq!(function.step(step).await.starts_with("error"), step == "trap");
+        assert_eq!(function.0.can_continue(), can_continue, "{start}, then {step}");
+    }
+}
+
+#[tokio::test]
+async fn a_broken_protocol_is_invalid_and_names_the_remedy() {
+    for (edition, commands, expected) in [
+        (Edition::E2026, "", "calls `get-task`, which belongs to another edition; run `sprag build --update-sdk`"),
+        (Edition::E2027, "next", "calls `next`, which belongs to another edition; run `sprag build --update-sdk`"),
+        (Edition::E2027, "return", "without calling `submit`"),
+    ] {
+        let mut function = load_as(edition, "tasks", config()).workflow_function();
+        let (kind, text) = failure(function.start(moment(commands), [0; 32]).await.unwrap_err().end);
+        assert_eq!(kind, "workflow-invalid");
+        assert!(text.ends_with(expected), "{text}");
+    }
+    let error = Function::start(&handler(), "").await.step("return").await;
+    assert!(error.ends_with("without calling `set-step-result`"), "{error}");
+}
