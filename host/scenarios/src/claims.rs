@@ -94,7 +94,11 @@ impl ProbedClaim {
                         journal.committed_sql.push(format!("{} {:?}", statement.text, statement.parameters));
                     }
                 }
-                for outgoing in write.unit.outgoing.iter().filter(|outgoing| !outgoing.message.is_direct()) {
+                for outgoing in &write.unit.outgoing {
+                    if outgoing.message.is_direct() {
+                        journal.direct_messages.push(outgoing.clone());
+                        continue;
+                    }
                     journal.published.push(effects::published(outgoing));
                     journal.sent.extend(self.is_deliverable(outgoing).then(|| (step, outgoing.clone())));
                 }

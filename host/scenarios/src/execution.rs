@@ -8,7 +8,6 @@ use sprag_core::{
     run::{Outgoing, StateWrite, UnitOfWork},
 };
 use sprag_embedded::{Engine, Options};
-use sprag_runtime::Registry;
 use sprag_store::{Records as _, Sql as _};
 use sprag_transport::{EntityMonitor as _, MessageSender as _};
 
@@ -18,6 +17,7 @@ use crate::{
     effects,
     expect::{self, Mark},
     file::{Input, Scenario, Step},
+    handlers::HandlerSource,
     http::FakeServer,
     journal::{Journal, Probe},
     postgres::Postgres,
@@ -28,7 +28,7 @@ use crate::{
 
 pub(crate) fn execute(
     project: &dyn Project,
-    registry: &Arc<Registry>,
+    source: Arc<dyn HandlerSource>,
     scenario: &Scenario,
     schedule: Schedule,
     warnings: &mut Warnings,
@@ -48,7 +48,7 @@ pub(crate) fn execute(
     let result = runtime.block_on(async {
         let host_tables = effects::tables(&broker).await?;
         project.prepare(&broker).await.map_err(Problem::error)?;
-        let mut simulator = Simulator::start(project, registry, broker.clone(), Arc::clone(&probe), clock).await?;
+        let mut simulator = Simulator::start(project, source, broker.clone(), Arc::clone(&probe), clock).await?;
         check_endpoints(&simulator, scenario)?;
         simulator.recurring = Recurring::start(project.schedules(), scenario)?;
         seed(&broker, probe.postgres.as_deref(), scenario).await?;

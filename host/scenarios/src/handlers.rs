@@ -3,12 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use sprag_core::{
-    ids::{Digest, EndpointName, EventType, HandlerName},
+    ids::{Digest, EndpointName, EventId, EventType, HandlerName},
+    message::Message,
     run::End,
     sql::{Mode, Rows, Statement, StatementError},
     time::Timestamp,
     workflow::Definition,
 };
+use sprag_embedded::Engine;
 use sprag_macros::async_trait;
 use sprag_replay::stub::Stub;
 use sprag_runtime::{
@@ -19,7 +21,12 @@ use sprag_runtime::{
 use sprag_worker::handlers::{Handler, Handlers, Registered, Resolved, RunObserver};
 use tokio::sync::watch;
 
-use crate::{Problem, file::Scenario, journal::Probe, schedule::Schedule};
+use crate::{
+    Problem,
+    file::Scenario,
+    journal::{EndedRun, Probe},
+    schedule::Schedule,
+};
 
 /// How far the clock of a run that crashes is from that of its repeat. This exposes keys derived from the time.
 const CRASH_SKEW: Duration = Duration::from_secs(1);
@@ -42,22 +49,36 @@ pub(crate) fn configure(project: &Registry, scenario: &Scenario) -> Result<Arc<R
     Ok(registry)
 }
 
+/// Supplies the worker's handlers.
+pub(crate) trait HandlerSource: Send + Sync {
+    /// Precedes each start of the worker.
+    fn restart(&self, engine: &Engine) -> Result<(), Problem>;
+
+    fn handlers(&self) -> Box<dyn Handlers>;
+}
+
+impl HandlerSource for Arc<Registry> {
+    /// Drops reusable instances, as the start of a host does.
+    fn restart(&self, _: &Engine) -> Result<(), Problem> {
+        for handler in Registry::handlers(self).iter().filter(|it| it.config().isolation != Isolation::Message) {
+            handler.sandboxed().and_then(|fresh| self.insert(fresh)).map_err(Problem::error)?;
+        }
+        Ok(())
+    }
+
+    fn handlers(&self) -> Box<dyn Handlers> {
+        Box::new(Registered(Arc::clone(self)))
+    }
+}
+
 pub(crate) struct ProbedHandlers {
-    inner: Registered,
+    inner: Box<dyn Handlers>,
     probe: Arc<Probe>,
 }
 
 impl ProbedHandlers {
-    pub(crate) fn new(registry: &Arc<Registry>, probe: Arc<Probe>) -> Self {
-        Self { inner: Registered(Arc::clone(registry)), probe }
-    }
-
-    /// Drops reusable instances, as the start of a host does.
-    pub(crate) fn start(registry: &Arc<Registry>, probe: Arc<Probe>) -> Result<Self, Problem> {
-        for handler in registry.handlers().iter().filter(|handler| handler.config().isolation != Isolation::Message) {
-            handler.sandboxed().and_then(|fresh| registry.insert(fresh)).map_err(Problem::error)?;
-        }
-        Ok(Self::new(registry, probe))
+    pub(crate) fn new(inner: Box<dyn Handlers>, probe: Arc<Probe>) -> Self {
+        Self { inner, probe }
     }
 }
 
@@ -140,6 +161,9 @@ impl Handler for ProbedHandler {
 /// A handler's run or a workflow's turn.
 struct ProbedRun {
     environment: Arc<RunEnvironment>,
+    message: Arc<Message>,
+    event_id: EventId,
+    attempt: u32,
     label: String,
     /// As they were before the run.
     stubs: Vec<Stub>,
@@ -163,14 +187,16 @@ impl ProbedRun {
             Some(postgres) => postgres.begin_run(environment.crash_after.is_some()).await,
             None => None,
         };
-        Box::new(Self { environment, label, stubs, sequences })
+        let message = Arc::clone(&input.message);
+        let event_id = input.event_id.clone();
+        Box::new(Self { environment, message, event_id, attempt: input.attempt, label, stubs, sequences })
     }
 }
 
 #[async_trait]
 impl RunObserver for ProbedRun {
     async fn finish(self: Box<Self>, end: &End) {
-        let Self { environment, label, stubs, sequences } = *self;
+        let Self { environment, message, event_id, attempt, label, stubs, sequences } = *self;
         let probe = &environment.probe;
         if let Some((postgres, sequences)) = probe.postgres.as_ref().zip(sequences) {
             postgres.undo_run(&sequences).await;
@@ -182,6 +208,7 @@ impl RunObserver for ProbedRun {
         }
         let mut journal = probe.journal.lock();
         journal.trace.push(format!("  {}", describe(end)));
+        journal.ended_runs.push(EndedRun { message, event_id, attempt, end: end.clone() });
         let (run, requests) = (journal.runs, journal.http.requests.len() - environment.earlier_requests);
         for requests in 1..requests {
             let when = format!("after HTTP request {requests} of {label}");

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use sprag_core::{
     ids::{EndpointName, EventId},
-    run::Outgoing,
+    message::Message,
+    run::{End, Outgoing},
     time::Timestamp,
 };
 use tokio::sync::Notify;
@@ -20,6 +21,14 @@ use crate::{effects, file::Fault, http::FakeServer, postgres::Postgres, schedule
 pub type Warnings = BTreeSet<String>;
 
 pub(crate) type EventKey = (EndpointName, EventId);
+
+/// A handler's run or a workflow's turn.
+pub(crate) struct EndedRun {
+    pub message: Arc<Message>,
+    pub event_id: EventId,
+    pub attempt: u32,
+    pub end: End,
+}
 
 #[derive(Default)]
 pub(crate) struct Journal {
@@ -37,6 +46,9 @@ pub(crate) struct Journal {
     pub published: Vec<Value>,
     /// Messages that reached the broker, with their step.
     pub sent: Vec<(usize, Outgoing)>,
+    /// The committed timers and messages of workflows.
+    pub direct_messages: Vec<Outgoing>,
+    pub ended_runs: Vec<EndedRun>,
     /// The SQL of the latest run.
     pub open_sql: Vec<sprag_core::sql::Statement>,
     pub committed_sql: Vec<String>,

@@ -23,10 +23,12 @@ mod queries;
 mod recurring;
 mod schedule;
 mod simulator;
+pub mod test_host;
 
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -64,10 +66,10 @@ pub fn run(project: &dyn Project, file: &Path, with_faults: bool) -> Report {
     let started = sprag_clock::real::instant();
     let (mut schedules, mut warnings) = (0, Warnings::new());
     let result = Scenario::load(file).and_then(|scenario| {
-        let registry = handlers::configure(project.registry(), &scenario)?;
+        let components = Arc::new(handlers::configure(project.registry(), &scenario)?);
         let mut execute = |schedule| {
             schedules += 1;
-            execution::execute(project, &registry, &scenario, schedule, &mut warnings)
+            execution::execute(project, Arc::clone(&components) as _, &scenario, schedule, &mut warnings)
         };
         let (expected, baseline) = execute(Schedule::Baseline)?;
         for (schedule, description) in baseline.schedules(if with_faults { &scenario.faults } else { &[] }) {

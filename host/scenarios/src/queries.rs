@@ -37,7 +37,7 @@ pub(crate) async fn run(
         trace: None,
         environment: Some(query_environment(&simulator.probe, number)),
     };
-    let handlers = ProbedHandlers::new(simulator.registry, Arc::clone(&simulator.probe));
+    let handlers = ProbedHandlers::new(simulator.source.handlers(), Arc::clone(&simulator.probe));
     let actual = match query::run(&endpoint.config, &handlers, query).await {
         Ok(answer) => effects::call_state(CallState::Answered(answer)),
         Err(QueryError::Unavailable(text)) => json!({ "status": "failed", "error": "transient", "text": text }),

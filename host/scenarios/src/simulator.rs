@@ -9,7 +9,6 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_engine::{Claim, Engine};
-use sprag_runtime::Registry;
 use sprag_store::prelude::*;
 use sprag_worker::{Keep, Left, Stop, Worker, WorkerConfig, limits::Limiter, signal::Signals};
 use tokio::{
@@ -21,8 +20,8 @@ use crate::{
     Problem, Project,
     claims::{GatedEngine, MAX_MESSAGES, ProbedClaim, Release},
     effects,
-    handlers::ProbedHandlers,
-    journal::Probe,
+    handlers::{HandlerSource, ProbedHandlers},
+    journal::{Journal, Probe},
     recurring::Recurring,
     schedule::Schedule,
 };
@@ -32,6 +31,11 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The order in which claims are served: endpoint, session, arrival.
 type Position = (usize, Option<SessionId>, usize);
+
+/// Signs the worker's control messages.
+pub(crate) fn seal() -> Seal {
+    Seal::new(b"scenario")
+}
 
 pub(crate) struct Endpoint {
     pub name: EndpointName,
@@ -43,7 +47,7 @@ pub(crate) struct Endpoint {
 
 pub(crate) struct Simulator<'a> {
     project: &'a dyn Project,
-    pub registry: &'a Arc<Registry>,
+    pub source: Arc<dyn HandlerSource>,
     pub broker: sprag_embedded::Engine,
     pub probe: Arc<Probe>,
     pub endpoints: Vec<Endpoint>,
@@ -60,7 +64,7 @@ pub(crate) struct Simulator<'a> {
 impl<'a> Simulator<'a> {
     pub(crate) async fn start(
         project: &'a dyn Project,
-        registry: &'a Arc<Registry>,
+        source: Arc<dyn HandlerSource>,
         broker: sprag_embedded::Engine,
         probe: Arc<Probe>,
         clock: VirtualClock,
@@ -68,7 +72,7 @@ impl<'a> Simulator<'a> {
         let (endpoints, recurring, worker, ready, held) = Default::default();
         let mut simulator = Self {
             project,
-            registry,
+            source,
             broker,
             probe,
             endpoints,
@@ -107,12 +111,13 @@ impl<'a> Simulator<'a> {
                 offers,
             });
         }
+        self.source.restart(&self.broker)?;
         let config = WorkerConfig {
             membership: sprag_store::membership::Membership::generate(),
             endpoints,
-            handlers: Arc::new(ProbedHandlers::start(self.registry, Arc::clone(&self.probe))?),
+            handlers: Arc::new(ProbedHandlers::new(self.source.handlers(), Arc::clone(&self.probe))),
             flight: self.broker.directory().join("flight"),
-            seal: Seal::new(b"scenario"),
+            seal: seal(),
             keep: Keep::default(),
             purges: false,
             signals: Signals::default(),
@@ -128,13 +133,31 @@ impl<'a> Simulator<'a> {
         let end = sprag_clock::now().after(duration);
         loop {
             self.recurring.fire(&self.broker, &self.probe).await?;
-            let due = self.drain().await?.into_iter().chain(self.recurring.next());
+            let due = self.settle().await?.into_iter().chain(self.recurring.next());
             if sprag_clock::now() == end {
                 return Ok(());
             }
-            let next = self.held.iter().map(|(until, ..)| *until).chain(due).fold(end, Timestamp::min);
+            let next = due.fold(end, Timestamp::min);
             self.clock.set(next.max(sprag_clock::now().after(Duration::from_millis(1))));
         }
+    }
+
+    /// Processes everything that is due now, and returns when there is more to do.
+    pub(crate) async fn settle(&mut self) -> Result<Option<Timestamp>, Problem> {
+        let due = self.drain().await?;
+        Ok(self.held.iter().map(|(until, ..)| *until).chain(due).min())
+    }
+
+    /// Empties the journal, and restarts the count that detects endless loops.
+    pub(crate) fn forget_history(&mut self) {
+        *self.probe.journal.lock() = Journal { start: sprag_clock::now(), ..Journal::default() };
+        self.claimed = self.ready.keys().map(|position| position.2).max().unwrap_or(0);
+    }
+
+    /// Frees the engine's directory.
+    pub(crate) async fn stop(mut self) {
+        self.worker.shutdown().await;
+        self.broker.close().await;
     }
 
     /// Serves claims until there is none, and returns when the engine next has something due.

@@ -15,7 +15,7 @@ use sprag_assembly::{
     terminal::{self, BAD, FAINT, GOOD},
 };
 use sprag_config::{self as config, Config};
-use sprag_scenarios::{Project, Report, junit};
+use sprag_scenarios::{Project, ProjectError, Report, junit, test_host};
 
 use self::{database::DatabaseServer, sandbox::Sandbox};
 use crate::{args::LogFormat, output};
@@ -60,10 +60,26 @@ pub(crate) struct TestArgs {
     /// Use a temporary database instead of a schema, for SQL that names a schema
     #[arg(long, requires = "database")]
     temporary_database: bool,
+    /// Serve the SDKs' TestHost on standard input and output
+    #[arg(long, hide = true)]
+    pipe: bool,
+}
+
+fn serve_test_hosts() -> Outcome {
+    let project = Sandbox::without_handlers(Config::parse(test_host::CONFIG, Path::new("."))?);
+    let load = |file: &Path| -> Result<Box<dyn Project>, ProjectError> {
+        Ok(Box::new(Sandbox::without_handlers(Config::load_offline(file)?)))
+    };
+    let served = test_host::serve(&project, &load);
+    served.map_err(|error| Failure::failed(format!("the pipe to the test's process has failed: {error}")))?;
+    Ok(Exit::Done)
 }
 
 pub(crate) fn test(args: &TestArgs) -> Outcome {
     super::serve::start_log(LogFormat::Human, "off")?;
+    if args.pipe {
+        return serve_test_hosts();
+    }
     let mut files = Vec::new();
     for path in &args.paths {
         files.extend(discover(path)?);

@@ -56,6 +56,12 @@ impl Sandbox {
         localize_schedules(&mut config);
         Ok(Self { migrations: migrations::targets(&config)?, config, is_remote, registry })
     }
+
+    /// For a handler that runs in a unit test's process.
+    pub(super) fn without_handlers(config: Config) -> Self {
+        let is_remote = vec![false; config.endpoints.len()];
+        Self { config: localize(config), is_remote, migrations: Vec::new(), registry: Registry::new(Vec::new()) }
+    }
 }
 
 /// Builds the projects that `dev` would, and warns about every other component that may be stale.

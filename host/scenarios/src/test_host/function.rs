@@ -1,0 +1,177 @@
+//! An instance of a workflow's function that runs in the test's process.
+//!
+//! That process cannot undo a step's changes to memory, so an instance ends with its try, and the worker replays. The
+//! process also has only one instance at a time. Before another one continues, it gets its earlier tasks again.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use sprag_core::{
+    ids::Digest,
+    outcome::Failure,
+    run::{End, UnitOfWork},
+    time::Timestamp,
+    workflow::{Command, Ending, ErrorDetails, FunctionError, Operation, OperationId, Problem, Resolution, kind},
+};
+use sprag_macros::async_trait;
+use sprag_runtime::{
+    RunInput,
+    workflow::{Moment, Response, Signal, StepResult, WorkflowFunction},
+};
+
+use super::{
+    client::Client,
+    effects, requests,
+    wire::{Message, Outcome, Reply, Run, Task},
+};
+
+/// The kind of a panic in Rust. The step is tried again, as after a component's trap.
+const TRAP: &str = "trap";
+
+pub(super) struct RelayedFunction {
+    client: Arc<Client>,
+    id: u64,
+    /// The tasks that the function has got.
+    history: Vec<Run>,
+    can_continue: bool,
+}
+
+impl RelayedFunction {
+    pub(super) fn new(client: Arc<Client>) -> Self {
+        static CREATED: AtomicU64 = AtomicU64::new(0);
+        Self { client, id: CREATED.fetch_add(1, Ordering::Relaxed), history: Vec::new(), can_continue: true }
+    }
+
+    /// Makes this the client's instance. The worker's own replays detect a function that responds differently.
+    fn restore(&self) -> Result<(), End> {
+        if self.client.pipe.live_instance() == Some(self.id) {
+            return Ok(());
+        }
+        self.client.pipe.set_live_instance(None);
+        for run in &self.history {
+            if End::from(self.client.run(run).result) != End::Done {
+                return Err(End::failed(kind::NONDETERMINISTIC, "the function has failed when it was replayed"));
+            }
+        }
+        self.client.pipe.set_live_instance(Some(self.id));
+        Ok(())
+    }
+
+    async fn run_function(&mut self, task: Task, moment: &Moment) -> Response {
+        self.can_continue = false;
+        self.restore().map_err(|end| FunctionError { end, log_tail: None, raised: None })?;
+        let run = Run { task, at: moment.at.0, is_replay: moment.is_replay, workflows: Vec::new() };
+        let commands = to_response(self.client.run(&run))?;
+        self.history.push(Run { is_replay: true, ..run });
+        for command in &commands {
+            if let Command::Open(_, Operation::Call(call)) = command {
+                let created = self.client.create_destination(&call.entity).await;
+                created.map_err(|problem| Failure::new(kind::UNAVAILABLE, problem.text))?;
+            }
+        }
+        self.can_continue = true;
+        Ok(commands)
+    }
+
+    async fn try_step(&self, task: Task, input: &RunInput, now: Timestamp) -> Result<Reply, End> {
+        self.restore()?;
+        Ok(self.client.run_with_progress(task, now, &input.endpoint).await)
+    }
+
+    async fn finish_step(&self, reply: Reply, input: &RunInput) -> StepResult {
+        let repeated = if self.client.is_scenario {
+            effects::repeat(reply.effects, input).await
+        } else {
+            Ok(UnitOfWork::default())
+        };
+        match (repeated, End::from(reply.result)) {
+            (Ok(unit), End::Done) => StepResult::Returned { value: reply.value.map(Into::into), unit },
+            (Ok(_), End::Failed { failure, retry_after }) if failure.kind == TRAP && !reply.is_raised => {
+                StepResult::Error { text: format!("{TRAP}: {}", failure.text), retry_after }
+            }
+            (Err(end), _) | (Ok(_), end) => to_step_failure(end, reply.error.and_then(|error| error.data)),
+        }
+    }
+}
+
+fn to_response(reply: Reply) -> Response {
+    match (End::from(reply.result), reply.requests) {
+        (End::Done, Some(requests)) => Ok(requests::to_commands(requests)?),
+        (End::Done | End::Discard { .. } | End::Handoff { .. }, _) => {
+            Err(Failure::new(kind::INVALID, "`handle` returned without calling `submit`").into())
+        }
+        (end, _) => {
+            let details = reply.error.unwrap_or_default();
+            let raised = reply.is_raised.then_some(ErrorDetails { data: details.data, signal: details.signal });
+            Err(FunctionError { end, log_tail: None, raised })
+        }
+    }
+}
+
+fn to_step_failure(end: End, data: Option<String>) -> StepResult {
+    match end {
+        End::Transient { text, retry_after } => StepResult::Error { text, retry_after },
+        End::Failed { failure, .. } => StepResult::Failed(Problem { data, ..failure.into() }),
+        End::DeadLetter { reason, text } => StepResult::Failed(Problem { kind: reason, text, data }),
+        End::Done | End::Discard { .. } | End::Handoff { .. } => {
+            StepResult::Failed(Failure::new(kind::INVALID, "a step must return a value or fail").into())
+        }
+    }
+}
+
+#[async_trait]
+impl WorkflowFunction for RelayedFunction {
+    async fn start(&mut self, moment: Moment, seed: [u8; 32]) -> Response {
+        let message = Message::new(&moment.input.message, moment.input.event_type.clone());
+        let commands = self.run_function(Task::Start { message, seed: Digest(seed).to_string() }, &moment).await?;
+        // A start message that is discarded at once leaves the previous workflow in place.
+        if !matches!(commands.last(), Some(Command::End(Ending::Discarded(_)))) {
+            self.client.note_start(&moment.input);
+        }
+        Ok(commands)
+    }
+
+    async fn resume(&mut self, moment: Moment, id: OperationId, resolution: Resolution<Signal>) -> Response {
+        let error_data = if let Resolution::Failed(problem) = &resolution { problem.data.clone() } else { None };
+        let outcome = match resolution {
+            Resolution::Returned(value) => Outcome::Returned(value.map(Into::into)),
+            Resolution::Received(signal) => Outcome::Received(Message::new(&signal.message, signal.event_type)),
+            Resolution::Elapsed => Outcome::Elapsed,
+            Resolution::Failed(problem) => Outcome::Failed(problem.into()),
+            Resolution::Cancelled(reason) => Outcome::Cancelled(reason),
+        };
+        self.run_function(Task::Resume { id, outcome, error_data }, &moment).await
+    }
+
+    async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult {
+        self.can_continue = false;
+        let name = input.step.as_ref().map(|step| step.name.clone()).unwrap_or_default();
+        let workflow = input.session.as_ref().and_then(|it| self.client.find_workflow(it, &input.event_type));
+        let attempt = input.attempt;
+        let task = |crashes| Task::RunStep { id, key: key.clone(), name: name.clone(), attempt, workflow, crashes };
+        let crashes = attempt == 1 && self.client.options.lock().crash_steps;
+        if crashes && let Err(end) = self.try_step(task(true), &input, now).await {
+            return to_step_failure(end, None);
+        }
+        match self.try_step(task(false), &input, now).await {
+            Ok(reply) => self.finish_step(reply, &input).await,
+            Err(end) => to_step_failure(end, None),
+        }
+    }
+
+    fn reports_attention(&self) -> bool {
+        true
+    }
+
+    fn can_continue(&self) -> bool {
+        self.can_continue
+    }
+
+    fn park(&mut self) -> bool {
+        true
+    }
+
+    async fn close(self: Box<Self>) {}
+}
