@@ -207,7 +207,7 @@ pub struct FailedEvent {
 impl FailedEvent {
     /// The signed message that skips this event. `mark` is [`Control::Dismiss`] or [`Control::Interrupt`], and `source`
     /// is the id of the call or the wake.
-    pub(crate) fn skip(
+    pub fn skip(
         &self,
         mark: &Control,
         id: MessageId,
@@ -222,7 +222,7 @@ impl FailedEvent {
         message
     }
 
-    pub(super) fn sign(&self, message: &mut Message, kind: MessageType, source: &str, attempt: u32, seal: &Seal) {
+    pub fn sign(&self, message: &mut Message, kind: MessageType, source: &str, attempt: u32, seal: &Seal) {
         message.set_property(property::MESSAGE_TYPE, Value::string(kind.name()));
         message.set_property(property::EVENT_ID, Value::string(self.event_id.as_str()));
         message.set_property(property::INBOX_MESSAGE_ID, Value::string(source));
