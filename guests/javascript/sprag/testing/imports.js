@@ -1,7 +1,6 @@
 // The host's interfaces, by the names under which the SDK imports them.
 
 import { toJson } from "../arguments.js";
-import { edition2026 } from "./edition2026.js";
 import { classify } from "./error-classes.js";
 import * as http from "./http.js";
 import * as marks from "./marks.js";
@@ -11,6 +10,7 @@ import * as sql from "./sql.js";
 import * as state from "./state.js";
 import { byKeyBytes, toProperties } from "./values.js";
 import * as wasiHttp from "./wasi-http.js";
+import { workflowImport } from "./workflow-instance.js";
 
 /** @type {() => [string, string][]} */
 function allConfig() {
@@ -77,7 +77,7 @@ export const imports = {
   "sprag:handler/outgoing": { ...onlyInSteps("publish a message or change a timer", outgoing), ...marks },
   "sprag:handler/sql": onlyInSteps("execute SQL", sql),
   "sprag:handler/state": onlyInSteps("use state", state),
-  "sprag:handler/workflow": { ...edition2026?.workflowImport },
+  "sprag:handler/workflow": workflowImport,
   "wasi:http/outgoing-handler": onlyInSteps("send an HTTP request", { handle: wasiHttp.handle }),
   "wasi:http/types": wasiHttp.types,
 };

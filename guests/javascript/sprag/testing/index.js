@@ -3,9 +3,11 @@
 import { toBody, toDuration, toOptions } from "../arguments.js";
 import { toInputJson } from "../json.js";
 import { closeTransaction, commitTransaction } from "./database.js";
+import { findEdition } from "./edition.js";
 import { edition2026 } from "./edition2026.js";
 import { DEFAULT_LIMITS, Run } from "./run.js";
 import { State, toProperties } from "./values.js";
+import { WorkflowRelay } from "./workflow-relay.js";
 
 /** @import { Delivery, Handler, HostOptions, RunResult, TestWorkflow, Timer } from "./index.js" */
 
@@ -41,7 +43,8 @@ export class TestHost {
   /** @type {Map<string, number>} */
   #expiries = new Map();
   #handler;
-  #workflows;
+  #relay;
+  #workflows2026;
   #deliveries = 0;
   /** @type {Promise<unknown>} */
   #previous = Promise.resolve();
@@ -53,13 +56,16 @@ export class TestHost {
   constructor(handler, options = {}) {
     if (!handler?.handle) throw new TypeError("pass the handler's module: import * as handler from './handler.js'");
     this.#handler = handler;
-    this.#workflows = new edition2026.Workflows({
+    /** @type {import("./workflow-relay.js").Host} */
+    const parts = {
       options: /** @type {HostOptions} */ (this),
       handler,
       createRun: (message) => this.#createRun(message),
       commit: (run) => this.#commit(run),
       enqueue: (task) => this.#enqueue(task),
-    });
+    };
+    this.#relay = new WorkflowRelay(parts);
+    this.#workflows2026 = edition2026 && new edition2026.Workflows(parts);
     Object.assign(this, toOptions("options", options, HOST_OPTIONS));
     toOptions("limits", options.limits ?? {}, Object.keys(DEFAULT_LIMITS));
   }
@@ -82,7 +88,8 @@ export class TestHost {
       if (at > end) break;
       if (runs.length === 10_000) throw new Error("10000 timers fired in one call; does one recur without a delay?");
       this.now = new Date(Math.max(Number(this.now), at));
-      runs.push(await (timerAt <= wakeAt ? this.#fireTimer() : this.#enqueue(() => this.#workflows.wakeNext())));
+      const run = await (timerAt <= wakeAt ? this.#fireTimer() : this.#enqueue(() => this.#workflows.wakeNext()));
+      if (run) runs.push(run);
     }
     this.now = new Date(end);
     this.#expireKeys();
@@ -95,8 +102,26 @@ export class TestHost {
   }
 
   /**
+   * For the SDK's own tests.
+   * @type {(file: string, config: string) => Promise<void>}
+   */
+  [Symbol.for("sprag.runScenario")](file, config) {
+    return this.#relay.runScenario(file, config);
+  }
+
+  get #isEdition2026() {
+    const { edition = findEdition() } = /** @type {HostOptions} */ (this);
+    return edition < 2027;
+  }
+
+  /** Without the code of 2026, the relay still describes the handler. */
+  get #workflows() {
+    return (this.#isEdition2026 && this.#workflows2026) || this.#relay;
+  }
+
+  /**
    * Overlapping runs would lose state updates, which the real host prevents.
-   * @type {(task: () => Promise<RunResult>) => Promise<RunResult>}
+   * @type {<T>(task: () => Promise<T>) => Promise<T>}
    */
   #enqueue(task) {
     const { database } = /** @type {HostOptions} */ (this);
@@ -129,6 +154,9 @@ export class TestHost {
     if (options.now !== undefined && !(options.now instanceof Date)) throw new TypeError("now must be a Date");
     const eventTypes = this.#workflows.describeHandler();
     const isForWorkflow = this.#workflows.claims(eventType);
+    if (isForWorkflow && this.#isEdition2026 && !edition2026) {
+      throw new Error("a workflow of edition 2026 needs that edition in package.json, and sprag build --update-sdk");
+    }
     if (isForWorkflow) this.now ??= new Date();
     if (!isForWorkflow && !eventTypes.includes(eventType) && !eventTypes.includes("*")) {
       throw new Error(`the handler does not claim ${eventType}; it claims ${eventTypes.join(", ")}`);

@@ -73,6 +73,7 @@ for (const method of /** @type {const} */ (["debug", "log", "info", "warn", "err
   // The host logs standard output as info and standard error as warn.
   const level = method === "warn" || method === "error" ? "warn" : "info";
   console[method] = (...values) => {
+    if (Run.isolated()?.turn?.isReplay) return;
     Run.active()?.logs.push({ level, text: format(...values) });
     print(...values);
   };

@@ -5,7 +5,6 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { findEdition } from "./edition.js";
 
 /** @import { Delivery, HostOptions, RunResult, Timer } from "./index.js" */
-/** @import { Turn } from "../edition2026/testing/workflow-turn.js" */
 /** @typedef {Pick<Run, "published" | "timers" | "writes" | "expiries" | "outputBytes">} Effects */
 
 export const DEFAULT_LIMITS = {
@@ -51,7 +50,7 @@ export class Run {
   refusal;
   /** @type {Map<number, Effects>} The effects at the start of each open transaction or savepoint. */
   marks = new Map();
-  /** @type {Turn | undefined} Set if this is the run of a workflow's function or of one of its steps. */
+  /** @type {any} In a workflow's function or step: its `Instance`, or in edition 2026 its `Turn`. */
   turn;
   /** @type {(eventType: string) => object | undefined} Looks up a workflow in the run's session. */
   getProgress = () => undefined;

@@ -8,6 +8,8 @@ Workflows run on virtual time, as far as they can after each message, answer or 
     host.advance(timedelta(hours=1))
     assert host.workflow("PlaceOrder", "o-1").output == "refunded"
 
+In edition 2027, they need the program `sprag`, on the PATH or in the variable SPRAG.
+
 The function is replayed after every step, and fails as `nondeterministic` if it does not repeat its operations. Outside
 a step, the clocks, `os.urandom` and the functions of `random` repeat their values; a `random.Random()` of your own does
 not. Unlike the host, the test host must unwind a suspended function, so its `finally` blocks run without any effect on
@@ -19,6 +21,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import cached_property
 from types import ModuleType
 from typing import Any
 
@@ -29,7 +32,7 @@ from .._arguments import since_epoch, to_body, to_bytes, to_millis
 from .._logging import _HostHandler
 from ..workflow import CANCEL_WORKFLOW
 from . import _isolation
-from ._run import Run
+from ._run import Run, find_edition
 from ._values import (
     NO_ANSWER,
     Call,
@@ -48,6 +51,7 @@ from ._values import (
     Timer,
     WorkflowState,
 )
+from ._workflow_relay import WorkflowRelay
 
 __all__ = [
     "NO_ANSWER",
@@ -119,9 +123,6 @@ class TestHost:
     """The signals that workflows have refused or not received. One that precedes its workflow is kept for 7 days."""
     _expiries: dict[str, int] = field(default_factory=dict, init=False)
     _deliveries: int = field(default=0, init=False)
-
-    def __post_init__(self) -> None:
-        self._workflows = _editions.load_2026("testing.workflows").Workflows(self)
 
     def deliver(
         self,
@@ -202,11 +203,12 @@ class TestHost:
             if due == timer:
                 fields = vars(self.timers.pop(0).message)
                 runs.append(self.deliver(**{name: fields[name] for name in fields.keys() - {"entity", "at"}}))
-            else:
-                runs.append(self._workflows.run_due())
+            elif run := self._workflows.run_due():
+                runs.append(run)
         self.now = end
         self._expire_keys()
-        self._workflows.expire_signals()
+        if self._edition < 2027:
+            self._workflows.expire_signals()
         return runs
 
     def workflow(self, event_type: str, session_id: str | None = None) -> WorkflowState | None:
@@ -232,6 +234,16 @@ class TestHost:
     def resubmit(self, event_type: str, session_id: str | None = None) -> RunResult:
         """Continues a workflow whose function has failed. A step or call whose failure it did not catch runs again."""
         return self._workflows.resubmit(event_type, session_id)
+
+    @property
+    def _edition(self) -> int:
+        return self.edition or find_edition(getattr(self.handler, "__file__", None) or "handler.py")
+
+    @cached_property
+    def _workflows(self) -> Any:
+        if self._edition >= 2027:
+            return WorkflowRelay(self)
+        return _editions.load_2026("testing.workflows").Workflows(self)
 
     def _world(self) -> Any:
         # The constructor would replace the logging and asyncio setup of the whole test process.

@@ -112,7 +112,7 @@ class Run:
 
     @property
     def edition(self) -> int:
-        return self.host.edition or find_edition(getattr(self.host.handler, "__file__", None) or "handler.py")
+        return self.host._edition
 
     def refuse(self, kind: str, name: str, text: str) -> None:
         for pattern in self.host.ignore_refusals:

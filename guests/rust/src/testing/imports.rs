@@ -94,7 +94,7 @@ pub(crate) mod log {
     use crate::testing::LogLine;
 
     pub fn write(level: Level, text: &str) {
-        if Run::try_with(|run| run.replay.as_ref().is_some_and(|replay| !replay.is_live())) == Some(true) {
+        if Run::try_with(|run| run.is_muted()) == Some(true) {
             return;
         }
         // The test harness shows this output when a test fails.

@@ -49,17 +49,19 @@
 //! assert_eq!(host.workflow("ShipLater").output.json::<String>().unwrap(), "parcel-1");
 //! ```
 //!
-//! The function is replayed for every outcome, and fails as `nondeterministic` if it does not repeat its journal. This
-//! differs from the real host in these ways:
+//! In edition 2027, the real worker runs the workflow, so the test needs `sprag` on the `PATH` or in the variable
+//! `SPRAG`. The function is replayed after every step, and fails as `nondeterministic` if it does not repeat its journal.
+//! This differs from production in these ways:
 //!
 //! - Only [`context::now`](crate::context::now) follows the workflow's clock. `SystemTime::now`, `Instant` and random
 //!   generators are the machine's, so use them only in steps. A `HashMap` and `select!` have another order in each
 //!   replay.
-//! - The function's destructors run after each replay. Their state, SQL, HTTP and publishing calls are refused.
 //! - Tries take no time, so concurrent steps end in order, and a step's `timeout` never expires.
-//! - A failed wake is not retried automatically, and neither an ended workflow nor a kept signal expires.
-//! - A callee is a stub, so its failure is final: it is neither repaired nor cancelled.
+//! - A failed wake is not retried automatically.
+//! - A stubbed callee's failure is final. In edition 2027, a call to the host's own `endpoint` runs the handler.
 //! - A signal with the default event id gets a numbered one, such as `test-1`.
+//! - In edition 2026, the function's destructors run after each replay, with their effects refused. Neither an ended
+//!   workflow nor a kept signal expires.
 
 #[cfg(edition2026)]
 #[path = "../edition2026/testing/mod.rs"]
@@ -68,6 +70,8 @@ mod edition2026;
 pub(crate) mod http;
 pub(crate) mod imports;
 pub(crate) mod outgoing;
+mod pipe;
+mod relay;
 mod run;
 #[cfg(feature = "state")]
 mod session_state;
@@ -75,6 +79,7 @@ mod session_state;
 pub(crate) mod sql;
 #[cfg(feature = "state")]
 pub(crate) mod state;
+mod wire;
 pub(crate) mod workflow;
 mod workflow_host;
 mod workflow_types;
@@ -146,10 +151,14 @@ pub struct TestHost {
     expiries: BTreeMap<String, SystemTime>,
     event_types: Vec<String>,
     workflows: &'static [Workflow],
+    relay: relay::Relay,
+    #[cfg(edition2026)]
     records: Vec<edition2026::record::Record>,
     /// Counts the starts and restarts of workflows.
+    #[cfg(edition2026)]
     generation: u32,
     /// Counts signals, answers and cancellations.
+    #[cfg(edition2026)]
     arrivals: u64,
     calls: Vec<Call>,
     call: Option<workflow_types::Stub>,
@@ -190,8 +199,12 @@ impl TestHost {
             expiries: BTreeMap::new(),
             event_types: crate::__describe::<H>().event_types,
             workflows: H::WORKFLOWS,
+            relay: relay::Relay::default(),
+            #[cfg(edition2026)]
             records: Vec::new(),
+            #[cfg(edition2026)]
             generation: 0,
+            #[cfg(edition2026)]
             arrivals: 0,
             calls: Vec::new(),
             call: None,
@@ -221,9 +234,9 @@ impl TestHost {
         }
         self.expire_keys();
         if is_for_workflows {
-            return self.deliver_to_workflows(message);
+            return self.deliver_workflow_message(message);
         }
-        let Run { host, mut output, .. } = Run::execute(self.clone(), message, None);
+        let Run { host, mut output, .. } = Run::new(self.clone(), message).execute();
         if matches!(output.result, Ok(Success::Done | Success::Handoff(_))) {
             (self.state, self.timers, self.expiries) = (host.state, host.timers, host.expiries);
         } else {
@@ -243,10 +256,10 @@ impl TestHost {
         let mut fired = 0;
         loop {
             let timer_at = self.timers.first().and_then(|timer| timer.message.at).filter(|at| *at <= end);
-            if let Some(wake) = self.next_wake().filter(|at| *at <= timer_at.unwrap_or(end)) {
+            if let Some(wake) = self.next_workflow_wake().filter(|at| *at <= timer_at.unwrap_or(end)) {
                 self.now = self.now.max(Some(wake));
                 self.expire_keys();
-                runs.push(self.continue_workflows(RunResult::new()));
+                runs.extend(self.wake_workflows());
                 continue;
             }
             if timer_at.is_none() {

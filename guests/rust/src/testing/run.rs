@@ -3,9 +3,11 @@
 use std::cell::RefCell;
 use std::panic::{catch_unwind, resume_unwind};
 
+#[cfg(edition2026)]
 use super::edition2026::replay::Replay;
 use super::{RunResult, TestHost};
-use crate::{Failed, Failure, Message, Success};
+use crate::bindings::sprag::handler::workflow::{Document, ErrorDetails, Request, Task};
+use crate::{Failed, Failure, Message};
 
 thread_local! {
     static ACTIVE: RefCell<Option<Run>> = const { RefCell::new(None) };
@@ -31,17 +33,53 @@ pub(super) struct Run {
     pub refusal: Option<crate::http::HttpError>,
     /// A limit or a refusal has replaced the handler's result.
     pub is_refused: bool,
-    /// Set if a workflow's function runs.
+    /// The result is a failure that the handler has returned.
+    pub is_raised: bool,
+    /// Set if a workflow's function or step runs.
+    pub task: Option<TaskCall>,
+    #[cfg(edition2026)]
     pub replay: Option<Replay>,
-    in_stub: bool,
+    pub in_stub: bool,
+}
+
+/// A workflow's task, and what the SDK passes to the host during it.
+pub(super) struct TaskCall {
+    pub task: Task,
+    is_replay: bool,
+    /// Of the task's outcome.
+    pub error_data: Option<String>,
+    pub requests: Option<Vec<Request>>,
+    pub step_result: Option<Document>,
+    pub error: Option<ErrorDetails>,
+    pub progress: Vec<Document>,
+    /// Fails the run, whatever the function returns.
+    violation: Option<Failure>,
+}
+
+impl TaskCall {
+    pub fn new(task: Task, is_replay: bool, error_data: Option<String>) -> Self {
+        Self {
+            task,
+            is_replay,
+            error_data,
+            requests: None,
+            step_result: None,
+            error: None,
+            progress: Vec::new(),
+            violation: None,
+        }
+    }
+
+    pub fn is_step(&self) -> bool {
+        matches!(self.task, Task::RunStep(_))
+    }
 }
 
 impl Run {
-    pub fn execute(host: TestHost, message: Message, replay: Option<Replay>) -> Self {
-        let handle = host.handle;
-        let outer = ACTIVE.replace(Some(Self {
+    pub fn new(host: TestHost, message: Message) -> Self {
+        Self {
             host,
-            message: message.clone(),
+            message,
             output: RunResult::new(),
             output_bytes: 0,
             messages: 0,
@@ -52,15 +90,25 @@ impl Run {
             #[cfg(feature = "http")]
             refusal: None,
             is_refused: false,
-            replay,
+            is_raised: false,
+            task: None,
+            #[cfg(edition2026)]
+            replay: None,
             in_stub: false,
-        }));
-        let mut returned = catch_unwind(|| handle(message));
-        let mut run = ACTIVE.replace(outer).expect("the run was set above");
-        if run.replay.as_ref().is_some_and(|replay| replay.is_stopped) {
-            // Only destructors have run since the stop. The real host skips them, so their panics do not count.
-            returned = Ok(Ok(Success::Done));
         }
+    }
+
+    pub fn execute(self) -> Self {
+        let handle = self.host.handle;
+        let message = self.message.clone();
+        let outer = ACTIVE.replace(Some(self));
+        let returned = catch_unwind(|| handle(message));
+        let mut run = ACTIVE.replace(outer).expect("the run was set above");
+        // Only destructors have run since the stop. The real host skips them, so their panics do not count.
+        #[cfg(edition2026)]
+        let returned =
+            if run.replay.as_ref().is_some_and(|it| it.is_stopped) { Ok(Ok(crate::Success::Done)) } else { returned };
+        let has_returned_failure = matches!(returned, Ok(Err(_)));
         run.output.result = match (returned, &run.exceeded_limit, &run.denied_destination) {
             (Err(panic), ..) if run.in_stub => resume_unwind(panic),
             (_, Some(text), _) => Err(Failure::failed("output-limit", text)),
@@ -84,6 +132,12 @@ impl Run {
                 run.is_refused = true;
             }
         }
+        if let Some(violation) = run.task.as_mut().and_then(|call| call.violation.take()) {
+            run.output.result = Err(violation);
+            run.is_refused = true;
+        }
+        run.is_raised = has_returned_failure && !run.is_refused;
+        #[cfg(edition2026)]
         if let Some(replay) = &run.replay {
             run.output.result = replay.conclude(run.output.result.clone());
         }
@@ -92,16 +146,27 @@ impl Run {
 
     /// Refuses an effect of a workflow's function outside a step, and fails its run.
     pub fn require_step(&mut self, effect: &str) -> Result<(), String> {
-        let Some(replay) = &mut self.replay else { return Ok(()) };
-        if replay.is_stopped {
-            return Err("the workflow has been suspended".to_owned());
+        let mut violation = self.task.as_mut().filter(|call| !call.is_step()).map(|call| &mut call.violation);
+        #[cfg(edition2026)]
+        if let Some(replay) = &mut self.replay {
+            if replay.is_stopped {
+                return Err("the workflow has been suspended".to_owned());
+            }
+            violation = (!replay.is_in_step).then_some(&mut replay.violation);
         }
-        if replay.is_in_step {
-            return Ok(());
-        }
+        let Some(violation) = violation.take() else { return Ok(()) };
         let text = format!("{effect} is not allowed in a workflow's function; move it into a step");
-        replay.violation.get_or_insert(Failure::failed("needs-step", &text));
+        violation.get_or_insert(Failure::failed("needs-step", &text));
         Err(text)
+    }
+
+    /// Whether the function is repeating itself, so that its log lines are dropped.
+    pub fn is_muted(&self) -> bool {
+        #[cfg(edition2026)]
+        if let Some(replay) = &self.replay {
+            return !replay.is_live();
+        }
+        self.task.as_ref().is_some_and(|call| call.is_replay)
     }
 
     pub fn try_with<T>(action: impl FnOnce(&mut Self) -> T) -> Option<T> {

@@ -1,8 +1,11 @@
 //! The fake of the `workflow` interface.
 
 #[cfg(edition2026)]
-pub use super::edition2026::replay::{describe_error, end_step, error_data, get_progress, report, report_progress};
-use crate::bindings::sprag::handler::workflow::{Document, Request, StepProgress, Task};
+use super::edition2026::replay as edition2026;
+#[cfg(edition2026)]
+pub use super::edition2026::replay::{end_step, report};
+use super::run::{Run, TaskCall};
+use crate::bindings::sprag::handler::workflow::{Document, ErrorDetails, Progress, Request, StepProgress, Task};
 
 /// Does nothing, because the test host reads `Handler::WORKFLOWS`.
 pub fn declare(_event_type: &str, _receives: &[String]) {}
@@ -13,13 +16,57 @@ pub fn get_step_progress(_event_type: &str) -> Vec<StepProgress> {
 }
 
 pub fn get_task() -> Task {
-    todo!("test-host")
+    with_call(|call| call.task.clone())
 }
 
-pub fn submit(_requests: &[Request]) {
-    todo!("test-host")
+pub fn submit(requests: &[Request]) {
+    with_call(|call| call.requests = Some(requests.to_vec()));
 }
 
-pub fn set_step_result(_value: Option<&Document>) {
-    todo!("test-host")
+pub fn set_step_result(value: Option<&Document>) {
+    with_call(|call| call.step_result = value.cloned());
+}
+
+pub fn describe_error(details: &ErrorDetails) {
+    #[cfg(edition2026)]
+    if is_edition_2026() {
+        return edition2026::describe_error(details);
+    }
+    with_call(|call| call.error = Some(details.clone()));
+}
+
+pub fn error_data() -> Option<String> {
+    #[cfg(edition2026)]
+    if is_edition_2026() {
+        return edition2026::error_data();
+    }
+    with_call(|call| call.error_data.clone())
+}
+
+pub fn get_progress(event_type: &str) -> Option<Progress> {
+    #[cfg(edition2026)]
+    if is_edition_2026() {
+        return edition2026::get_progress(event_type);
+    }
+    Run::with(|run| {
+        run.require_step("reading a workflow's progress").ok()?;
+        run.host.relay.find(event_type, |session| session == run.message.session_id.as_deref())
+    })
+}
+
+pub fn report_progress(value: &Document) {
+    #[cfg(edition2026)]
+    if is_edition_2026() {
+        return edition2026::report_progress(value);
+    }
+    with_call(|call| call.progress.push(value.clone()));
+}
+
+fn with_call<T>(action: impl FnOnce(&mut TaskCall) -> T) -> T {
+    Run::with(|run| action(run.task.as_mut().expect("this run is not a workflow's")))
+}
+
+#[cfg(edition2026)]
+fn is_edition_2026() -> bool {
+    Run::with(|run| run.host.is_edition_2026())
 }

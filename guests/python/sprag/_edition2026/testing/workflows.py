@@ -4,16 +4,11 @@ A turn replays the journal, takes due operations from the agenda, and stops afte
 `report` and `end_step` resume the generator `Turn._instruct`.
 """
 
-import os
-import random
-import time
-from collections.abc import Generator, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Generator
 from contextvars import ContextVar
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
-from unittest.mock import patch
 
 from wit_world.imports import types
 from wit_world.imports import workflow as wit
@@ -22,8 +17,9 @@ from ... import Failure, Message, _time, failed
 from ..._net import traffic
 from ..._workflow_errors import to_data
 from ..._workflow_loop import WorkflowLoop, executions, from_document, to_document
-from ...testing._run import Run, current, current_for
+from ...testing._run import current, current_for
 from ...testing._values import NO_ANSWER, Call, DeadLetter, RunResult, StepTry, WorkflowState
+from ...testing._workflow_sources import repeatable_sources
 from ...workflow import CANCEL_WORKFLOW, StepProgress, _to_progress
 from .host import Due, OpenOperation, Record, Report, derive
 from .mailbox import Arrival, FailedOutcome, SignalOutcome, has_room
@@ -349,7 +345,7 @@ class Turn:
             run.is_outside_step = True
             self._instructions = self._instruct()
             self._instructions.send(None)
-            with _repeatable_sources(run, self._record.seed):
+            with repeatable_sources(run, self._record.seed):
                 result = run.execute(self._handle)
         self._effects.requests += run.requests
         self._effects.logs += run.logs[: self._lines_before_offer]
@@ -531,35 +527,6 @@ class Turn:
             text = f"step {name}: gave up at try {number}: {result.text}"
             outcome = FailedOutcome(wit.Problem("gave-up", text))
         step.kept = Arrival(self._now, outcome=outcome)
-
-
-@contextmanager
-def _repeatable_sources(run: Run, seed: str) -> Iterator[None]:
-    """Outside a step, replaces the sources of random bytes and monotonic time. `time-machine` does the wall clock."""
-    stream = random.Random(f"bytes {seed}")
-
-    def sleep(seconds: float) -> None:
-        if seconds > 0:
-            current_for("call time.sleep in place of w.sleep")
-
-    replacements: list[tuple[Any, str, Any]] = [
-        (os, "urandom", stream.randbytes),
-        (random, "_urandom", stream.randbytes),
-        (time, "sleep", sleep),
-        (time, "monotonic", lambda: time.time()),
-        (time, "perf_counter", lambda: time.time()),
-    ]
-    with ExitStack() as stack:
-        stack.callback(random.setstate, random.getstate())
-        random.seed(seed)
-        for module, name, replacement in replacements:
-            stack.enter_context(patch.object(module, name, _outside_step(run, replacement, getattr(module, name))))
-        yield
-
-
-def _outside_step(run: Run, replacement: Any, original: Any) -> Any:
-    # The test's other threads have no traffic, and keep the originals.
-    return lambda *arguments: (replacement if run.is_outside_step and traffic.current() else original)(*arguments)
 
 
 def _unwind(loop: WorkflowLoop) -> None:

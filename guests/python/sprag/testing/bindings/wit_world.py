@@ -19,7 +19,7 @@ imports = sys.modules["wit_world.imports"] = ModuleType("wit_world.imports")
 
 def _call(fake: str, function: str, *arguments: object) -> Any:
     # Imported late because the fakes import the SDK, which imports this module.
-    return getattr(import_module(fake if "." in fake else f"sprag.testing.{fake}"), function)(*arguments)
+    return getattr(import_module(f"sprag.testing.{fake}"), function)(*arguments)
 
 
 def _add_interface(name: str, fake: str = "", functions: str = "", **records: str) -> Any:
@@ -84,8 +84,9 @@ _add_variant(_outgoing, "PublishError", "NotAllowed Invalid TooMuch")
 
 _workflow = _add_interface(
     "workflow",
-    "sprag._edition2026.testing.workflows",
-    "declare report describe_error error_data end_step get_progress report_progress get_step_progress",
+    "_workflow_instance",
+    "declare report describe_error error_data end_step get_progress report_progress get_step_progress "
+    "get_task submit set_step_result",
     Document="content_type body",
     Step="name give_up_after cancellable",
     Receive="event_types timeout",

@@ -10,6 +10,7 @@ use super::replay::{Directive, Replay, parse_key, summarize};
 use crate::bindings::sprag::handler::workflow::{self as wit, Attention, Command, Ending, Note, Operation, Outcome};
 use crate::outcome::unix_millis;
 use crate::testing::run::Run;
+use crate::testing::wire::to_signal;
 use crate::testing::{RunResult, TestHost};
 use crate::workflow::{Document, Phase, Problem};
 use crate::{Failure, Message};
@@ -86,7 +87,8 @@ impl TestHost {
         let record = &self.records[index];
         let host =
             Self { now: Some(record.started_at), attempt: try_number, delivery_count: try_number, ..self.clone() };
-        let mut run = Run::execute(host, record.message.clone(), Some(Replay::new(&record.journal, directive)));
+        let replay = Some(Replay::new(&record.journal, directive));
+        let mut run = Run { replay, ..Run::new(host, record.message.clone()) }.execute();
         output.logs.append(&mut run.output.logs);
         #[cfg(feature = "http")]
         output.requests.append(&mut run.output.requests);
@@ -227,22 +229,4 @@ impl TestHost {
             ..Message::new(record.event_type, input.bytes())
         };
     }
-}
-
-fn to_signal(message: Message) -> wit::Signal {
-    let raw = crate::bindings::Message {
-        message_id: message.message_id,
-        event_id: message.event_id,
-        event_type: message.event_type,
-        session_id: message.session_id,
-        correlation_id: message.correlation_id,
-        content_type: message.content_type,
-        subject: message.subject,
-        reply_to: message.reply_to,
-        enqueued_at: message.enqueued_at,
-        properties: message.properties,
-        body: message.body,
-        body_kind: message.body_kind,
-    };
-    wit::Signal { message: raw, payload: message.unwrapped }
 }

@@ -1,0 +1,111 @@
+// An instance of a workflow's function in edition 2027, and the fake of sprag:handler/workflow.
+
+import { createHash } from "node:crypto";
+
+import { parse } from "../exact-json.js";
+import { edition2026 } from "./edition2026.js";
+import { Run } from "./run.js";
+
+/** @import { Variant } from "./values.js" */
+
+const MAX_PROGRESS = 64 << 10;
+
+/** @type {Map<string, string[]> | undefined} Set during `describe`. */
+let declarations;
+
+/** What the SDK passes to the host during one task. */
+export class Instance {
+  /** @type {Run | undefined} Set during a try. The step's code runs in the asynchronous context of `run`. */
+  stepRun;
+  /** @type {Variant | undefined} */
+  task;
+  isReplay = false;
+  /** @type {Variant[] | undefined} */
+  requests;
+  /** @type {{ body: Uint8Array } | undefined} */
+  stepResult;
+  /** @type {{ data?: string, signal?: number } | undefined} */
+  errorDetails;
+  /** @type {string | undefined} Of the outcome that the function has just got. */
+  errorData;
+  /** @type {{ kind: string, text: string } | undefined} Fails the function, even if it catches the error. */
+  problem;
+  /** @type {unknown[]} */
+  progress = [];
+  #seed;
+  #draws = 0;
+
+  /**
+   * @param {Run} run The run of all the function's tasks.
+   * @param {string} seed
+   */
+  constructor(run, seed) {
+    this.run = run;
+    this.#seed = seed;
+  }
+
+  /** @type {() => Buffer} The function's next 32 random bytes. */
+  draw() {
+    return createHash("sha256").update(`${this.#seed}/${this.#draws++}`).digest();
+  }
+}
+
+/**
+ * Calls `describe`. Returns the handler's event types, and each workflow's type with those of its signals.
+ * @type {(handler: import("./index.js").Handler) => { eventTypes: string[], workflows: [string, string[]][] }}
+ */
+export function describeHandler(handler) {
+  declarations = new Map();
+  try {
+    return { eventTypes: handler.describe().eventTypes, workflows: [...declarations] };
+  } finally {
+    declarations = undefined;
+  }
+}
+
+/** @type {() => Instance} */
+function currentInstance() {
+  const { turn } = Run.current();
+  if (!turn) throw new Error("this run is not a workflow's");
+  return turn;
+}
+
+export const workflowImport = {
+  ...edition2026?.workflowImport,
+  /** @type {(eventType: string, receives: string[]) => void} */
+  declare(eventType, receives) {
+    declarations?.set(eventType, receives);
+    edition2026?.workflowImport.declare(eventType, receives);
+  },
+  getTask: () => currentInstance().task,
+  /** @param {Variant[]} requests */
+  submit(requests) {
+    currentInstance().requests = requests;
+  },
+  /** @param {Instance["stepResult"]} value */
+  setStepResult(value) {
+    currentInstance().stepResult = value;
+  },
+  /** @param {Instance["errorDetails"]} details */
+  describeError(details) {
+    currentInstance().errorDetails = details;
+  },
+  errorData: () => currentInstance().errorData,
+  /** @param {string} eventType */
+  getProgress(eventType) {
+    const run = Run.current();
+    run.refuseOutsideStep("read a workflow's progress");
+    return run.getProgress(eventType);
+  },
+  /** @param {{ body: Uint8Array }} value */
+  reportProgress({ body }) {
+    if (body.length > MAX_PROGRESS) {
+      const text = `the step's progress has ${body.length} bytes; the limit is ${MAX_PROGRESS}`;
+      Run.current().exceededLimit ??= text;
+      throw new Error(text);
+    }
+    currentInstance().progress.push(parse(new TextDecoder().decode(body)));
+  },
+  // A try takes no time, so no query runs during one.
+  getStepProgress: () => [],
+};

@@ -1,0 +1,143 @@
+"""An instance of a workflow's function in edition 2027, and the fake of the `workflow` interface."""
+
+from contextlib import ExitStack
+from contextvars import ContextVar
+from dataclasses import replace
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+from componentize_py_types import Err
+from wit_world.imports import types
+from wit_world.imports import workflow as wit
+
+from .. import _editions
+from .._net import traffic
+from .._workflow_loop import executions, from_document
+from ._run import Run, current, current_for
+from ._values import RunResult
+from ._workflow_sources import repeatable_sources
+
+if TYPE_CHECKING:
+    from . import TestHost
+
+#: Set while a handler of edition 2027 describes itself.
+declarations: ContextVar[dict[str, list[str]] | None] = ContextVar("declarations", default=None)
+
+
+class Instance:
+    """All its tasks share one run, because the function's asyncio tasks keep the run in their contexts."""
+
+    def __init__(self, host: "TestHost", message: types.Message, metadata: dict[str, Any], seed: str) -> None:
+        self._stack = ExitStack()
+        self._millis = host._millis()
+        self.run, self._clock = self._stack.enter_context(host._begin_run(message, metadata))
+        self.run.turn = self
+        self.run.is_outside_step = True
+        self._stack.enter_context(repeatable_sources(self.run, seed))
+        self.task: Any = None
+        self.error_data: str | None = None
+        self.error_details: wit.ErrorDetails | None = None
+        self.requests: list[Any] | None = None
+        self.step_result: wit.Document | None = None
+        self.progress: list[Any] = []
+
+    def perform(self, task: Any, at: int) -> tuple[RunResult, bool]:
+        self.task = task
+        self.requests = None
+        self.error_details = None
+        # `move_to` would change TZ in the environment, which a run replaces.
+        self._clock.shift(timedelta(milliseconds=at - self._millis))
+        self._millis = at
+        if isinstance(task, wit.Task_RunStep):
+            # The ids of published messages follow from `event_id`, and timers and expiries count from `enqueued_at`.
+            self.run.message = replace(self.run.message, event_id=task.value.key, enqueued_at=at)
+            self.run.is_outside_step = False
+        return execute(self.run)
+
+    def close(self) -> None:
+        """Ends the function's tasks without any effect on the host."""
+        with self._stack:
+            self.run.is_muted = True
+            self.run.is_outside_step = True
+            self.run.stub_error = None
+            self.run.execute(_unwind)
+
+
+def _unwind(_: types.Message) -> types.Success:
+    while executions:
+        with traffic.Traffic():
+            executions.pop().unwind()
+    return types.Success_Done()
+
+
+def execute(run: Run) -> tuple[RunResult, bool]:
+    """Calls `handle`. Also returns whether the result is a failure that the handler has raised."""
+    has_raised = False
+
+    def handle(message: types.Message) -> types.Success:
+        nonlocal has_raised
+        try:
+            return run.host._world().handle(message)
+        except Err:
+            has_raised = True
+            raise
+
+    result = run.execute(handle)
+    return result, has_raised and not (run.refusal or run.exceeded_limit or run.refused_effect)
+
+
+def _edition_2026() -> Any:
+    return _editions.load_2026("testing.workflows")
+
+
+def declare(event_type: str, receives: list[str]) -> None:
+    declared = declarations.get()
+    if declared is None:
+        _edition_2026().declare(event_type, receives)
+    else:
+        declared[event_type] = receives
+
+
+def report(commands: list[Any], notes: list[Any]) -> Any:
+    return _edition_2026().report(commands, notes)
+
+
+def end_step(tried: Any) -> Any:
+    return _edition_2026().end_step(tried)
+
+
+def get_task() -> Any:
+    return current().turn.task
+
+
+def submit(requests: list[Any]) -> None:
+    current().turn.requests = requests
+
+
+def set_step_result(value: wit.Document | None) -> None:
+    current().turn.step_result = value
+
+
+def describe_error(details: wit.ErrorDetails) -> None:
+    current().turn.error_details = details
+
+
+def error_data() -> str | None:
+    run = current()
+    return run.turn.error_data if run.edition >= 2027 else _edition_2026().error_data()
+
+
+def get_progress(event_type: str) -> wit.Progress | None:
+    run = current_for("read a workflow's progress")
+    if run.edition < 2027:
+        return _edition_2026().get_progress(event_type)
+    return run.host._workflows.find_progress(event_type, run.message.session_id)
+
+
+def report_progress(value: wit.Document) -> None:
+    current().turn.progress.append(from_document(value))
+
+
+def get_step_progress(_event_type: str) -> list[wit.StepProgress]:
+    """A try takes no time, so no query runs during one."""
+    return []
