@@ -13,10 +13,11 @@ import { cases as backlogCases } from "./test_backlog_cases.js";
 import { runCases } from "./test_fetch_cases.js";
 import { listen } from "./test_fetch_server.js";
 import { effects, unawaited } from "./test_run_cases.js";
+import { createCases as createScopeCases } from "./test_scope_cases.js";
 import { errors as topLevelErrors, files as topLevelFiles } from "./test_top_level_cases.js";
 
 /** Creates a project with the imports of the conformance handler, whose engine is prepared already. */
-async function createProject(t) {
+async function createProject(t, edition = 2027) {
   const parent = mkdtempSync(join(tmpdir(), "sprag-"));
   t.after(() => rmSync(parent, { recursive: true }));
   const run = (cwd, options) =>
@@ -24,6 +25,8 @@ async function createProject(t) {
   await run(parent, ["new", "app", "--lang", "javascript", "--with", "state,config,http"]);
   const directory = join(parent, "app");
   const sprag = (...options) => run(directory, options);
+  const manifest = join(directory, "package.json");
+  writeFileSync(manifest, readFileSync(manifest, "utf8").replace("2027", edition));
   return {
     directory,
     sprag,
@@ -37,7 +40,7 @@ async function createProject(t) {
       const imports = `import * as sdk from "./sprag/index.js"; import * as config from "./sprag/config.js";`;
       const exported = `export const { describe, handle } = sdk.handler({ ${handlers} });`;
       writeFileSync(join(directory, "handler.js"), [imports, topLevel, exported].join("\n"));
-      return sprag("build");
+      return sprag("build", ...(edition === 2026 ? ["--update-sdk"] : []));
     },
   };
 }
@@ -224,11 +227,11 @@ test("only statements with random values or timers run per message, and unused c
 });
 
 /** Runs workflows in the format of test_attention_cases.js as scenarios. `topLevel` must define them as `cases`. */
-async function checkWorkflows(t, topLevel, cases) {
-  const { directory, sprag, build } = await createProject(t);
+async function checkWorkflows(t, edition, topLevel, cases) {
+  const { directory, sprag, build } = await createProject(t, edition);
   const settings = `[handler.app]\ngrant = ["state", "http:api.invalid"]\nconfig = {}\nlimits.time = "60s"`;
   writeFileSync(join(directory, "sprag.toml"), `[[endpoint]]\nname = "work"\n${settings}`);
-  for (const name of ["test_attention_cases.js", "test_backlog_cases.js"]) {
+  for (const name of ["test_attention_cases.js", "test_backlog_cases.js", "test_scope_cases.js"]) {
     copyFileSync(new URL(name, import.meta.url), join(directory, name));
   }
   const built = await build(
@@ -240,13 +243,14 @@ async function checkWorkflows(t, topLevel, cases) {
 
   const quote = (value) => JSON.stringify(JSON.stringify(value));
   const lines = ["faults = []"];
-  for (const [name, { events, result, phase = "completed" }] of Object.entries(cases)) {
+  for (const [name, { events, result, kind, phase = "completed" }] of Object.entries(cases)) {
     const send = ([type, body]) => `send = { type = "${type}", session = "${name}", body = ${quote(body)} }`;
     for (const event of [["Flow", {}], ...events]) {
       lines.push("[[step]]", typeof event === "number" ? `advance = "${event}ms"` : send(event));
     }
     const expected = result === undefined ? "" : `, result = ${JSON.stringify(result)}`;
-    lines.push(`expect.workflows = [{ session = "${name}", phase = "${phase}"${expected} }]`);
+    const workflows = `expect.workflows = [{ session = "${name}", phase = "${phase}"${expected} }]`;
+    lines.push(kind ? `expect.events = [{ error = "${kind}" }]` : workflows);
   }
   writeFileSync(join(directory, "cases.toml"), lines.join("\n"));
   const { code, stdout, stderr } = await sprag("test", "--no-build", "cases.toml");
@@ -268,11 +272,12 @@ for (const [variant, code] of Object.entries({
   "top-level await": "await null;",
 })) {
   const cases = code === "" ? { ...attentionCases, ...backlogCases } : variantCases;
-  test(`a workflow reports what it awaits, with ${variant}`, (t) =>
-    checkWorkflows(t, `${IMPORT_CASES} ${code}`, cases));
+  test(`a workflow of edition 2026 reports what it awaits, with ${variant}`, (t) =>
+    checkWorkflows(t, 2026, `${IMPORT_CASES} ${code}`, cases));
 }
 
-test("an instance holds values of nearly 1 MiB, survives random numbers, and keeps nothing of its steps", (t) => {
+/** Returns cases for `checkWorkflows`, and the code that defines them. */
+function createMemoryCases(edition) {
   async function random(w) {
     const draw = () => Array.from({ length: 8 }, () => [Math.random(), crypto.randomUUID()]);
     let isKept = false;
@@ -309,11 +314,26 @@ test("an instance holds values of nearly 1 MiB, survives random numbers, and kee
     text,
     list,
     leftover: { events: [], result: true },
-    random: { events: [], result: true },
+    random: { events: [], result: edition === 2026 },
     residue: { events: [], result: '"9007199254740993"' },
   };
   const code = `${run}; ${random}; ${residue}; ${leftover};
     const cases = { text: { run }, list: { run }, random: { run: random }, leftover: { run: leftover } };
     cases.residue = { run: (w) => residue(w, sdk, config) };`;
-  return checkWorkflows(t, code, cases);
+  return { code, cases };
+}
+
+test("in 2026, an instance holds values of nearly 1 MiB, survives random numbers, and keeps no garbage of steps", (t) => {
+  const { code, cases } = createMemoryCases(2026);
+  return checkWorkflows(t, 2026, code, cases);
+});
+
+test("a workflow of edition 2027 has native promises, and undoes its steps' changes to memory", (t) => {
+  const { code, cases } = createMemoryCases(2027);
+  const topLevel = `${code}
+    import * as state from "./sprag/state.js";
+    import * as workflows from "./sprag/workflow.js";
+    import { createCases } from "./test_scope_cases.js";
+    Object.assign(cases, createCases({ ...sdk, ...workflows, state }));`;
+  return checkWorkflows(t, 2027, topLevel, { ...cases, ...createScopeCases() });
 });

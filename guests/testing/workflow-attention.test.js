@@ -1,4 +1,4 @@
-// What a workflow awaits, on the test host. `run` copies this into a new project.
+// What a workflow awaits, on the test host. `run` copies this into a project of edition 2026.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-// The JavaScript SDK's workflows, on the test host. `run` copies this into a new project.
+// The JavaScript SDK's workflows, on the test host. `run` copies this into a project of edition 2026.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -615,5 +615,13 @@ test("Promise.all gives the same results after the same promise jobs for an arra
   for (const toParts of [(parts) => parts.values(), (parts) => parts]) {
     const { flow } = await start(run(toParts));
     assert.deepEqual(flow().output, [1, [1, 0, 1], 2, 3, 1, "declined", 2, 3]);
+  }
+});
+
+test("the functions of edition 2027 name the remedy", async () => {
+  const mistakes = [(w) => w.scope(() => {}), (w) => w.wait([1]), (w) => w.receive("A", { cancellable: false })];
+  for (const run of mistakes) {
+    const { text } = await new TestHost(handler({ Flow: workflow({ receives: ["A"] }, run) })).deliver("Flow");
+    assert.match(text, /needs edition 2027.*package\.json/);
   }
 });

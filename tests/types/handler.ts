@@ -31,6 +31,12 @@ const orders = handler<Messages>({
     if (signal.eventType === "Rejected") return discard(signal.json().reason);
     typeOf(await w.call("orders", { type: "Quote", json: order })).is<{ total: number; validUntil: string }>(true);
     typeOf(await w.call<number>("legacy", { type: "Count" })).is<number>(true);
+    const approval = w.scope(async (w) => (await w.receive("Approved", { cancellable: false })).json(), { timeout: 1 });
+    typeOf(await approval).is<{ by: string }>(true);
+    typeOf(await w.wait([approval, w.step("count", () => 1)])).is<{ by: string } | number>(true);
+    typeOf(await w.wait([approval], { timeout: 1 })).is<{ by: string } | undefined>(true);
+    // @ts-expect-error: a scope has the same `receives`
+    await w.scope((w) => w.receive("Audit"));
     // @ts-expect-error: not in `receives`
     await w.receive("Audit");
     // @ts-expect-error: the body of another type

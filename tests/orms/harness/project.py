@@ -160,7 +160,7 @@ class Project:
         config += self.settings.get("handler", "")
         config += "".join(f"env.{name} = {json.dumps(value)}\n" for name, value in self.variables.items())
         (self.directory / "sprag.toml").write_text(config)
-        self.run(self.sprag, "build")
+        self.run(self.sprag, "build", *(["--update-sdk"] if self.edition == 2026 else []))
 
     @contextmanager
     def serve(self, url: str) -> Iterator[SuiteHost]:

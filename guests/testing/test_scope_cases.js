@@ -1,0 +1,147 @@
+// Workflows of edition 2027 that depend on JavaScript's promises. The test host and a component run the same cases.
+//
+// An event is a message's type and JSON, or milliseconds that pass. `kind` and `text` describe a failed workflow.
+
+const CANCEL = ["sprag.CancelWorkflow", {}];
+const SHIELDED = { cancellable: false };
+
+const kindOf = (promise) => promise.catch((error) => error.kind ?? error.name);
+
+const completes = (result, events, run) => ({ result, events, run });
+const fails = (kind, events, run, text) => ({ phase: "failed", kind, text, events, run });
+
+/** Without the SDK's exports, the cases can be listed but not run. */
+export function createCases({ failed, parseJson, stringifyJson, state, Cancelled, TimedOut } = {}) {
+  const fail = (w, options) => w.step("fail", () => failed("no"), options);
+  const failLater = (w) => w.sleep(20).then(() => fail(w));
+  return {
+    "a failure that is handled later": completes("no", [10], async (w) => {
+      const [operation, branch] = [fail(w), (async () => await fail(w))()];
+      await w.sleep(10);
+      await kindOf(operation);
+      return kindOf(branch);
+    }),
+    "an unhandled failure of an operation": fails("no", [10], async (w) => {
+      fail(w);
+      await w.sleep(10);
+    }),
+    "an unhandled failure of a branch, with a receive open": fails("no", [30], async (w) => {
+      w.receive("A");
+      failLater(w);
+      await w.sleep(30);
+    }),
+    "an unhandled failure in a cancelled workflow": fails("no", [CANCEL], async (w) => {
+      fail(w);
+      await w.receive("A");
+    }),
+    "a failure after which nothing can continue": fails("no", [], (w) => new Promise((done) => fail(w).then(done))),
+    "the other failures of a join": completes("no", [30], async (w) => {
+      const kind = await kindOf(Promise.all([fail(w), failLater(w)]));
+      await w.sleep(30);
+      return kind;
+    }),
+    "a cancelled branch without a handler": completes(1, [], async (w) => {
+      w.receive("A").then(() => w.step("unused", () => null));
+      return w.step("one", () => 1);
+    }),
+    "a late failure that its scope reports": completes("no", [], (w) => kindOf(w.scope((w) => void fail(w, SHIELDED)))),
+    "a body that throws at once": completes("SyntaxError", [], (w) => kindOf(w.scope(() => JSON.parse("{")))),
+    "a timeout is no cancellation": completes([true, false, "timed-out"], [10], (w) =>
+      w
+        .scope((w) => w.receive("A"), { timeout: 10 })
+        .catch((error) => [error instanceof TimedOut, error instanceof Cancelled, error.kind]),
+    ),
+    "an uncaught timeout": fails("timed-out", [10], (w) => w.scope((w) => w.receive("A"), { timeout: 10 })),
+
+    "a wait gives the first value, and cancels nothing": completes(
+      [2, 1],
+      [
+        ["B", 2],
+        ["A", 1],
+      ],
+      async (w) => {
+        const [a, b] = ["A", "B"].map((type) => w.receive(type).then((signal) => signal.json()));
+        return [await w.wait([a, b], { timeout: 1000 }), await a];
+      },
+    ),
+    "a wait gives the first error": completes("no", [], (w) => kindOf(w.wait(new Set([w.receive("A"), fail(w)])))),
+    "a wait does not handle a later failure": fails("no", [10, 10, 30], async (w) => {
+      await w.wait([failLater(w)], { timeout: 10 });
+      await w.sleep(30);
+    }),
+    "a failure that is caught after a wait": completes("no", [10, 10, 30], async (w) => {
+      const branch = failLater(w);
+      await w.wait([branch], { timeout: 10 });
+      await w.sleep(30);
+      try {
+        await branch;
+      } catch (error) {
+        return error.kind;
+      }
+    }),
+    "a failure that a second wait raises": completes("no", [10, 10], async (w) => {
+      const branch = failLater(w);
+      await w.wait([branch], { timeout: 10 });
+      return kindOf(w.wait([branch]));
+    }),
+
+    ...Object.fromEntries(
+      ["race", "any"].map((name) => [
+        `a caught Promise.${name}`,
+        fails(
+          "exception",
+          [],
+          async (w) => {
+            try {
+              await Promise[name]([w.receive("A"), w.sleep(10)]);
+            } catch {
+              return "hidden";
+            }
+          },
+          "w.wait(promises, { timeout })",
+        ),
+      ]),
+    ),
+    "races in a step": completes(1, [], (w) => w.step("race", () => Promise.race([Promise.any([1])]))),
+
+    "a step that awaits an open operation": completes("nested-operation", [], (w) => {
+      const signal = w.receive("A");
+      return kindOf(w.step("nested", async () => await kindOf(signal)));
+    }),
+    "a step that awaits a finished operation": completes(2, [], async (w) => {
+      const first = w.step("first", () => 1);
+      await first;
+      return w.step("second", async () => (await first) + 1);
+    }),
+    "a step beside an unhandled failure": completes([1, "no"], [10], async (w) => {
+      const failure = fail(w);
+      await w.sleep(10);
+      return [await w.step("async", async () => await 1), await kindOf(failure)];
+    }),
+    "an unhandled rejection in a step": completes("no", [], (w) =>
+      kindOf(w.step("reject", () => void Promise.reject(failed("no")))),
+    ),
+    "a step's changes to memory": completes([1, 1, 0], [], async (w) => {
+      const list = [];
+      return [await w.step("first", () => list.push(1)), await w.step("second", () => list.push(2)), list.length];
+    }),
+    "each step has its own random numbers": completes(5, [], async (w) => {
+      const draw = () => w.step("draw", Math.random);
+      return new Set([await draw(), await draw(), ...(await Promise.all([draw(), draw()])), Math.random()]).size;
+    }),
+    "a step has the workflow's session": completes(7, [], async (w) => {
+      await w.step("write", () => state.session.setJson("key", 7));
+      return w.step("read", () => state.session.getJson("key"));
+    }),
+    "a large number keeps its form across tasks": completes("9007199254740995", [10], async (w) => {
+      const number = parseJson("9007199254740995");
+      await w.sleep(10);
+      return stringifyJson(number);
+    }),
+    "async functions and operations are native": completes([true, true], [], (w) => [
+      `${async () => await null}`.startsWith("async"),
+      Promise.resolve(w.sleep(10)).then === Promise.prototype.then &&
+        `${Promise.prototype.then}`.includes("native code"),
+    ]),
+  };
+}

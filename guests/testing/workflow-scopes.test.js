@@ -1,0 +1,76 @@
+// Workflows of edition 2027, on the test host. `run` copies this into a new project.
+
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { test } from "node:test";
+
+import * as sdk from "./sprag/index.js";
+import * as state from "./sprag/state.js";
+import { TestHost } from "./sprag/testing/index.js";
+import * as workflows from "./sprag/workflow.js";
+import { createCases } from "./test_scope_cases.js";
+
+const { handler } = sdk;
+const { workflow } = workflows;
+const cases = createCases({ ...sdk, ...workflows, state });
+const createHost = (run) => new TestHost(handler({ Flow: workflow({ receives: ["A", "B"] }, run) }));
+
+for (const [name, { run, events, result, phase = "completed", kind, text = "" }] of Object.entries(cases)) {
+  test(name, async () => {
+    const host = createHost(run);
+    let last = await host.deliver("Flow", { sessionId: "s" });
+    for (const event of events) {
+      if (typeof event === "number") last = (await host.advance(event)).at(-1) ?? last;
+      else last = await host.deliver(event[0], { sessionId: "s", json: event[1] });
+    }
+    if (phase === "failed") {
+      assert.equal(last.kind, kind, last.text);
+      assert.ok(last.text.includes(text), last.text);
+    } else {
+      const flow = host.workflow("Flow", "s");
+      assert.deepEqual([flow.phase, flow.output], [phase, result], flow.error?.text);
+    }
+  });
+}
+
+test("a test and a plain handler can use races while a workflow waits", async () => {
+  const Plain = async () => void (await Promise.any([1]));
+  const host = new TestHost(handler({ Flow: workflow((w) => w.sleep(10)), Plain }));
+  assert.equal((await Promise.race([host.deliver("Flow", { sessionId: "s" })])).result, "done");
+  assert.equal((await host.deliver("Plain", { sessionId: "s" })).result, "done");
+});
+
+test("a forgotten await is logged, unless the step is shielded", async () => {
+  const host = createHost((w) => {
+    w.step("forgotten", () => null);
+    w.call("q", { type: "Ship" });
+    w.step("shielded", () => null, { cancellable: false });
+  });
+  const { logs } = await host.deliver("Flow", { sessionId: "s" });
+  const warnings = new Set(logs.map(({ text }) => text));
+  assert.deepEqual(
+    [...warnings],
+    ["the workflow ended before these ran: step forgotten, call Ship; is an await missing?"],
+  );
+  assert.deepEqual(
+    host.workflow("Flow", "s").tries.map(({ name }) => name),
+    ["shielded"],
+  );
+});
+
+test("invalid arguments of scopes and waits", async () => {
+  const host = createHost((w) => {
+    assert.throws(() => w.scope(w.sleep(1)), /a scope's body must be a function/);
+    assert.throws(() => w.scope(() => {}, { timeOut: 1 }), /timeOut/);
+    assert.throws(() => w.sleep(1, { cancellable: 0 }), /cancellable must be a boolean/);
+    assert.throws(() => w.wait(w.sleep(1)), /promises must be an array of promises/);
+    assert.throws(() => w.wait([async () => {}]), /an item of promises must be a promise/);
+    assert.throws(() => w.wait([]), /wait needs a promise or a timeout/);
+  });
+  const { result, text } = await host.deliver("Flow", { sessionId: "s" });
+  assert.equal(result, "done", text);
+});
+
+test("the project has none of the code of edition 2026", () => {
+  assert.equal(existsSync(new URL("./sprag/edition2026", import.meta.url)), false);
+});
