@@ -76,6 +76,9 @@ list_all_tests() {
 test_guests() {
   # This would replace the flags of unoptimized.toml, without which the doctests do not link.
   unset RUSTFLAGS
+  # The test hosts run workflows through it.
+  local -x SPRAG
+  SPRAG=$(realpath "$sprag")
   local cargo_test=(cargo test --release --quiet --config guests/testing/unoptimized.toml)
   cargo_test+=(--target-dir "$SPRAG_GUEST_TARGET" ${SPRAG_PREPARE_ONLY:+--no-run})
   "${cargo_test[@]}" --manifest-path guests/rust/Cargo.toml --all-features

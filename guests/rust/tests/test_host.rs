@@ -1,6 +1,7 @@
 //! The parts of `TestHost` that the comparison with the runtime cannot cover.
 #![cfg(all(feature = "http", feature = "state"))]
 
+mod relay;
 mod session_state;
 mod workflows;
 

@@ -21,9 +21,8 @@ const CALLER: &str = "$caller";
 /// A session and an event type.
 type Address = (String, String);
 
-pub(super) fn run(scenario: &Value) {
-    require_known_keys(scenario, &["faults", "given", "http", "step"]);
-    require_known_keys(&scenario["given"], &["state"]);
+/// A host with the scenario's state and HTTP stubs.
+pub(super) fn create_host(scenario: &Value) -> TestHost {
     let mut host = TestHost::new::<Work>();
     host.now = Some(UNIX_EPOCH);
     for (key, value) in members(&scenario["given"]["state"]["work"]) {
@@ -31,6 +30,14 @@ pub(super) fn run(scenario: &Value) {
     }
     let mut stubs = items(&scenario["http"]).to_vec();
     host.http(move |request| respond(&mut stubs, request));
+    host
+}
+
+pub(super) fn run(scenario: &Value) {
+    require_known_keys(scenario, &["faults", "given", "http", "step"]);
+    require_known_keys(&scenario["given"], &["state"]);
+    let mut host = create_host(scenario);
+    host.edition = 2026;
     let mut runner = Runner { host, sent: Vec::new(), workflows: BTreeMap::new(), seen: Observed::default() };
     let mut latest_call = None;
     for step in items(&scenario["step"]) {
