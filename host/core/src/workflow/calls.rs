@@ -235,7 +235,15 @@ impl Turn {
 
     /// How an answered call ends, or else the key of its [`CallAnswer`].
     pub fn call_resolution(&self, id: OperationId) -> Result<Resolution, String> {
-        match self.workflow.operations.get(&id) {
+        let operation = self.workflow.operations.get(&id);
+        let has_failed = self.workflow.call(id).is_some_and(|call| call.failure.is_some());
+        if has_failed
+            && self.workflow.has_scopes()
+            && let Some(reason) = operation.and_then(|operation| self.workflow.cancellation_of(operation))
+        {
+            return Ok(Resolution::Cancelled(reason.to_owned()));
+        }
+        match operation {
             Some(OpenOperation { is_cancelled: true, wait: Wait::Call(CallWait { failure: Some(_), .. }), .. }) => {
                 Ok(Resolution::Cancelled(self.cancellation_reason()))
             }

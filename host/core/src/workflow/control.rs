@@ -207,14 +207,7 @@ pub struct FailedEvent {
 impl FailedEvent {
     /// The signed message that skips this event. `mark` is [`Control::Dismiss`] or [`Control::Interrupt`], and `source`
     /// is the id of the call or the wake.
-    pub fn skip(
-        &self,
-        mark: &Control,
-        id: MessageId,
-        session: &SessionId,
-        source: &str,
-        seal: &Seal,
-    ) -> Message {
+    pub fn skip(&self, mark: &Control, id: MessageId, session: &SessionId, source: &str, seal: &Seal) -> Message {
         let mut message = Message { message_id: Some(id), session_id: Some(session.clone()), ..Message::default() };
         mark.mark(&mut message);
         // The attempt that must not have happened. Zero would mean that the message has no such property.

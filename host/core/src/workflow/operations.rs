@@ -308,6 +308,9 @@ impl Turn {
         self.note(format!("{}: {result}", operation.name));
         self.workflow.awaits_input_since = None;
         self.workflow.clock = at;
+        if self.workflow.has_scopes() && (due.is_step() || operation.is_committed_step()) {
+            self.workflow.last_step_end = at;
+        }
         self.keeps_recording |= due.is_step() && matches!(resolution, Resolution::Failed(_));
         let details = match operation.wait {
             Wait::Step(step) => Some(Details::Tries(step.tries)),

@@ -358,6 +358,9 @@ pub struct Workflow {
     pub status_since: Timestamp,
     /// The time that the function sees.
     pub clock: Timestamp,
+    /// In edition 2027: the time of the last step whose outcome the function has got.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) last_step_end: Timestamp,
     pub operations: BTreeMap<OperationId, OpenOperation>,
     /// The numbers of the kept signals. No range is empty.
     pub signals: BTreeMap<EventType, Range<u64>>,
@@ -425,6 +428,7 @@ impl Workflow {
             started_at: now,
             status_since: now,
             clock: now,
+            last_step_end: Timestamp::default(),
             operations: BTreeMap::new(),
             signals: BTreeMap::new(),
             queues: BTreeMap::new(),

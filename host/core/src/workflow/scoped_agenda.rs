@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 
 use super::{
     agenda::{Due, Source},
-    protocol::{OperationId, WORKFLOW_SCOPE},
+    protocol::OperationId,
     record::{OpenOperation, Receipt, Wait, Workflow},
 };
 
 impl Workflow {
     pub(super) fn all_due_in_scopes(&self) -> Vec<Due> {
-        let members = self.operations.iter().filter(|(id, _)| **id != WORKFLOW_SCOPE);
-        let occupied = BTreeSet::from_iter(members.flat_map(|(_, it)| [it.membership.scope, WORKFLOW_SCOPE]));
+        let occupied = self.occupied_scopes();
         let due = |(id, operation): (&OperationId, &OpenOperation)| self.due_in_scope(*id, operation, &occupied);
         let mut all = Vec::from_iter(self.operations.iter().filter_map(due));
         // An error waits for the running tries, and no further try begins meanwhile.
@@ -41,9 +40,13 @@ impl Workflow {
             Wait::Scope(scope) if scope.has_timed_out || is_cancelled => None,
             Wait::Scope(scope) => Some(Due::new(id, operation, scope.until?, Source::Timer)),
             Wait::Step(step) if step.is_running || step.failure.is_some() => self.due(id, operation, true),
-            Wait::Call(call) if call.answered_at.is_some() && call.failure.is_none() => self.due(id, operation, true),
             Wait::Call(call) if is_cancelled && call.may_continue() => {
                 at_once(Source::Callee).filter(|_| !operation.is_cancelled)
+            }
+            Wait::Call(call) if call.answered_at.is_some() => self.due(id, operation, true),
+            Wait::Step(step) if is_cancelled => {
+                let at = step.tries.last().map_or(operation.opened_at, |last| last.ended_at);
+                Some(Due::new(id, operation, at, Source::Cancellation))
             }
             _ if is_cancelled => at_once(Source::Cancellation),
             _ if self.is_overtaken(operation) => None,

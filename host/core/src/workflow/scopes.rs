@@ -3,7 +3,7 @@
 //! The record has only causes: the workflow's cancellation, a timeout, the end of a body, a request of the function.
 //! Whether an operation is cancelled follows from the scopes around it, so a cancellation stays in force.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     history::History,
@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{outcome::Failure, seal::Seal, time::Timestamp};
 
+pub(super) const HUNG: &str = "the function waits for something that is not a step, a sleep, a receive or a call";
 const TIMED_OUT: &str = "its scope has timed out";
 const ENDED: &str = "its scope has ended";
 const REQUESTED: &str = "the function has cancelled it";
@@ -50,6 +51,17 @@ impl Workflow {
         })
     }
 
+    /// The scopes in which something is open. A nested scope counts by itself only while its outcome is outstanding.
+    pub(super) fn occupied_scopes(&self) -> BTreeSet<OperationId> {
+        let mut occupied = BTreeSet::new();
+        for (id, operation) in self.operations.iter().rev().filter(|(id, _)| **id != WORKFLOW_SCOPE) {
+            if operation.scope().is_none_or(|scope| scope.is_closed) || occupied.contains(id) {
+                occupied.extend([operation.membership.scope, WORKFLOW_SCOPE]);
+            }
+        }
+        occupied
+    }
+
     pub(super) fn is_shielded(&self, operation: &OpenOperation) -> bool {
         self.scopes_around(operation).last() != Some(WORKFLOW_SCOPE)
     }
@@ -82,11 +94,16 @@ impl Workflow {
     }
 
     /// Whether a cause that is on the agenda will cancel the operation, which therefore must not begin or end before.
+    ///
+    /// A wait takes an earlier signal unless the cancellation has come during a step before it. The host's delay in
+    /// starting the function does not count.
     pub(super) fn is_overtaken(&self, operation: &OpenOperation) -> bool {
         let is_preventable = operation.is_preventable();
         let since = if is_preventable { self.clock } else { operation.opened_at };
         self.scopes_around(operation).any(|id| match id {
-            WORKFLOW_SCOPE => self.pending_cancellation().is_some_and(|it| is_preventable || it.at < since),
+            WORKFLOW_SCOPE => {
+                self.pending_cancellation().is_some_and(|it| is_preventable || it.at < since.min(self.last_step_end))
+            }
             id => self.scope(id).and_then(|scope| scope.until).is_some_and(|until| until <= since),
         })
     }
@@ -115,43 +132,28 @@ impl Workflow {
     }
 }
 
-/// What [`Turn::check_scopes`] knows of an open operation.
-#[derive(Clone, Copy)]
-struct Member {
-    scope: OperationId,
-    /// `None` unless it is a scope.
-    is_closed: Option<bool>,
-}
-
 impl Turn {
     /// Whether the commands leave a tree of scopes in which something can still happen.
     pub(super) fn check_scopes(&self, commands: &[Command], ending: Option<OperationId>) -> Result<(), Failure> {
         let invalid = |text: String| Err(Failure::new(kind::INVALID, text));
-        let mut members = BTreeMap::new();
-        for (id, operation) in self.workflow.operations.iter().filter(|(id, _)| Some(**id) != ending) {
-            let is_closed = operation.scope().map(|scope| scope.is_closed);
-            members.insert(*id, Member { scope: operation.membership.scope, is_closed });
-        }
+        let open = self.workflow.operations.iter().filter(|(id, _)| Some(**id) != ending);
+        // For a scope, whether it is closed.
+        let mut members = BTreeMap::from_iter(open.map(|(id, it)| (*id, it.scope().map(|scope| scope.is_closed))));
         for command in commands {
             match command {
-                Command::Open(id, operation) => {
-                    let is_closed = matches!(operation, Operation::Scope { .. }).then_some(false);
-                    if members.insert(*id, Member { scope: WORKFLOW_SCOPE, is_closed }).is_some() {
-                        return invalid(format!("operation {id} is already open"));
-                    }
+                Command::Open(id, _) if members.contains_key(id) => {
+                    return invalid(format!("operation {id} is already open"));
                 }
-                Command::Join(id, membership) => match members.get_mut(id) {
-                    Some(member) if membership.scope < *id => member.scope = membership.scope,
-                    _ => return invalid(format!("operation {id} must have a higher id than its scope")),
-                },
-                Command::Close { id: WORKFLOW_SCOPE, .. } => {
-                    members.insert(WORKFLOW_SCOPE, Member { scope: WORKFLOW_SCOPE, is_closed: Some(true) });
+                Command::Open(id, Operation::Scope { .. }) => _ = members.insert(*id, Some(false)),
+                Command::Open(id, _) => _ = members.insert(*id, None),
+                Command::Join(id, membership) if membership.scope >= *id => {
+                    return invalid(format!("operation {id} must have a higher id than its scope"));
                 }
-                Command::Close { id, .. } => match members.get_mut(id).and_then(|it| it.is_closed.as_mut()) {
-                    Some(is_closed) => *is_closed = true,
-                    None => return invalid(format!("operation {id} is not an open scope")),
-                },
-                Command::Abandon(id) if members.get(id).is_some_and(|it| it.is_closed.is_some()) => {
+                Command::Close { id, .. } if *id == WORKFLOW_SCOPE || members.get(id).is_some_and(Option::is_some) => {
+                    members.insert(*id, Some(true));
+                }
+                Command::Close { id, .. } => return invalid(format!("operation {id} is not an open scope")),
+                Command::Abandon(id) if members.get(id).is_some_and(Option::is_some) => {
                     return invalid(format!("scope {id} cannot be dropped; close it"));
                 }
                 Command::Abandon(id) if !self.workflow.operations.get(id).is_some_and(is_in_flight) => {
@@ -161,13 +163,10 @@ impl Turn {
                 _ => {}
             }
         }
-        let is_empty = |scope: OperationId| {
-            members.iter().all(|(id, member)| *id == scope || (member.scope != scope && scope != WORKFLOW_SCOPE))
-        };
-        if members.iter().any(|(id, member)| member.is_closed.is_none_or(|is_closed| is_closed && is_empty(*id))) {
-            return Ok(());
+        if members.values().all(|is_closed| *is_closed == Some(false)) {
+            return invalid(HUNG.to_owned());
         }
-        invalid("the function waits for something that is not a step, a sleep, a receive or a call".to_owned())
+        Ok(())
     }
 
     /// Takes from the function's commands what the journal does not record, so that a new version can change it.

@@ -251,6 +251,7 @@ impl TurnRun {
         let is_live = !self.is_spent && context.can_continue();
         Ok(match stage {
             Stage::Load | Stage::Reload => Next::Act(Action::Replay),
+            Stage::Agenda if self.turn.workflow.is_concluding() => self.take_from_agenda(context)?,
             Stage::Agenda | Stage::Deliver(_) | Stage::OfferEarly(_) if !is_live => Next::Enter(Stage::Close),
             Stage::Agenda => self.take_from_agenda(context)?,
             Stage::AwaitSteps(steps) => Next::Act(Action::AwaitSteps(steps.clone())),
