@@ -17,6 +17,7 @@ mod repair;
 mod repeats;
 mod retention;
 mod rust_replays;
+mod scopes;
 mod shared_commits;
 mod signals;
 mod slow_reader;
