@@ -157,6 +157,15 @@ extern void __wasm_import_sprag_handler_workflow_report_progress(int32_t, uint8_
 __attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("get-step-progress")))
 extern void __wasm_import_sprag_handler_workflow_get_step_progress(uint8_t *, size_t, uint8_t *);
 
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("get-task")))
+extern void __wasm_import_sprag_handler_workflow_get_task(uint8_t *);
+
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("submit")))
+extern void __wasm_import_sprag_handler_workflow_submit(uint8_t *, size_t);
+
+__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("set-step-result")))
+extern void __wasm_import_sprag_handler_workflow_set_step_result(int32_t, int32_t, uint8_t *, size_t, uint8_t *, size_t);
+
 // Exported Functions from `bindings`
 
 __attribute__((__weak__, __export_name__("cabi_post_describe")))
@@ -2661,6 +2670,253 @@ void sprag_handler_workflow_get_step_progress(bindings_string_t *event_type, spr
   *ret = (sprag_handler_workflow_list_step_progress_t) { (sprag_handler_workflow_step_progress_t*)(*((uint8_t **) (ptr + 0))), (*((size_t*) (ptr + sizeof(void*)))) };
 }
 
+void sprag_handler_workflow_get_task(sprag_handler_workflow_task_t *ret) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[(48+30*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_sprag_handler_workflow_get_task(ptr);
+  sprag_handler_workflow_task_t variant10;
+  variant10.tag = (int32_t) *((uint8_t*) (ptr + 0));
+  switch ((int32_t) variant10.tag) {
+    case 0: {
+      break;
+    }
+    case 1: {
+      sprag_handler_workflow_outcome_t variant9;
+      variant9.tag = (int32_t) *((uint8_t*) (ptr + 16));
+      switch ((int32_t) variant9.tag) {
+        case 0: {
+          sprag_handler_workflow_option_document_t option0;
+          switch ((int32_t) *((uint8_t*) (ptr + 24))) {
+            case 0: {
+              option0.is_some = false;
+              break;
+            }
+            case 1: {
+              option0.is_some = true;
+              bindings_option_string_t option;
+              switch ((int32_t) *((uint8_t*) (ptr + (24+1*sizeof(void*))))) {
+                case 0: {
+                  option.is_some = false;
+                  break;
+                }
+                case 1: {
+                  option.is_some = true;
+                  option.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+2*sizeof(void*))))), (*((size_t*) (ptr + (24+3*sizeof(void*))))) };
+                  break;
+                }
+              }
+
+              option0.val = (sprag_handler_workflow_document_t) {
+                (bindings_option_string_t) option,
+                (bindings_list_u8_t) (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+4*sizeof(void*))))), (*((size_t*) (ptr + (24+5*sizeof(void*))))) },
+              };
+              break;
+            }
+          }
+          variant9.val.returned = option0;
+          break;
+        }
+        case 1: {
+          bindings_option_string_t option1;
+          switch ((int32_t) *((uint8_t*) (ptr + 24))) {
+            case 0: {
+              option1.is_some = false;
+              break;
+            }
+            case 1: {
+              option1.is_some = true;
+              option1.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+1*sizeof(void*))))), (*((size_t*) (ptr + (24+2*sizeof(void*))))) };
+              break;
+            }
+          }
+          bindings_option_string_t option2;
+          switch ((int32_t) *((uint8_t*) (ptr + (24+7*sizeof(void*))))) {
+            case 0: {
+              option2.is_some = false;
+              break;
+            }
+            case 1: {
+              option2.is_some = true;
+              option2.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+8*sizeof(void*))))), (*((size_t*) (ptr + (24+9*sizeof(void*))))) };
+              break;
+            }
+          }
+          bindings_option_string_t option3;
+          switch ((int32_t) *((uint8_t*) (ptr + (24+10*sizeof(void*))))) {
+            case 0: {
+              option3.is_some = false;
+              break;
+            }
+            case 1: {
+              option3.is_some = true;
+              option3.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+11*sizeof(void*))))), (*((size_t*) (ptr + (24+12*sizeof(void*))))) };
+              break;
+            }
+          }
+          bindings_option_string_t option4;
+          switch ((int32_t) *((uint8_t*) (ptr + (24+13*sizeof(void*))))) {
+            case 0: {
+              option4.is_some = false;
+              break;
+            }
+            case 1: {
+              option4.is_some = true;
+              option4.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+14*sizeof(void*))))), (*((size_t*) (ptr + (24+15*sizeof(void*))))) };
+              break;
+            }
+          }
+          bindings_option_string_t option5;
+          switch ((int32_t) *((uint8_t*) (ptr + (24+16*sizeof(void*))))) {
+            case 0: {
+              option5.is_some = false;
+              break;
+            }
+            case 1: {
+              option5.is_some = true;
+              option5.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+17*sizeof(void*))))), (*((size_t*) (ptr + (24+18*sizeof(void*))))) };
+              break;
+            }
+          }
+          bindings_option_string_t option6;
+          switch ((int32_t) *((uint8_t*) (ptr + (24+19*sizeof(void*))))) {
+            case 0: {
+              option6.is_some = false;
+              break;
+            }
+            case 1: {
+              option6.is_some = true;
+              option6.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+20*sizeof(void*))))), (*((size_t*) (ptr + (24+21*sizeof(void*))))) };
+              break;
+            }
+          }
+          sprag_handler_types_body_kind_t variant7;
+          variant7.tag = (int32_t) *((uint8_t*) (ptr + (32+26*sizeof(void*))));
+          switch ((int32_t) variant7.tag) {
+            case 0: {
+              break;
+            }
+            case 1: {
+              break;
+            }
+            case 2: {
+              variant7.val.sections = (bindings_list_u64_t) { (uint64_t*)(*((uint8_t **) (ptr + (32+27*sizeof(void*))))), (*((size_t*) (ptr + (32+28*sizeof(void*))))) };
+              break;
+            }
+            case 3: {
+              break;
+            }
+          }
+          bindings_option_list_u8_t option8;
+          switch ((int32_t) *((uint8_t*) (ptr + (40+28*sizeof(void*))))) {
+            case 0: {
+              option8.is_some = false;
+              break;
+            }
+            case 1: {
+              option8.is_some = true;
+              option8.val = (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (40+29*sizeof(void*))))), (*((size_t*) (ptr + (40+30*sizeof(void*))))) };
+              break;
+            }
+          }
+          variant9.val.received = (sprag_handler_workflow_signal_t) {
+            (sprag_handler_workflow_message_t) (sprag_handler_types_message_t) {
+              (bindings_option_string_t) option1,
+              (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+3*sizeof(void*))))), (*((size_t*) (ptr + (24+4*sizeof(void*))))) },
+              (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+5*sizeof(void*))))), (*((size_t*) (ptr + (24+6*sizeof(void*))))) },
+              (bindings_option_string_t) option2,
+              (bindings_option_string_t) option3,
+              (bindings_option_string_t) option4,
+              (bindings_option_string_t) option5,
+              (bindings_option_string_t) option6,
+              (uint64_t) (uint64_t) (*((int64_t*) (ptr + (24+22*sizeof(void*))))),
+              (sprag_handler_types_list_property_t) (sprag_handler_types_list_property_t) { (sprag_handler_types_property_t*)(*((uint8_t **) (ptr + (32+22*sizeof(void*))))), (*((size_t*) (ptr + (32+23*sizeof(void*))))) },
+              (bindings_list_u8_t) (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (32+24*sizeof(void*))))), (*((size_t*) (ptr + (32+25*sizeof(void*))))) },
+              (sprag_handler_types_body_kind_t) variant7,
+            },
+            (bindings_option_list_u8_t) option8,
+          };
+          break;
+        }
+        case 2: {
+          break;
+        }
+        case 3: {
+          variant9.val.failed = (sprag_handler_workflow_problem_t) {
+            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) },
+            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+2*sizeof(void*))))), (*((size_t*) (ptr + (24+3*sizeof(void*))))) },
+          };
+          break;
+        }
+        case 4: {
+          variant9.val.cancelled = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) };
+          break;
+        }
+      }
+      variant10.val.resume = (sprag_handler_workflow_resumption_t) {
+        (uint32_t) (uint32_t) (*((int32_t*) (ptr + 8))),
+        (sprag_handler_workflow_outcome_t) variant9,
+      };
+      break;
+    }
+    case 2: {
+      variant10.val.run_step = (sprag_handler_workflow_step_try_t) {
+        (uint32_t) (uint32_t) (*((int32_t*) (ptr + 8))),
+        (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (8+1*sizeof(void*))))), (*((size_t*) (ptr + (8+2*sizeof(void*))))) },
+      };
+      break;
+    }
+  }
+  *ret = variant10;
+}
+
+void sprag_handler_workflow_submit(sprag_handler_workflow_list_request_t *requests) {
+  __wasm_import_sprag_handler_workflow_submit((uint8_t *) (*requests).ptr, (*requests).len);
+}
+
+void sprag_handler_workflow_set_step_result(sprag_handler_workflow_document_t *maybe_value) {
+  sprag_handler_workflow_option_document_t value;
+  value.is_some = maybe_value != NULL;if (maybe_value) {
+    value.val = *maybe_value;
+  }
+  int32_t option5;
+  int32_t option6;
+  uint8_t * option7;
+  size_t option8;
+  uint8_t * option9;
+  size_t option10;
+  if ((value).is_some) {
+    const sprag_handler_workflow_document_t *payload0 = &(value).val;
+    int32_t option;
+    uint8_t * option3;
+    size_t option4;
+    if (((*payload0).content_type).is_some) {
+      const bindings_string_t *payload2 = &((*payload0).content_type).val;
+      option = 1;
+      option3 = (uint8_t *) (*payload2).ptr;
+      option4 = (*payload2).len;
+    } else {
+      option = 0;
+      option3 = 0;
+      option4 = 0;
+    }
+    option5 = 1;
+    option6 = option;
+    option7 = option3;
+    option8 = option4;
+    option9 = (uint8_t *) ((*payload0).body).ptr;
+    option10 = ((*payload0).body).len;
+  } else {
+    option5 = 0;
+    option6 = 0;
+    option7 = 0;
+    option8 = 0;
+    option9 = 0;
+    option10 = 0;
+  }
+  __wasm_import_sprag_handler_workflow_set_step_result(option5, option6, option7, option8, option9, option10);
+}
+
 __attribute__((__export_name__("describe")))
 uint8_t * __wasm_export_exports_bindings_describe(void) {
   bindings_handler_info_t ret;
@@ -2880,14 +3136,14 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 20431280829e153adaa387ffda441ed2c26ca4209eb3c588dc917540b8e1d330
+// The component's type, of the contract with the SHA-256 4ca38c519b3a08aac231a084e77f81d793aa6c54b72ef9d69f373b2f46796b49
 
 void __component_type_object_force_link_bindings(void) {}
 
 __asm__(
   ".section \".custom_section.component-type:bindings\",\"\",@\n"
   ".byte 0,97,115,109,13,0,1,0,0,25,22,119,105,116,45,99,111,109,112,111,110,101,110,116,45,101,110,99,111,100,105,110\n"
-  ".byte 103,4,0,7,217,41,1,65,2,1,65,32,1,66,24,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
+  ".byte 103,4,0,7,245,44,1,65,2,1,65,32,1,66,24,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
   ".byte 0,4,0,5,101,110,116,114,121,3,0,1,1,113,2,7,105,110,118,97,108,105,100,1,115,0,11,117,110,97,118,97\n"
   ".byte 105,108,97,98,108,101,0,0,4,0,11,115,116,97,116,101,45,101,114,114,111,114,3,0,3,1,107,0,1,106,1,5\n"
   ".byte 1,4,1,64,1,3,107,101,121,115,0,6,4,0,3,103,101,116,1,7,1,106,0,1,4,1,64,2,3,107,101,121\n"
@@ -3002,7 +3258,7 @@ __asm__(
   ".byte 101,114,1,21,1,64,0,0,121,4,0,4,109,97,114,107,1,22,1,64,1,4,109,97,114,107,121,1,0,4,0,9\n"
   ".byte 114,111,108,108,45,98,97,99,107,1,23,4,0,7,114,101,108,101,97,115,101,1,23,3,0,28,115,112,114,97,103,58\n"
   ".byte 104,97,110,100,108,101,114,47,111,117,116,103,111,105,110,103,64,48,46,49,46,54,5,8,2,3,0,4,7,109,101,115\n"
-  ".byte 115,97,103,101,2,3,0,4,7,102,97,105,108,117,114,101,1,66,87,2,3,2,1,9,4,0,7,109,101,115,115,97\n"
+  ".byte 115,97,103,101,2,3,0,4,7,102,97,105,108,117,114,101,1,66,107,2,3,2,1,9,4,0,7,109,101,115,115,97\n"
   ".byte 103,101,3,0,0,2,3,2,1,10,4,0,7,102,97,105,108,117,114,101,3,0,2,1,107,115,1,112,125,1,114,2\n"
   ".byte 12,99,111,110,116,101,110,116,45,116,121,112,101,4,4,98,111,100,121,5,4,0,8,100,111,99,117,109,101,110,116,3\n"
   ".byte 0,6,1,107,119,1,114,3,4,110,97,109,101,115,13,103,105,118,101,45,117,112,45,97,102,116,101,114,8,11,99,97\n"
@@ -3038,22 +3294,35 @@ __asm__(
   ".byte 101,116,101,100,9,99,97,110,99,101,108,108,101,100,6,102,97,105,108,101,100,4,0,5,112,104,97,115,101,3,0,57\n"
   ".byte 1,107,29,1,114,5,5,112,104,97,115,101,58,6,115,116,97,116,117,115,14,6,111,117,116,112,117,116,14,7,112,114\n"
   ".byte 111,98,108,101,109,59,11,119,97,105,116,105,110,103,45,102,111,114,11,4,0,8,112,114,111,103,114,101,115,115,3,0\n"
-  ".byte 60,1,64,2,10,101,118,101,110,116,45,116,121,112,101,115,8,114,101,99,101,105,118,101,115,11,1,0,4,0,7,100\n"
-  ".byte 101,99,108,97,114,101,1,62,1,112,24,1,64,1,8,99,111,109,109,97,110,100,115,63,0,37,4,0,4,110,101,120\n"
-  ".byte 116,1,64,1,112,54,1,64,2,8,99,111,109,109,97,110,100,115,63,5,110,111,116,101,115,193,0,0,37,4,0,6\n"
-  ".byte 114,101,112,111,114,116,1,66,1,64,1,7,100,101,116,97,105,108,115,56,1,0,4,0,14,100,101,115,99,114,105,98\n"
-  ".byte 101,45,101,114,114,111,114,1,67,1,64,0,0,4,4,0,10,101,114,114,111,114,45,100,97,116,97,1,68,1,107,43\n"
-  ".byte 1,64,0,0,197,0,4,0,11,103,101,116,45,112,114,101,118,105,101,119,1,70,1,64,1,5,116,114,105,101,100,39\n"
-  ".byte 0,37,4,0,8,101,110,100,45,115,116,101,112,1,71,1,107,61,1,64,1,10,101,118,101,110,116,45,116,121,112,101\n"
-  ".byte 115,0,200,0,4,0,12,103,101,116,45,112,114,111,103,114,101,115,115,1,73,1,64,1,5,118,97,108,117,101,7,1\n"
-  ".byte 0,4,0,15,114,101,112,111,114,116,45,112,114,111,103,114,101,115,115,1,74,1,112,48,1,64,1,10,101,118,101,110\n"
-  ".byte 116,45,116,121,112,101,115,0,203,0,4,0,17,103,101,116,45,115,116,101,112,45,112,114,111,103,114,101,115,115,1,76\n"
-  ".byte 3,0,28,115,112,114,97,103,58,104,97,110,100,108,101,114,47,119,111,114,107,102,108,111,119,64,48,46,49,46,54,5\n"
-  ".byte 11,2,3,0,4,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,12,104,97,110,100,108,101,114,45,105,110,102\n"
-  ".byte 111,3,0,12,3,0,7,109,101,115,115,97,103,101,3,0,9,2,3,0,4,7,115,117,99,99,101,115,115,3,0,7\n"
-  ".byte 115,117,99,99,101,115,115,3,0,15,3,0,7,102,97,105,108,117,114,101,3,0,10,1,64,0,0,13,4,0,8,100\n"
-  ".byte 101,115,99,114,105,98,101,1,18,1,106,1,16,1,17,1,64,1,7,109,101,115,115,97,103,101,14,0,19,4,0,6\n"
-  ".byte 104,97,110,100,108,101,1,20,4,0,18,115,112,114,97,103,58,115,100,107,47,98,105,110,100,105,110,103,115,4,0,11\n"
-  ".byte 14,1,0,8,98,105,110,100,105,110,103,115,3,0,0,0,47,9,112,114,111,100,117,99,101,114,115,1,12,112,114,111\n"
-  ".byte 99,101,115,115,101,100,45,98,121,1,13,119,105,116,45,99,111,109,112,111,110,101,110,116,7,48,46,50,53,52,46,50\n"
+  ".byte 60,1,113,3,5,115,116,97,114,116,0,0,6,114,101,115,117,109,101,1,33,0,8,114,117,110,45,115,116,101,112,1\n"
+  ".byte 35,0,4,0,4,116,97,115,107,3,0,62,1,114,3,2,105,100,121,5,115,99,111,112,101,121,11,99,97,110,99,101\n"
+  ".byte 108,108,97,98,108,101,127,4,0,10,109,101,109,98,101,114,115,104,105,112,3,0,64,1,107,46,1,114,5,6,109,101\n"
+  ".byte 109,98,101,114,193,0,9,111,112,101,114,97,116,105,111,110,18,9,97,114,103,117,109,101,110,116,115,25,3,107,101,121\n"
+  ".byte 4,6,108,105,109,105,116,115,194,0,4,0,17,111,112,101,114,97,116,105,111,110,45,114,101,113,117,101,115,116,3,0\n"
+  ".byte 67,1,114,2,6,109,101,109,98,101,114,193,0,7,116,105,109,101,111,117,116,8,4,0,13,115,99,111,112,101,45,114\n"
+  ".byte 101,113,117,101,115,116,3,0,69,1,114,2,2,105,100,121,6,102,97,105,108,101,100,127,4,0,13,115,99,111,112,101\n"
+  ".byte 45,99,108,111,115,105,110,103,3,0,71,1,113,7,4,111,112,101,110,1,196,0,0,10,111,112,101,110,45,115,99,111\n"
+  ".byte 112,101,1,198,0,0,11,99,108,111,115,101,45,115,99,111,112,101,1,200,0,0,6,99,97,110,99,101,108,1,121,0\n"
+  ".byte 4,100,114,111,112,1,121,0,10,115,101,116,45,115,116,97,116,117,115,1,14,0,3,101,110,100,1,22,0,4,0,7\n"
+  ".byte 114,101,113,117,101,115,116,3,0,73,1,64,2,10,101,118,101,110,116,45,116,121,112,101,115,8,114,101,99,101,105,118\n"
+  ".byte 101,115,11,1,0,4,0,7,100,101,99,108,97,114,101,1,75,1,112,24,1,64,1,8,99,111,109,109,97,110,100,115\n"
+  ".byte 204,0,0,37,4,0,4,110,101,120,116,1,77,1,112,54,1,64,2,8,99,111,109,109,97,110,100,115,204,0,5,110\n"
+  ".byte 111,116,101,115,206,0,0,37,4,0,6,114,101,112,111,114,116,1,79,1,64,1,7,100,101,116,97,105,108,115,56,1\n"
+  ".byte 0,4,0,14,100,101,115,99,114,105,98,101,45,101,114,114,111,114,1,80,1,64,0,0,4,4,0,10,101,114,114,111\n"
+  ".byte 114,45,100,97,116,97,1,81,1,107,43,1,64,0,0,210,0,4,0,11,103,101,116,45,112,114,101,118,105,101,119,1\n"
+  ".byte 83,1,64,1,5,116,114,105,101,100,39,0,37,4,0,8,101,110,100,45,115,116,101,112,1,84,1,107,61,1,64,1\n"
+  ".byte 10,101,118,101,110,116,45,116,121,112,101,115,0,213,0,4,0,12,103,101,116,45,112,114,111,103,114,101,115,115,1,86\n"
+  ".byte 1,64,1,5,118,97,108,117,101,7,1,0,4,0,15,114,101,112,111,114,116,45,112,114,111,103,114,101,115,115,1,87\n"
+  ".byte 1,112,48,1,64,1,10,101,118,101,110,116,45,116,121,112,101,115,0,216,0,4,0,17,103,101,116,45,115,116,101,112\n"
+  ".byte 45,112,114,111,103,114,101,115,115,1,89,1,64,0,0,63,4,0,8,103,101,116,45,116,97,115,107,1,90,1,112,202\n"
+  ".byte 0,1,64,1,8,114,101,113,117,101,115,116,115,219,0,1,0,4,0,6,115,117,98,109,105,116,1,92,1,64,1,5\n"
+  ".byte 118,97,108,117,101,14,1,0,4,0,15,115,101,116,45,115,116,101,112,45,114,101,115,117,108,116,1,93,3,0,28,115\n"
+  ".byte 112,114,97,103,58,104,97,110,100,108,101,114,47,119,111,114,107,102,108,111,119,64,48,46,49,46,54,5,11,2,3,0\n"
+  ".byte 4,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,12\n"
+  ".byte 3,0,7,109,101,115,115,97,103,101,3,0,9,2,3,0,4,7,115,117,99,99,101,115,115,3,0,7,115,117,99,99\n"
+  ".byte 101,115,115,3,0,15,3,0,7,102,97,105,108,117,114,101,3,0,10,1,64,0,0,13,4,0,8,100,101,115,99,114\n"
+  ".byte 105,98,101,1,18,1,106,1,16,1,17,1,64,1,7,109,101,115,115,97,103,101,14,0,19,4,0,6,104,97,110,100\n"
+  ".byte 108,101,1,20,4,0,18,115,112,114,97,103,58,115,100,107,47,98,105,110,100,105,110,103,115,4,0,11,14,1,0,8\n"
+  ".byte 98,105,110,100,105,110,103,115,3,0,0,0,47,9,112,114,111,100,117,99,101,114,115,1,12,112,114,111,99,101,115,115\n"
+  ".byte 101,100,45,98,121,1,13,119,105,116,45,99,111,109,112,111,110,101,110,116,7,48,46,50,53,52,46,50\n"
 );

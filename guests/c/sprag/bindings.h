@@ -966,6 +966,88 @@ typedef struct sprag_handler_workflow_progress_t {
   bindings_list_string_t   waiting_for;
 } sprag_handler_workflow_progress_t;
 
+// Edition 2027 uses the following in place of `next`, `report` and `end-step`. The host calls `handle` once for each
+// task, and the function's state stays in the guest's memory between the calls.
+typedef struct sprag_handler_workflow_task_t {
+  uint8_t tag;
+  union {
+    sprag_handler_workflow_resumption_t     resume;
+    sprag_handler_workflow_step_try_t     run_step;
+  } val;
+} sprag_handler_workflow_task_t;
+
+// Run the function with the message until it cannot continue, call `submit`, and return `done`.
+#define SPRAG_HANDLER_WORKFLOW_TASK_START 0
+// Pass the outcome to the function, and continue as for `start`. The message has only its type.
+#define SPRAG_HANDLER_WORKFLOW_TASK_RESUME 1
+// Run the code of a step that the last `submit` has opened, call `set-step-result`, and return `done`; or return
+// the try's failure. The message has only its type. The host then undoes the call's changes to memory.
+#define SPRAG_HANDLER_WORKFLOW_TASK_RUN_STEP 2
+
+// Operations and scopes share their ids, which count from 1. Scope 0 is the workflow.
+typedef struct sprag_handler_workflow_membership_t {
+  uint32_t   id;
+  uint32_t   scope;
+  // False shields it from the cancellation of the enclosing scopes. It replaces the flag of a step or a call.
+  bool   cancellable;
+} sprag_handler_workflow_membership_t;
+
+typedef struct {
+  bool is_some;
+  sprag_handler_workflow_step_limits_t val;
+} sprag_handler_workflow_option_step_limits_t;
+
+typedef struct sprag_handler_workflow_operation_request_t {
+  sprag_handler_workflow_membership_t   member;
+  sprag_handler_workflow_operation_t   operation;
+  // Of a step, as bytes that are the same in every replay.
+  bindings_option_list_u8_t   arguments;
+  // Of a `receive`: a JSON object. It takes only a signal whose payload has these members.
+  bindings_option_string_t   key;
+  // Of a step.
+  sprag_handler_workflow_option_step_limits_t   limits;
+} sprag_handler_workflow_operation_request_t;
+
+typedef struct sprag_handler_workflow_scope_request_t {
+  sprag_handler_workflow_membership_t   member;
+  // Milliseconds after which the scope is cancelled.
+  bindings_option_u64_t   timeout;
+} sprag_handler_workflow_scope_request_t;
+
+typedef struct sprag_handler_workflow_scope_closing_t {
+  uint32_t   id;
+  // Its body has thrown an error other than a cancellation.
+  bool   failed;
+} sprag_handler_workflow_scope_closing_t;
+
+typedef struct sprag_handler_workflow_request_t {
+  uint8_t tag;
+  union {
+    sprag_handler_workflow_operation_request_t     open;
+    sprag_handler_workflow_scope_request_t     open_scope;
+    sprag_handler_workflow_scope_closing_t     close_scope;
+    uint32_t     cancel;
+    uint32_t     drop;
+    sprag_handler_workflow_option_document_t     set_status;
+    sprag_handler_workflow_ending_t     end;
+  } val;
+} sprag_handler_workflow_request_t;
+
+#define SPRAG_HANDLER_WORKFLOW_REQUEST_OPEN 0
+#define SPRAG_HANDLER_WORKFLOW_REQUEST_OPEN_SCOPE 1
+// The body has ended, which cancels the scope. The scope gets an outcome once nothing in it is open: `elapsed` if
+// only its own timeout had cancelled it, and otherwise `returned`.
+#define SPRAG_HANDLER_WORKFLOW_REQUEST_CLOSE_SCOPE 2
+// Cancels an operation as its scope would. It still gets an outcome, which can be a result.
+#define SPRAG_HANDLER_WORKFLOW_REQUEST_CANCEL 3
+// The function has forgotten an operation. A step's running try and a call that has been sent stay open until they
+// end, and the guest ignores their outcomes.
+#define SPRAG_HANDLER_WORKFLOW_REQUEST_DROP 4
+// Sets what `get-progress` returns as `status`. At most 64 KiB.
+#define SPRAG_HANDLER_WORKFLOW_REQUEST_SET_STATUS 5
+// The last request. Unless nothing is open, it follows the outcome of scope 0.
+#define SPRAG_HANDLER_WORKFLOW_REQUEST_END 6
+
 typedef struct {
   sprag_handler_workflow_command_t *ptr;
   size_t len;
@@ -990,6 +1072,11 @@ typedef struct {
   sprag_handler_workflow_step_progress_t *ptr;
   size_t len;
 } sprag_handler_workflow_list_step_progress_t;
+
+typedef struct {
+  sprag_handler_workflow_request_t *ptr;
+  size_t len;
+} sprag_handler_workflow_list_request_t;
 
 typedef sprag_handler_types_handler_info_t bindings_handler_info_t;
 
@@ -1119,6 +1206,10 @@ extern void sprag_handler_workflow_report_progress(sprag_handler_workflow_docume
 // The reports of the running steps of the workflow that `get-progress` returns, in the order of their opening.
 // Empty except in a query.
 extern void sprag_handler_workflow_get_step_progress(bindings_string_t *event_type, sprag_handler_workflow_list_step_progress_t *ret);
+// What this call of `handle` has to do.
+extern void sprag_handler_workflow_get_task(sprag_handler_workflow_task_t *ret);
+extern void sprag_handler_workflow_submit(sprag_handler_workflow_list_request_t *requests);
+extern void sprag_handler_workflow_set_step_result(sprag_handler_workflow_document_t *maybe_value);
 
 // Exported Functions from `bindings`
 void exports_bindings_describe(bindings_handler_info_t *ret);
