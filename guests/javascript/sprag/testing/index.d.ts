@@ -24,7 +24,8 @@ export class TestHost<Messages = unknown> {
    *
    * A workflow's start message, a signal or `CANCEL_WORKFLOW` freezes the clock, and runs the workflow until it waits
    * or ends. The result has the effects of those steps, and is the function's failure if it failed. The function is
-   * replayed after every step, and the promise rejects if a replay does not fit the journal.
+   * replayed after every step, and fails as `nondeterministic` if it does not repeat its operations; in edition 2026,
+   * the promise then rejects. Edition 2027 needs the program `sprag`, on the PATH or in the variable SPRAG.
    */
   deliver(...delivery: DeliveryArguments<Messages>): Promise<RunResult>;
   /**
@@ -53,6 +54,7 @@ export interface HostOptions {
   /** The queues and topics that the handler may publish to. Default: any. */
   destinations?: string[];
   limits?: Partial<Record<"body" | "outgoing" | "outgoingBytes" | "httpRequests" | "httpBytes", number>>;
+  /** In edition 2027, a workflow's call to this queue runs the handler instead of the `call` stub. */
   endpoint?: string;
   /** Answers a workflow's call. Return undefined to leave it unanswered; `Call.respond` can then answer it later. */
   call?: (call: Call) => CallResponse | undefined;

@@ -151,6 +151,9 @@ class TestHost:
         is_for_workflow = self._workflows.claims(event_type)
         if not is_for_workflow and event_type not in claimed and "*" not in claimed:
             raise ValueError(f"the handler does not claim {event_type}; it claims {', '.join(claimed)}")
+        if is_for_workflow and self._edition < 2027:
+            # Raises with the remedy if the project lacks that code.
+            _editions.load_2026("testing.workflows")
         if is_for_workflow:
             self.now = _time(self._millis())
         self._deliveries += 1
@@ -207,7 +210,7 @@ class TestHost:
                 runs.append(run)
         self.now = end
         self._expire_keys()
-        if self._edition < 2027:
+        if self._workflows is not self._relay:
             self._workflows.expire_signals()
         return runs
 
@@ -239,11 +242,18 @@ class TestHost:
     def _edition(self) -> int:
         return self.edition or find_edition(getattr(self.handler, "__file__", None) or "handler.py")
 
-    @cached_property
+    @property
     def _workflows(self) -> Any:
-        if self._edition >= 2027:
-            return WorkflowRelay(self)
-        return _editions.load_2026("testing.workflows").Workflows(self)
+        """Without the code of 2026, the relay still describes the handler."""
+        return (self._edition < 2027 and self._workflows_2026) or self._relay
+
+    @cached_property
+    def _relay(self) -> WorkflowRelay:
+        return WorkflowRelay(self)
+
+    @cached_property
+    def _workflows_2026(self) -> Any:
+        return _editions.load_2026("testing.workflows").Workflows(self) if _editions.has_2026() else None
 
     def _world(self) -> Any:
         # The constructor would replace the logging and asyncio setup of the whole test process.

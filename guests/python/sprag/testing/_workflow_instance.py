@@ -129,9 +129,9 @@ def error_data() -> str | None:
 
 def get_progress(event_type: str) -> wit.Progress | None:
     run = current_for("read a workflow's progress")
-    if run.edition < 2027:
+    if run.host._workflows is not run.host._relay:
         return _edition_2026().get_progress(event_type)
-    return run.host._workflows.find_progress(event_type, run.message.session_id)
+    return run.host._relay.find_progress(event_type, run.message.session_id)
 
 
 def report_progress(value: wit.Document) -> None:
