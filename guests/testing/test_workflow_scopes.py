@@ -93,12 +93,12 @@ def test_a_result_comes_first_and_the_cancellation_stays_until_uncancel(uncancel
         task = asyncio.create_task(ship(w))
         await w.receive("Stop")
         task.cancel()
-        await task
+        await asyncio.wait([task])
         return seen
 
     host = start(function)
     host.deliver("Stop")
-    assert flow(host).waiting_for == ["call Book"]
+    assert flow(host).waiting_for == ["call Book at shipping"]
     host.answer(flow(host).calls[0], "booked")
     assert (flow(host).output, steps(host)) == (["booked"], ["charge", "mail"] if uncancels else [])
 
@@ -273,7 +273,7 @@ def test_a_leaked_cancelled_error_is_a_failure() -> None:
         approval.cancel()
         await approval
 
-    assert flow(start(function)).error.kind == "exception"
+    assert define(function).deliver("Flow").kind == "exception"
 
 
 @pytest.mark.parametrize(

@@ -209,10 +209,22 @@ def _wait_without_race(futures: Any, timeout: Any, return_when: str, loop: Any) 
 vars(asyncio.tasks)["_wait"] = _wait_without_race
 
 if sys.version_info < (3, 13):
-    # In a unit test. Older task groups take a subclass of `CancelledError` for a failure.
-    _exit_group = asyncio.TaskGroup.__aexit__
+    # For unit tests. These task groups take a subclass of `CancelledError` for a failure, and omit `uncancel` if a task
+    # fails after their block has ended.
+    _original_exit = asyncio.TaskGroup.__aexit__
 
-    def _exit_cancelled_group(group: Any, kind: Any, error: Any, trace: Any) -> Any:
-        return _exit_group(group, asyncio.CancelledError if isinstance(error, TaskCancelled) else kind, error, trace)
+    async def _exit_in_workflow(group: Any, kind: Any, error: Any, trace: Any) -> None:
+        parent = group._parent_task
+        was_requested = group._parent_cancel_requested
+        try:
+            await _original_exit(
+                group, asyncio.CancelledError if isinstance(error, TaskCancelled) else kind, error, trace
+            )
+        finally:
+            if group._parent_cancel_requested and not was_requested:
+                parent.uncancel()
 
-    asyncio.TaskGroup.__aexit__ = _exit_cancelled_group  # type: ignore[method-assign,assignment]
+    def _exit_group(group: Any, *exception: Any) -> Any:
+        return (_exit_in_workflow if current_task() else _original_exit)(group, *exception)
+
+    asyncio.TaskGroup.__aexit__ = _exit_group  # type: ignore[method-assign,assignment]
