@@ -45,6 +45,19 @@ export function createCases({ failed, parseJson, stringifyJson, state, Cancelled
       return w.step("one", () => 1);
     }),
     "a late failure that its scope reports": completes("no", [], (w) => kindOf(w.scope((w) => void fail(w, SHIELDED)))),
+    "a nested scope that waits for a plain promise": completes(1, [], (w) =>
+      w.scope((w) => {
+        w.scope(() => new Promise(() => {}));
+        return 1;
+      }),
+    ),
+    "a nested scope that continues after its owner": completes("Cancelled", [], async (w) => {
+      let open, nested;
+      const gate = new Promise((resolve) => (open = resolve));
+      await w.scope((w) => void (nested = w.scope((w) => gate.then(() => w.sleep(10)))));
+      open();
+      return kindOf(nested);
+    }),
     "a body that throws at once": completes("SyntaxError", [], (w) => kindOf(w.scope(() => JSON.parse("{")))),
     "a timeout is no cancellation": completes([true, false, "timed-out"], [10], (w) =>
       w

@@ -150,8 +150,8 @@ export interface WorkflowContext<Signal extends string = string> {
    * settles once nothing in it is open.
    *
    * The timeout cancels the operations that were opened through that `w`. A body that still succeeds keeps its result;
-   * one that ends with `Cancelled` gives {@link TimedOut}. If a shielded operation fails after the body has ended, the
-   * scope fails with that error.
+   * one that ends with `Cancelled` gives {@link TimedOut}. If a shielded operation or a nested scope fails after the
+   * body has ended, the scope fails with that error.
    */
   scope<T>(body: (w: WorkflowContext<Signal>) => T, options?: ScopeOptions): Promise<Awaited<T>>;
   /**

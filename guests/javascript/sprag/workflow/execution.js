@@ -242,7 +242,7 @@ export class Execution {
       return resolve(completion.value);
     }
     if (scope?.lateFailure) this.#raisedErrors.add(completion.error);
-    if (!cancellable) owner.noteShieldedError(completion.error);
+    if (scope || !cancellable) owner.noteMemberError(completion.error);
     reject(completion.error);
   }
 
@@ -286,11 +286,10 @@ export class Execution {
       if ("value" in body) this.#warnOfForgottenOperations();
       if (this.#open.size === 0) this.#end(body);
       else this.#close(root, body);
-    }
-    if (this.#isStuck()) {
+    } else if (this.#isStuck()) {
       // Without an error to explain it, the host reports that the function waits for nothing.
-      const completion = this.#withUnhandledError(root.body ?? { value: undefined }, rejections);
-      if (hasFailed(completion)) this.#end(completion);
+      const errors = this.#findUnhandledErrors(rejections);
+      if (errors.length > 0) throw errors[0];
     }
     const requests = this.#requests;
     this.#requests = [];
@@ -299,11 +298,8 @@ export class Execution {
 
   /** Whether no outcome can arrive: no operation is open, and no scope is about to settle. */
   #isStuck() {
-    if (this.#operationCount > 0) return false;
-    if (this.#open.size === 0) return this.#completion === undefined;
-    const members = [...this.#open.values()];
-    const occupied = new Set(members.map(({ owner }) => owner));
-    return !members.some(({ scope }) => scope?.body && !occupied.has(scope));
+    if (this.#operationCount > 0 || this.#completion) return false;
+    return ![...this.#open.values()].some(({ scope }) => scope?.body);
   }
 
   /**

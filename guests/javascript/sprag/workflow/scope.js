@@ -8,7 +8,7 @@ import { Cancelled, TimedOut } from "./errors.js";
 export class Scope {
   /** @type {Completion | undefined} How its body has ended. */
   body;
-  /** @type {{ error: unknown } | undefined} The first failure of a shielded member after the body has ended. */
+  /** @type {{ error: unknown } | undefined} The first failure of a shielded operation or a scope after `body`. */
   lateFailure;
 
   /**
@@ -23,8 +23,8 @@ export class Scope {
     this.endsWithFunction = cancellable && (parent?.endsWithFunction ?? true);
   }
 
-  /** @param {unknown} error The error of a shielded operation or scope that was opened through this scope. */
-  noteShieldedError(error) {
+  /** @param {unknown} error The error of a shielded operation, or of any scope, that was opened through this one. */
+  noteMemberError(error) {
     if (this.body === undefined || error instanceof Cancelled || error instanceof TimedOut) return;
     this.lateFailure ??= { error };
   }
