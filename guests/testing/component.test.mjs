@@ -77,8 +77,8 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
 });
 
 /** Checks the `rejecting`, `clean` and `pending` handlers of a file. */
-async function checkAsyncCases(t, file) {
-  const { directory, sprag, build } = await createProject(t);
+async function checkAsyncCases(t, file, edition) {
+  const { directory, sprag, build } = await createProject(t, edition);
   const cases = new URL(file, import.meta.url);
   const { clean, pending, rejecting } = await import(cases);
   copyFileSync(cases, join(directory, "cases.js"));
@@ -112,9 +112,10 @@ async function checkAsyncCases(t, file) {
 }
 
 test("unhandled rejections fail a run as they fail Node.js, and pending work gets a warning", (t) =>
-  checkAsyncCases(t, "test_async_cases.js"));
+  checkAsyncCases(t, "test_async_cases.js", 2027));
 
-test("the promises of aliases and subclasses are checked too", (t) => checkAsyncCases(t, "test_async_alias_cases.js"));
+test("the promises of aliases and subclasses are checked too", (t) =>
+  checkAsyncCases(t, "test_async_alias_cases.js", 2026));
 
 test("a run finishes its work, or fails and names the place", async (t) => {
   const { directory, sprag, configure, build } = await createProject(t);

@@ -59,5 +59,4 @@ export const clean = {
 export const pending = {
   sleep: () => void sleep(3_600_000),
   never: async () => void new Promise(() => {}),
-  stream: () => void (async () => await new ReadableStream().getReader().read())(),
 };

@@ -1,7 +1,8 @@
 // Finds the promises that were rejected without a handler, and counts those that are pending.
 //
 // The engine tracks rejections. To count pending promises, promise-plugin.mjs sends each `new Promise` through this
-// module, including those of compiled async functions. A promise from `then` only waits for one of those.
+// module, including those of the async functions that edition 2026 compiles. A promise from `then` only waits for one
+// of those.
 
 /* global spragOfferPromiseClass */
 
