@@ -63,6 +63,18 @@ test("releases the stock of an order that is cancelled before its payment", asyn
   assert.deepEqual(finishedSteps(host), ["reserve stock", "release stock"]);
 });
 
+test("does not charge an order that is cancelled while its reservation is retried", async () => {
+  let status = 503;
+  const json = { id: "res-1", cents: 4700, parcels, missing: [] };
+  const host = new TestHost(handler, { config, http: () => ({ status, json }) });
+  await host.deliver("PlaceOrder", { sessionId: "o1", json: order });
+  await host.deliver(CANCEL_WORKFLOW, { sessionId: "o1" });
+  status = 200;
+  await host.advance(60_000);
+  assert.equal(host.workflow("PlaceOrder", "o1").phase, "cancelled");
+  assert.deepEqual(finishedSteps(host), ["reserve stock", "release stock"]);
+});
+
 test("retries a booking until the carrier's response has a tracking number", async () => {
   let response: object = { version: 2, booking: { tracking: "track-1" } };
   const host = new TestHost(handler, { config, http: () => ({ json: response }) });

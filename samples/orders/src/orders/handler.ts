@@ -6,8 +6,8 @@ import { Cancelled, workflow, workflowProgress, type WorkflowContext } from "./s
 
 const HOUR = 3_600_000;
 
-// A request whose response was lost may have taken effect. These steps are therefore retried until the provider
-// answers, even during a cancellation, so that the order knows what to undo.
+// These steps run even in a cancelled order, and are retried until the provider answers. Compensation needs that. So
+// does a request whose response was lost: it may have taken effect, and the order must know what to undo.
 const UNTIL_ANSWERED = { cancellable: false };
 
 type OrderContext = WorkflowContext<"CustomerDecided">;
@@ -52,6 +52,8 @@ async function fulfil(w: OrderContext, order: Order, compensations: Compensation
     if (!decision.json<{ accept: boolean }>().accept) throw failed("declined", "the customer declined");
   }
 
+  // The charge is shielded, so this stops an order that was cancelled during its reservation.
+  await w.sleep(0);
   w.setStatus({ stage: "paying" });
   const charge = await w.step("charge card", (key) => payment.charge(order, reservation.cents, key), UNTIL_ANSWERED);
   compensations.push({ name: "refund charge", run: (key) => payment.refund(charge.id, key) });

@@ -8,7 +8,7 @@ import { durableModel } from "./durable-model.js";
 import * as config from "./sprag/config.js";
 import * as http from "./sprag/http.js";
 import { failed, handler, reply, type Message } from "./sprag/index.js";
-import { Cancelled, workflow, workflowProgress, type WorkflowContext } from "./sprag/workflow.js";
+import { workflow, workflowProgress, type WorkflowContext } from "./sprag/workflow.js";
 
 const DAY = 86_400_000;
 const MAX_TURNS = 8;
@@ -51,10 +51,6 @@ async function answerRequest(w: Context, message: Message) {
     prompt: request.text,
     tools: createTools(w, request.order, status),
     stopWhen({ steps }) {
-      // The AI SDK passes every error of a tool to the model. A cancellation must end the workflow instead.
-      for (const part of steps[steps.length - 1].content) {
-        if (part.type === "tool-error" && part.error instanceof Cancelled) throw part.error;
-      }
       if (steps.length >= MAX_TURNS) throw failed("too-many-turns", `the model has no answer after ${MAX_TURNS} turns`);
       return false;
     },
