@@ -3,7 +3,7 @@
 # The part NAME is the function soak_NAME. `planted-bugs` is last, because the next build has to undo its edits.
 soak_descriptions='
 simulation    thousands of seeds of the fault simulation
-model         20,000 seeds of generated workflows under faults, against the reference model
+model         20,000 generated workflows per edition under faults, against the reference model
 engines       long forms of the tests of the worker, the engines, the runtime and the other crates
 kills         long forms of the process tests: hundreds of kills, reloads and database outages
 cluster       several hosts under hundreds of faults, on PostgreSQL, RabbitMQ and Service Bus

@@ -29,13 +29,14 @@ pub fn generate(seed: u64) -> Option<String> {
     write(&case, &run)
 }
 
-/// Like [`generate`]. The outcome must be the same whether a failed join continues its other branches or drops them.
+/// Like [`generate`]. The outcome must be the same for each way in which a failed join treats its other branches.
 pub fn generate_2027(seed: u64) -> Option<String> {
     let mut case = generate::edition2027::case(seed, Options::default());
     spread_messages(&mut case);
     let timing = Timing::instant(&case);
     let facts = edition2027::facts::Facts::default();
-    let runs = [Join::Continues, Join::Drops].map(|join| edition2027::reference::runs(&case, join, &timing, &facts));
+    let runs = [Join::Continues, Join::Drops, Join::Cancels]
+        .map(|join| edition2027::reference::runs(&case, join, &timing, &facts));
     let mut runs = runs.into_iter().flatten().map(|run| run.expect("every generated wait can end"));
     let run = runs.next().expect("a case has a run");
     let is_same = |other: edition2027::reference::Run| other.outcome == run.outcome && other.ended_at == run.ended_at;

@@ -23,7 +23,7 @@ use crate::case::{CANCELLED, Id, Lock, Millis, Node, Operation, TIMED_OUT};
 pub enum Join {
     /// `Promise.all` and `asyncio.gather`.
     Continues,
-    /// `try_join_all`.
+    /// `try_join!` of the futures crate.
     Drops,
     /// `asyncio.TaskGroup`, which cancels their open operations and waits for them.
     Cancels,

@@ -195,24 +195,37 @@ impl<'a> World<'a> {
         self.facts.replies.get(&program)?.get(workflow.history.len())
     }
 
-    fn accept_requests(&self, execution: &mut Execution<'a>) {
+    fn accept_requests(&mut self, execution: &mut Execution<'a>) {
         let cancellation = execution.next_cancellation();
         let workflow = &mut execution.workflow;
         for request in execution.function.take_requests() {
-            let (id, has_request) = match &request {
-                Request::Open(Operation::Step(step), _) => (Some(step.id), step.has_request),
-                Request::Open(operation, _) => (Some(operation.id()), false),
+            let (id, is_operation) = match &request {
+                Request::Open(operation, _) => (Some(operation.id()), true),
                 Request::OpenScope { id, .. } => (Some(*id), false),
                 Request::Close { .. } | Request::Cancel(_) | Request::Drop(_) => (None, false),
             };
             workflow.clock = id.and_then(|id| self.timing.clocks.get(&id).copied()).unwrap_or(workflow.clock);
             workflow.apply(request);
-            // Only a step without outside effects may run while a cancellation is still in the session's queue.
-            let opened_by = id.and_then(|id| self.timing.opened_by.get(&id));
-            if has_request && cancellation.zip(opened_by).is_some_and(|(time, opened_by)| time.latest < *opened_by) {
+            if let Some(time) = cancellation.filter(|_| is_operation && !workflow.is_cancelled()) {
                 let index = workflow.members.len() - 1;
-                workflow.members[index].is_too_late |= !workflow.is_shielded(&workflow.members[index]);
+                let member = &workflow.members[index];
+                workflow.members[index].is_too_late |= !workflow.is_shielded(member) && self.follows(member, time);
             }
+        }
+    }
+
+    /// Whether a cancellation that has yet to take effect precedes an operation's opening.
+    fn follows(&mut self, member: &Member, cancellation: Window) -> bool {
+        match &member.operation {
+            // Only a step without outside effects may run while a cancellation is still in the session's queue.
+            Operation::Step(step) => {
+                step.has_request && self.timing.opened_by.get(&step.id).is_some_and(|time| cancellation.latest < *time)
+            }
+            // A step has no place in the session's order, so its end may follow the cancellation.
+            Operation::Receive(_) => {
+                !self.run.tries.is_empty() && cancellation.earliest < member.opened_at && self.choices.either()
+            }
+            Operation::Sleep { .. } | Operation::Call(_) => false,
         }
     }
 
@@ -357,9 +370,9 @@ impl<'a> World<'a> {
             if is_suspended && member.is_step() && self.facts.is_repaired {
                 events.push(Event::Retry(index));
             }
-            // The failure of a call's callee is not seen here if the operator's cancellation reaches that callee.
-            let may_have_failed = is_suspended || member.is_call();
-            if may_have_failed && self.has_cancelling_operator(execution) && !workflow.is_cancelled() {
+            // A failed workflow takes its cancellation first. A callee that gets it too has no failure to show here.
+            let may_have_failed = is_suspended || member.is_call() && self.case.failure == Some(BROKEN);
+            if may_have_failed && self.can_be_cancelled(execution) && !workflow.is_cancelled() {
                 events.push(Event::Cancel);
             }
             let is_raisable = match workflow.error(member) {
@@ -375,11 +388,17 @@ impl<'a> World<'a> {
         events.into_iter().map(|event| (self.soon(workflow), event)).collect()
     }
 
-    fn has_cancelling_operator(&self, execution: &Execution<'a>) -> bool {
-        self.case.remedy == Remedy::Cancel && !execution.is_callee
+    fn can_be_cancelled(&self, execution: &Execution<'a>) -> bool {
+        execution.next_cancellation().is_some() || self.case.remedy == Remedy::Cancel && !execution.is_callee
     }
 
     fn apply(&mut self, execution: &mut Execution<'a>, (time, event): (Window, Event)) -> Result<(), DeadEnd> {
+        if let Event::Signal { member: index, .. } | Event::Timer(index) = event
+            && self.fails_before_cancellation(execution, index)
+        {
+            execution.workflow.members[index].phase = Phase::Suspended;
+            return Ok(());
+        }
         let workflow = &mut execution.workflow;
         workflow.clock = workflow.clock.max(time.earliest);
         match event {
@@ -402,6 +421,17 @@ impl<'a> World<'a> {
             }
         }
         Ok(())
+    }
+
+    /// A join that waits for all of its branches raises an earlier failure when its last wait ends. The workflow then
+    /// fails without that outcome, and a later cancellation takes its place.
+    fn fails_before_cancellation(&mut self, execution: &Execution<'a>, index: usize) -> bool {
+        let workflow = &execution.workflow;
+        workflow.history.iter().any(|(_, reply)| matches!(reply, Reply::Failed(_)))
+            && self.can_be_cancelled(execution)
+            && !workflow.is_shielded(&workflow.members[index])
+            && self.leaves_function(execution, index, &Reply::Elapsed)
+            && self.choices.either()
     }
 
     fn end_try(&mut self, execution: &mut Execution<'a>, index: usize) -> Result<(), DeadEnd> {
@@ -469,19 +499,24 @@ impl<'a> World<'a> {
         self.finish(execution, index, error)
     }
 
-    /// Whether the function would fail if it got this failure, without any operation but cancelled ones.
-    fn leaves_function(&self, execution: &Execution<'a>, index: usize, failure: &Reply) -> bool {
+    /// Whether the function would fail on this reply without a compensation. An operation that it opens only to have it
+    /// cancelled may count as one: the host cannot tell a `finally` from a pool's next job.
+    fn leaves_function(&mut self, execution: &Execution<'a>, index: usize, reply: &Reply) -> bool {
         let mut workflow = execution.workflow.clone();
         let mut function = self.start_function(execution.program);
         for (id, reply) in &workflow.history {
             function.resume(*id, reply.clone());
         }
         function.take_requests();
-        function.resume(workflow.members.remove(index).id(), failure.clone());
+        function.resume(workflow.members.remove(index).id(), reply.clone());
+        let mut has_opened = false;
         loop {
-            function.take_requests().into_iter().for_each(|request| workflow.apply(request));
+            for request in function.take_requests() {
+                has_opened |= matches!(request, Request::Open(..) | Request::OpenScope { .. });
+                workflow.apply(request);
+            }
             if let Some(ending) = function.ending() {
-                return matches!(ending, Err(Error::Failed(_)));
+                return matches!(ending, Err(Error::Failed(_))) && (!has_opened || self.choices.either());
             }
             let empty_scope = workflow.empty_scopes().next();
             if let Some(index) = workflow.members.iter().position(|member| workflow.is_doomed(member)) {
@@ -497,8 +532,8 @@ impl<'a> World<'a> {
     /// The function does not get the failure. A caller that survives it ends its callee.
     fn suspend(&mut self, execution: &mut Execution<'a>, index: usize, kind: &str) {
         let is_retried = kind == BROKEN && self.case.remedy == Remedy::Retry;
-        let is_cancelled = !execution.workflow.is_shielded(&execution.workflow.members[index])
-            && (execution.next_cancellation().is_some() || self.has_cancelling_operator(execution));
+        let is_cancelled =
+            !execution.workflow.is_shielded(&execution.workflow.members[index]) && self.can_be_cancelled(execution);
         if !is_retried && !is_cancelled || execution.is_callee && self.choices.either() {
             execution.final_failure = Some(Error::Failed(kind.to_owned()));
         }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    future::poll_fn,
     pin::Pin,
     sync::Arc,
     task::{self, Poll},
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 use sprag_core::{
     outcome::Failure,
     time::Timestamp,
-    workflow::{Call, Command, ErrorDetails, InputKind, Inputs, Operation, OperationId, Resolution},
+    workflow::{Call, Command, ErrorDetails, Membership, Operation, OperationId, Resolution, Settings},
 };
 
 use super::{DECISION, document, text_of};
@@ -74,6 +75,27 @@ impl Context {
         })
     }
 
+    pub(crate) fn step_with(&self, name: &str, arguments: &str) -> Pending {
+        self.open(Operation::Step {
+            limits: Default::default(),
+            name: name.to_owned(),
+            give_up_after: None,
+            is_cancellable: true,
+            arguments: Some(Operation::digest_arguments(arguments.as_bytes())),
+        })
+    }
+
+    /// Makes the operation that `open` opens a member of the workflow's scope, as edition 2027 requires.
+    pub(crate) fn in_workflow_scope(&self, open: impl FnOnce(&Self) -> Pending) -> Pending {
+        if self.exchange.lock().operations.is_empty() {
+            // That scope has the first id.
+            self.exchange.lock().operations.push(Operation::Scope { timeout: None });
+        }
+        let pending = open(self);
+        self.exchange.lock().commands.push(Command::Join(pending.id, Default::default()));
+        pending
+    }
+
     /// A step whose retries end with the limit or with a cancellation.
     pub(crate) fn limited_step(&self, name: &str, limit: Duration) -> Pending {
         self.open(Operation::Step {
@@ -118,8 +140,12 @@ impl Context {
     /// Opens a step whose tries can read `value`, as a closure would. The host does not see the value.
     pub(crate) fn open_capturing(&self, step: Operation, value: String) -> Pending {
         let pending = self.open(step);
-        self.exchange.lock().captures.insert(pending.id, value);
+        self.set_captured(pending.id, value);
         pending
+    }
+
+    pub(crate) fn set_captured(&self, step: OperationId, value: String) {
+        self.exchange.lock().captures.insert(step, value);
     }
 
     pub(crate) fn captured(&self, step: OperationId) -> String {
@@ -134,16 +160,16 @@ impl Context {
         self.exchange.lock().is_replay
     }
 
-    /// A list in the environment, which the setting 3 reorders.
+    /// A list in the environment, which the settings 3 and 103 reorder.
     pub(crate) fn regions(&self) -> [&'static str; 2] {
-        if self.setting == Some(3) { ["us", "eu"] } else { ["eu", "us"] }
+        if matches!(self.setting, Some(3 | 103)) { ["us", "eu"] } else { ["eu", "us"] }
     }
 
-    /// Reports a value that the next step's closure captures.
-    pub(crate) fn capture(&self, value: &str) {
-        let mut inputs = Inputs::default();
-        inputs.add(value.into(), InputKind::Varying);
-        self.exchange.lock().commands.push(Command::NoteInputs(inputs));
+    /// The setting is the value of a variable. From 100 on, it comes from a reference.
+    pub(super) fn settings(&self) -> Settings {
+        let Some(value) = self.setting else { return Settings::default() };
+        let references = (value >= 100).then(|| "SETTING".to_owned());
+        Settings::new(&[("SETTING".to_owned(), value.to_string())].into(), &references.into_iter().collect())
     }
 
     pub(crate) fn set_status(&self, status: &str) {
@@ -161,12 +187,31 @@ impl Context {
     }
 
     pub(crate) fn open(&self, operation: Operation) -> Pending {
+        Pending { id: self.add_operation(operation), exchange: Arc::clone(&self.exchange) }
+    }
+
+    /// Opens an operation or a scope of edition 2027. Its outcome comes from [`Self::next_outcome`].
+    pub(crate) fn open_member(&self, operation: Operation, membership: Membership) -> OperationId {
+        let id = self.add_operation(operation);
+        self.submit(Command::Join(id, membership));
+        id
+    }
+
+    pub(crate) fn submit(&self, command: Command) {
+        self.exchange.lock().commands.push(command);
+    }
+
+    pub(crate) async fn next_outcome(&self) -> (OperationId, Resolution<String>) {
+        poll_fn(|_| self.exchange.lock().resolutions.pop_first().map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    fn add_operation(&self, operation: Operation) -> OperationId {
         let mut exchange = self.exchange.lock();
         let id = OperationId::try_from(exchange.operations.len()).expect("a test has few operations");
         exchange.operations.push(operation.clone());
         exchange.open.insert(id);
         exchange.commands.push(Command::Open(id, operation));
-        Pending { id, exchange: Arc::clone(&self.exchange) }
+        id
     }
 }
 

@@ -30,6 +30,8 @@ pub(super) struct FakeFunction {
     was_try_local: bool,
     /// The operations that the host knows to be idle.
     idle: BTreeSet<OperationId>,
+    /// The lowest id that the last response can have opened.
+    first_new_id: usize,
 }
 
 impl FakeFunction {
@@ -41,6 +43,7 @@ impl FakeFunction {
             seen: Vec::new(),
             was_try_local: false,
             idle: BTreeSet::new(),
+            first_new_id: 0,
         }
     }
 
@@ -75,6 +78,7 @@ impl FakeFunction {
         self.context.exchange.lock().is_replay = is_replay;
         self.seen.push(seen);
         self.program.observe(&self.context, &self.seen, is_replay);
+        self.first_new_id = self.context.exchange.lock().operations.len();
         let polled = self.poll();
         let mut commands = take(&mut self.context.exchange.lock().commands);
         let Poll::Ready(result) = polled else {
@@ -103,6 +107,10 @@ impl WorkflowFunction for FakeFunction {
         self.context.session = moment.input.session.as_ref().expect("a workflow has a session").to_string();
         self.context.event_type = moment.input.event_type.to_string();
         self.context.body = body_of(&moment.input);
+        if self.program.has_scopes() {
+            // The workflow's own scope has the id 0, and is never opened.
+            self.context.exchange.lock().operations.push(Operation::Scope { timeout: None });
+        }
         let program = Arc::clone(&self.program);
         let context = self.context.clone();
         self.future = Some(Box::pin(async move { program.function(context).await }));
@@ -135,6 +143,8 @@ impl WorkflowFunction for FakeFunction {
 
     async fn run_step(&mut self, input: RunInput, _now: Timestamp, id: OperationId, key: String) -> StepResult {
         let Operation::Step { name, .. } = self.operation(id) else { panic!("operation {id} is not a step") };
+        let is_new = id as usize >= self.first_new_id;
+        assert!(is_new || !self.program.has_scopes(), "the instance has continued since it opened the step {name}");
         self.was_try_local = self.program.is_local(&self.context, &name);
         if input.speculative && !self.was_try_local {
             self.program.observe_abort();
@@ -151,15 +161,11 @@ impl WorkflowFunction for FakeFunction {
     }
 
     fn reports_attention(&self) -> bool {
-        self.program.reports_attention()
+        self.program.reports_attention() || self.program.has_scopes()
     }
 
-    fn settings(&self) -> Option<Settings> {
-        let value = self.context.setting?;
-        let digest = u64::from_le_bytes([value; 8]);
-        let mut settings = Settings { all: digest, sizes: digest, ..Settings::default() };
-        settings.slots.add_members("REGIONS", &self.context.regions().join(","));
-        Some(settings)
+    fn settings(&self) -> Settings {
+        self.context.settings()
     }
 
     fn load_id(&self) -> usize {

@@ -47,6 +47,11 @@ pub(crate) trait Program: Send + Sync + 'static {
         false
     }
 
+    /// Whether the function uses the protocol of edition 2027. Its definitions must name that edition.
+    fn has_scopes(&self) -> bool {
+        false
+    }
+
     /// The handler's only environment variable.
     fn setting(&self) -> Option<u8> {
         None

@@ -10,8 +10,8 @@ use sprag_core::{
 };
 use sprag_model::{
     case::ITEM,
+    edition2027::{self, function::Join},
     reference::{self, Outcome},
-    timing::Timing,
 };
 use sprag_transport::{Part, Peeked};
 
@@ -30,7 +30,11 @@ use crate::{
 };
 
 pub(super) const OCCURRENCES: [&str; 5] =
-    ["cancelled workflow", "restarted workflow", "edited code", "dead letter", "second workflow"];
+    ["cancelled workflow", "restarted workflow", "edited code", "dead letter", SECOND_WORKFLOW];
+pub(super) const SECOND_WORKFLOW: &str = "second workflow";
+
+/// A search that reaches this many runs fails the seed, instead of continuing for hours.
+const MAX_RUNS: usize = 200_000;
 
 /// The error is the violation.
 type Check = Result<(), String>;
@@ -90,7 +94,7 @@ fn check_session(scenario: &Model, session: &Session, evidence: &Evidence) -> [C
         evidence.cancelled_after_crashes.iter().any(|id| session.includes(id.as_str()));
     let mut kept = 0;
     for workflow in evidence.workflows.iter().filter(|workflow| session.includes(workflow.session.as_str())) {
-        read_end(workflow, &mut actual, &mut record.timing);
+        read_end(workflow, &mut actual, &mut record);
         if workflow.phase == Phase::NotStarted {
             kept += workflow.kept_signals().values().sum::<u64>();
         }
@@ -105,19 +109,24 @@ fn check_session(scenario: &Model, session: &Session, evidence: &Evidence) -> [C
     for (name, _) in OCCURRENCES.iter().zip(occurred).filter(|(_, has_occurred)| *has_occurred) {
         scenario.trace.count(name);
     }
-    [check_outcome(session, &record, &actual), check_signals(session, &actual, &dead_letters, kept)]
+    record.facts.is_repaired = record.provider.is_repaired;
+    let outcome = match session.join {
+        Some(join) => check_scoped_outcome(session, join, &record, &actual),
+        None => check_outcome(session, &record, &actual),
+    };
+    [outcome, check_signals(session, &actual, &dead_letters, kept)]
 }
 
-fn read_end(workflow: &Workflow, outcome: &mut Outcome, timing: &mut Timing) {
-    if let Some(status) = &workflow.status {
-        let observations: Observations = serde_json::from_str(&text_of(status)).expect("the function has set it");
-        timing.clocks.extend(observations.clocks);
-        timing.edits.extend(observations.edits);
-        outcome.received.extend(observations.received);
-    }
+fn read_end(workflow: &Workflow, outcome: &mut Outcome, record: &mut Record) {
+    let observations = Observations::of(workflow);
+    record.timing.clocks.extend(observations.clocks);
+    record.timing.edits.extend(observations.edits);
+    record.facts.replies.extend(observations.replies);
+    outcome.received.extend(observations.received);
     let result = match &workflow.phase {
         Phase::Completed(Some(result)) => Some(text_of(result).parse().expect("a result is JSON")),
         Phase::Cancelled(_) => None,
+        Phase::Failed(_) if record.is_forced => None,
         _ => return,
     };
     if !is_child(workflow.session.as_str()) {
@@ -135,6 +144,44 @@ fn check_outcome(Session { id, case, .. }: &Session, record: &Record, actual: &O
         allowed.insert(format!("\n  allowed: {}", run.outcome));
     }
     Err(format!("model: the outcome of {id} is not allowed\n  actual:  {actual}{}", String::from_iter(allowed)))
+}
+
+/// Searches for a run in which each function gets the same replies in the same order, and which ends alike.
+fn check_scoped_outcome(Session { id, case, .. }: &Session, join: Join, record: &Record, actual: &Outcome) -> Check {
+    let mut allowed = BTreeSet::new();
+    let mut dead_ends = BTreeSet::new();
+    for (count, run) in edition2027::reference::runs(case, join, &record.timing, &record.facts).enumerate() {
+        match run {
+            _ if count == MAX_RUNS => return Err(format!("model: none of the first {count} runs of {id} fits")),
+            Ok(mut run) => {
+                run.outcome.requests.extend(&record.effects_before_restore);
+                if run.failure.is_some() {
+                    // The signal on which the function has failed is not recorded.
+                    run.outcome.received.retain(|receive, _| actual.received.contains_key(receive));
+                }
+                let ends_alike =
+                    if run.failure.is_some() { record.is_forced || case.has_cancellation() } else { !record.is_forced };
+                if run.outcome == *actual && ends_alike {
+                    return Ok(());
+                }
+                allowed.insert(format!("\n  allowed: {}, failure {:?}", run.outcome, run.failure));
+            }
+            Err(dead_end) => {
+                dead_ends.insert(dead_end);
+            }
+        }
+    }
+    if allowed.is_empty() {
+        let furthest = dead_ends.last().map(|dead_end| dead_end.matched);
+        let closest = dead_ends.iter().filter(|dead_end| Some(dead_end.matched) == furthest);
+        allowed.extend(closest.map(|dead_end| format!("\n  in the model, {}", dead_end.reason)));
+    }
+    Err(format!(
+        "model: the outcome of {id} is not allowed\n  replies: {:?}\n  actual:  {actual}, forced {}{}",
+        record.facts.replies,
+        record.is_forced,
+        String::from_iter(allowed),
+    ))
 }
 
 /// Each step has one value, and each value one step.

@@ -11,21 +11,25 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sprag_core::{
     outcome::Failure,
-    workflow::{self, Ending, ErrorDetails, OperationId},
+    workflow::{self, Ending, ErrorDetails, OperationId, Workflow},
 };
 use sprag_model::{
     case::{self, BROKEN, GROUP, Id, Millis, OTHER, Operation, ProgramId},
+    edition2027::protocol,
     function::{self, Error, Reply, Runtime, Scope},
 };
 
 use super::{Model, session::Session};
-use crate::fake_workflow::{Context, Pending, Raised, document, returned};
+use crate::{
+    fake_workflow::{Context, Pending, Raised, document, returned, text_of},
+    world::SOURCE,
+};
 
 /// The body of a start message, a call or a restart.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Input {
-    program: ProgramId,
-    observations: Observations,
+    pub(super) program: ProgramId,
+    pub(super) observations: Observations,
 }
 
 /// A function ends with these as its status, so the checks see only those of the instance that has committed.
@@ -34,6 +38,15 @@ pub(super) struct Observations {
     pub(super) clocks: BTreeMap<Id, Millis>,
     pub(super) edits: BTreeSet<Id>,
     pub(super) received: BTreeMap<Id, Id>,
+    /// Only in edition 2027.
+    pub(super) replies: BTreeMap<ProgramId, Vec<(Id, protocol::Reply)>>,
+}
+
+impl Observations {
+    pub(super) fn of(workflow: &Workflow) -> Self {
+        let parse = |status| serde_json::from_str(&text_of(status)).expect("the function has set it");
+        workflow.status.as_ref().map(parse).unwrap_or_default()
+    }
 }
 
 impl Input {
@@ -83,28 +96,10 @@ impl HostRuntime<'_> {
     }
 
     fn open_on_host(&self, operation: &Operation) -> Pending {
-        let duration = |millis: Millis| Duration::from_millis(millis.unsigned_abs());
+        let converted = convert(self.session, operation);
         match operation {
-            Operation::Step(step) => {
-                let operation = workflow::Operation::Step {
-                    limits: Default::default(),
-                    name: step.name.clone(),
-                    give_up_after: None,
-                    is_cancellable: step.is_cancellable,
-                    arguments: step.has_arguments.then(|| step.id.to_string()),
-                };
-                self.context.open_capturing(operation, json!(step).to_string())
-            }
-            Operation::Sleep { delay, .. } => self.context.sleep(duration(*delay)),
-            Operation::Receive(receive) => self.context.open(workflow::Operation::Receive {
-                event_types: receive.event_types.iter().map(|name| (*name).into()).collect(),
-                timeout: receive.timeout.map(duration),
-                key: receive.key.map(|group| json!({ GROUP: group })),
-            }),
-            Operation::Call(call) => {
-                let child = self.session.child_id(call);
-                self.context.open_call(OTHER, &child, &Input::start(call.program), call.is_cancellable)
-            }
+            Operation::Step(step) => self.context.open_capturing(converted, json!(step).to_string()),
+            _ => self.context.open(converted),
         }
     }
 
@@ -145,5 +140,35 @@ impl Runtime for HostRuntime<'_> {
         let is_new = self.context.version == 2;
         self.observations.lock().edits.extend(is_new.then_some(id));
         is_new
+    }
+}
+
+pub(super) fn duration(millis: Millis) -> Duration {
+    Duration::from_millis(millis.unsigned_abs())
+}
+
+pub(super) fn convert(session: &Session, operation: &Operation) -> workflow::Operation {
+    match operation {
+        Operation::Step(step) => workflow::Operation::Step {
+            limits: Default::default(),
+            name: step.name.clone(),
+            give_up_after: None,
+            is_cancellable: step.is_cancellable,
+            arguments: step.has_arguments.then(|| step.id.to_string()),
+        },
+        Operation::Sleep { delay, .. } => workflow::Operation::Sleep(duration(*delay)),
+        Operation::Receive(receive) => workflow::Operation::Receive {
+            event_types: receive.event_types.iter().map(|name| (*name).into()).collect(),
+            timeout: receive.timeout.map(duration),
+            key: receive.key.map(|group| json!({ GROUP: group })),
+        },
+        Operation::Call(call) => workflow::Operation::Call(workflow::Call {
+            entity: SOURCE.to_owned(),
+            event_type: OTHER.into(),
+            session: Some(session.child_id(call).as_str().into()),
+            input: Some(document(&Input::start(call.program))),
+            is_cancellable: call.is_cancellable,
+            arguments: None,
+        }),
     }
 }

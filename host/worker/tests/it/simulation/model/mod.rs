@@ -4,6 +4,7 @@ mod checks;
 mod function;
 mod operator;
 mod plan;
+mod scoped_function;
 mod session;
 mod steps;
 mod workload;
@@ -32,7 +33,9 @@ use crate::{
     world::{SOURCE, Script},
 };
 
-pub(super) struct Model {
+const SCOPES_EDITION: u32 = 2027;
+
+struct Model {
     plan: Plan,
     deployment: Mutex<Deployment>,
     published_before_restore: Mutex<Vec<Peeked>>,
@@ -47,47 +50,60 @@ impl Model {
     }
 }
 
+/// The scenarios of one edition.
+pub(super) struct Edition<const YEAR: u32>(Arc<Model>);
+
 #[async_trait]
-impl Application for Model {
+impl<const YEAR: u32> Application for Edition<YEAR> {
     async fn start(self: Arc<Self>, parts: &HostParts) -> Services {
+        let model = &self.0;
         let script = Script::new(&parts.setup, |_, _| async { panic!("a case has no plain handler") });
-        let program = Arc::new(Generated { scenario: Arc::clone(&self), process: Arc::clone(&parts.process) });
-        let other_signals: &[&str] = if self.plan.has_second_workflows { &[ITEM] } else { &[] };
-        let definitions = vec![definition(SCRIPT, &SIGNAL_TYPES), definition(OTHER, other_signals)];
-        let scenario = Arc::clone(&self);
+        let program = Arc::new(Generated { scenario: Arc::clone(model), process: Arc::clone(&parts.process) });
+        let other_signals: &[&str] = if model.plan.has_second_workflows { &[ITEM] } else { &[] };
+        let mut definitions = vec![definition(SCRIPT, &SIGNAL_TYPES), definition(OTHER, other_signals)];
+        for definition in &mut definitions {
+            definition.edition = model.plan.has_scopes.then_some(YEAR);
+        }
+        let scenario = Arc::clone(model);
         let machine = parts.process.machine;
         let route = move |session: &str| scenario.deployment.lock().version(machine, session);
         let handlers = Arc::new(FakeHandlers::with_definitions(program, Arc::clone(&script), definitions, route));
         let operations = parts.operations(&script);
         let mut services = Services { handlers: handlers.clone(), ..Services::new(script, operations) };
-        if self.plan.moves_waiting {
-            services.background = Box::pin(mover::run(parts.endpoint.clone(), handlers, None, Arc::clone(&self.trace)));
+        if model.plan.moves_waiting {
+            services.background =
+                Box::pin(mover::run(parts.endpoint.clone(), handlers, None, Arc::clone(&model.trace)));
         }
         services
     }
 }
 
-impl Scenario for Model {
+impl<const YEAR: u32> Scenario for Edition<YEAR> {
     fn draw(topology: Topology, trace: Arc<Trace>) -> (Environment, Self) {
-        let (environment, plan) = Plan::draw(topology);
+        let (environment, plan) = Plan::draw(topology, YEAR >= SCOPES_EDITION);
         plan.log(&trace);
         let deployment = Mutex::new(Deployment::Old);
         let published_before_restore = Mutex::default();
-        (environment, Self { plan, deployment, published_before_restore, trace, began: sprag_clock::now() })
+        let model = Model { plan, deployment, published_before_restore, trace, began: sprag_clock::now() };
+        (environment, Self(Arc::new(model)))
     }
 
     fn expected_occurrences(topology: Topology) -> Vec<&'static str> {
         let mut all = [&checks::OCCURRENCES[..], &operator::OCCURRENCES, &mover::OCCURRENCES].concat();
+        if YEAR >= SCOPES_EDITION {
+            all.retain(|name| *name != checks::SECOND_WORKFLOW);
+            all.extend([scoped_function::TIMED_OUT_SCOPE, operator::FORCE]);
+        }
         all.extend((topology == Topology::Embedded).then_some(workload::RESTORE));
         all
     }
 
     async fn workload(&self, cluster: &Cluster) {
-        workload::run(self, cluster).await;
+        workload::run(&self.0, cluster).await;
     }
 
     async fn background(&self, cluster: &Cluster) {
-        operator::resolve(self, cluster).await;
+        operator::resolve(&self.0, cluster).await;
     }
 
     async fn backlog(&self, storage: &Storage) -> Option<String> {
@@ -105,6 +121,6 @@ impl Scenario for Model {
     }
 
     async fn violations(&self, cluster: &Cluster) -> Vec<String> {
-        cluster.read(async |storage| checks::violations(self, storage).await).await
+        cluster.read(async |storage| checks::violations(&self.0, storage).await).await
     }
 }

@@ -3,11 +3,19 @@
 use std::time::Duration;
 
 use sprag_api::workflows::{CancelWorkflows, WorkflowAction, WorkflowFilter, WorkflowSelection};
-use sprag_core::{action::ActionKind, effect::OutcomeWrite, outcome::Outcome, workflow::WorkflowStatus};
-use sprag_model::case::{BROKEN, Remedy};
+use sprag_core::{
+    action::ActionKind,
+    effect::OutcomeWrite,
+    outcome::Outcome,
+    workflow::{Workflow, WorkflowStatus},
+};
+use sprag_model::{
+    case::{BROKEN, Message, Remedy},
+    edition2027::protocol::Reply,
+};
 use tokio::time::sleep;
 
-use super::Model;
+use super::{Model, function::Observations};
 use crate::{
     simulation::{
         cluster::{Cluster, Host},
@@ -21,6 +29,7 @@ pub(super) const OCCURRENCES: [&str; 3] = [RETRY, CANCELLATION, RESUBMISSION];
 const RETRY: &str = "retry of a failed workflow";
 const CANCELLATION: &str = "cancellation of a failed workflow";
 const RESUBMISSION: &str = "resubmission after crashes";
+pub(super) const FORCE: &str = "forced end of a failed workflow";
 
 pub(super) async fn resolve(scenario: &Model, cluster: &Cluster) {
     loop {
@@ -28,8 +37,14 @@ pub(super) async fn resolve(scenario: &Model, cluster: &Cluster) {
         sleep(millis(&[(1, 800)]) + Duration::from_millis(scenario.elapsed().unsigned_abs() / 4)).await;
         let failed = cluster.read(async |storage| evidence::events(storage, vec![Outcome::Failed]).await).await;
         for row in failed.iter().filter(|row| row.open_action.is_none()) {
+            let is_broken = row.outcome.error.as_ref().is_some_and(|error| error.kind == BROKEN);
+            let may_be_final = is_broken && scenario.plan.has_scopes;
+            let workflow = if may_be_final { find_final_failure(cluster, &row.outcome).await } else { None };
+            if workflow.as_ref().is_some_and(|workflow| awaits_cancellation(scenario, workflow)) {
+                continue;
+            }
             let host = cluster.any_host().await;
-            let text = match host.process.run(act(scenario, &host, &row.outcome)).await {
+            let text = match host.process.run(act(scenario, &host, &row.outcome, workflow.is_some())).await {
                 Ok(Ok(None)) => continue,
                 Ok(Ok(Some(action))) => {
                     scenario.trace.count(action);
@@ -45,8 +60,27 @@ pub(super) async fn resolve(scenario: &Model, cluster: &Cluster) {
     }
 }
 
+/// The event's workflow, if its function has continued after a failure, so that a repair is too late.
+async fn find_final_failure(cluster: &Cluster, event: &OutcomeWrite) -> Option<Workflow> {
+    let workflows = cluster.read(async |storage| evidence::workflows(storage).await).await;
+    let workflow = workflows.into_iter().find(|workflow| Some(&workflow.session) == event.session.as_ref())?;
+    let mut replies = Observations::of(&workflow).replies.into_values().flatten();
+    replies.any(|(_, reply)| matches!(reply, Reply::Failed(_))).then_some(workflow)
+}
+
+/// `force` would cut short the compensation that a planned cancellation begins.
+fn awaits_cancellation(scenario: &Model, workflow: &Workflow) -> bool {
+    let messages = &scenario.plan.session(workflow.session.as_str()).case.messages;
+    workflow.cancellation.is_none() && messages.iter().any(|(_, message)| *message == Message::Cancel)
+}
+
 /// Returns the action's name. A child's failure is left to its parent, and an unplanned one fails the seed.
-async fn act(scenario: &Model, host: &Host, event: &OutcomeWrite) -> sprag_api::Result<Option<&'static str>> {
+async fn act(
+    scenario: &Model,
+    host: &Host,
+    event: &OutcomeWrite,
+    is_final: bool,
+) -> sprag_api::Result<Option<&'static str>> {
     let kind = &event.error.as_ref().expect("a failed event has an error").kind;
     if kind == "host-ended" {
         host.operations.actions.act(wish_for(ActionKind::Resubmit, event.event_id.as_str(), None), &operator()).await?;
@@ -60,7 +94,10 @@ async fn act(scenario: &Model, host: &Host, event: &OutcomeWrite) -> sprag_api::
     let status = Some(WorkflowStatus::Failed);
     let filter = WorkflowFilter { session: Some(id.into()), status, ..WorkflowFilter::default() };
     let selection = WorkflowSelection { filter, reason: Some("planned".to_owned()), confirm: true };
-    let (name, action) = if session.case.remedy == Remedy::Cancel {
+    let (name, action) = if is_final {
+        session.record.lock().is_forced = true;
+        (FORCE, WorkflowAction::Cancel(CancelWorkflows { force: true, selection }))
+    } else if session.case.remedy == Remedy::Cancel {
         (CANCELLATION, WorkflowAction::Cancel(CancelWorkflows { force: false, selection }))
     } else {
         session.record.lock().provider.is_repaired = true;

@@ -5,12 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::Mutex;
 use sprag_model::{
     case::{Call, Case, Id},
+    edition2027::{facts::Facts, function::Join},
     timing::Timing,
 };
 
 pub(super) struct Session {
     pub(super) id: String,
     pub(super) case: Case,
+    /// `None` in edition 2026.
+    pub(super) join: Option<Join>,
     /// All messages are scheduled at the start, so that some become due while no host runs.
     pub(super) schedules_messages: bool,
     pub(super) replays_after_steps: bool,
@@ -26,6 +29,9 @@ pub(super) struct Session {
 pub(super) struct Record {
     pub(super) provider: Provider,
     pub(super) timing: Timing,
+    pub(super) facts: Facts,
+    /// The operator has tried to cancel the main workflow with `force`.
+    pub(super) is_forced: bool,
     /// The restored workflow may take another path, on which it does not intend these effects.
     pub(super) effects_before_restore: BTreeSet<Id>,
     pub(super) sent_before_backup: usize,
@@ -48,6 +54,8 @@ impl Record {
         let sent = self.timing.messages.len();
         self.timing.messages.truncate(self.sent_before_backup);
         self.effects_before_restore = self.provider.effects();
+        self.facts = Facts::default();
+        self.is_forced = false;
         sent
     }
 }

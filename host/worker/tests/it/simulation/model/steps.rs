@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use super::{
     Model, function,
     plan::Deployment,
+    scoped_function,
     session::{Session, is_child},
 };
 use crate::{
@@ -32,6 +33,7 @@ impl Generated {
         let Model { deployment, trace, .. } = &*self.scenario;
         let mut record = session.record.lock();
         record.provider.request(step.id, &tried.key);
+        record.facts.requested_at.entry(step.id).or_insert(self.scenario.elapsed());
         trace.log(
             &self.process.name,
             format_args!("{} requests {} with {}", step.name, session.label(step.id), tried.key),
@@ -53,7 +55,10 @@ impl Generated {
 #[async_trait]
 impl Program for Generated {
     async fn function(&self, context: Context) -> Result<Ending, Raised> {
-        function::run(&self.scenario, &context).await
+        match self.scenario.plan.session(&context.session).join {
+            Some(join) => scoped_function::run(&self.scenario, &context, join).await,
+            None => function::run(&self.scenario, &context).await,
+        }
     }
 
     async fn step(&self, tried: StepTry) -> StepResult {
@@ -91,7 +96,11 @@ impl Program for Generated {
     }
 
     fn reports_attention(&self) -> bool {
-        true
+        !self.has_scopes()
+    }
+
+    fn has_scopes(&self) -> bool {
+        self.scenario.plan.has_scopes
     }
 
     fn is_contingent(&self, id: OperationId) -> bool {
