@@ -9,7 +9,17 @@ import pytest
 import sprag
 from sprag import Failure, Message, context, state
 from sprag.workflow import Workflow
-from test_workflows import HOUR, NOW, SECOND, define, empty_handler, flow, raising, start  # noqa: F401 (a fixture)
+from test_workflows import (
+    HOUR,
+    NOW,
+    SECOND,
+    define,
+    empty_handler,  # noqa: F401 (a fixture)
+    flow,
+    in_both_editions,
+    raising,
+    start,
+)
 
 
 @dataclass
@@ -22,6 +32,7 @@ def pay(_key: str, account: str) -> None:
 
 
 @pytest.mark.parametrize("has_local_class", [False, True])
+@in_both_editions
 def test_every_try_gets_the_arguments_as_they_were_at_the_opening(has_local_class: bool) -> None:
     class Batch(list[int]):
         pass
@@ -74,6 +85,7 @@ def test_a_replay_compares_the_key_of_a_receive() -> None:
     assert host.advance(SECOND)[0].kind == "nondeterministic"
 
 
+@in_both_editions
 def test_invalid_arguments_and_keys_are_named() -> None:
     cycle: list[Any] = []
     cycle.append(cycle)
@@ -125,6 +137,7 @@ def test_correct_closures_run() -> None:
     assert (flow(host).output, "`latest`" in warning.text) == ([3, [1], 2, "new"], True)
 
 
+@in_both_editions
 def test_a_caught_error_has_its_text_and_the_attributes_that_fit() -> None:
     error = sprag.failed("declined", '{"code":51}')
     vars(error).update(socket=object(), dump="x" * 20_000, details={"code": 51}, card="visa")
@@ -139,6 +152,7 @@ def test_a_caught_error_has_its_text_and_the_attributes_that_fit() -> None:
     assert flow(host).output == [['{"code":51}', {"code": 51}, "visa", False]] * 2
 
 
+@in_both_editions
 def test_an_error_that_is_raised_from_a_signal_s_text_rejects_that_signal() -> None:
     async def function(w: Workflow, _: Message) -> object:
         signals = await asyncio.gather(w.receive("Go"), w.receive("Stop"))
@@ -154,6 +168,7 @@ def test_an_error_that_is_raised_from_a_signal_s_text_rejects_that_signal() -> N
 
 
 @pytest.mark.parametrize("is_start", [False, True])
+@in_both_editions
 def test_a_valid_signal_is_not_rejected_for_an_earlier_message(is_start: bool) -> None:
     async def function(w: Workflow, message: Message) -> object:
         first = await w.receive("Go")

@@ -17,9 +17,19 @@ import sprag
 from sprag import Message, http, log, sql, state
 from sprag.testing import Response
 from sprag.workflow import Operation, Workflow
-from test_workflows import HOUR, SECOND, define, empty_handler, flow, raising, start  # noqa: F401 (a fixture)
+from test_workflows import (
+    HOUR,
+    SECOND,
+    define,
+    empty_handler,  # noqa: F401 (a fixture)
+    flow,
+    in_both_editions,
+    raising,
+    start,
+)
 
 
+@in_both_editions
 def test_nested_joins_open_operations_in_the_order_in_which_they_are_written() -> None:
     async def function(w: Workflow, _: Message) -> object:
         async def step(name: str) -> str:
@@ -79,6 +89,7 @@ def test_sets_of_futures_have_the_same_order_in_every_replay() -> None:
     assert (flow(host).error, flow(host).output) == (None, list(range(6)))
 
 
+@in_both_editions
 def test_a_task_group_takes_operations_and_passes_on_their_failure_or_cancellation() -> None:
     async def function(w: Workflow, _: Message) -> None:
         async with asyncio.TaskGroup() as group:
@@ -95,6 +106,7 @@ def test_a_task_group_takes_operations_and_passes_on_their_failure_or_cancellati
     assert flow(cancelled).phase == "cancelled"
 
 
+@in_both_editions
 def test_a_step_has_timers_and_http_libraries_while_the_function_stands_still() -> None:
     async def function(w: Workflow, _: Message) -> object:
         ticks = []
@@ -154,6 +166,7 @@ def test_other_timers_fail_and_name_the_alternative(wait: Callable[[Workflow], A
         lambda: sprag.set_timer("timer", SECOND, "T"),
     ],
 )
+@in_both_editions
 def test_an_effect_outside_a_step_fails_even_if_it_is_caught(effect: Callable[[], object]) -> None:
     async def function(w: Workflow, _: Message) -> None:
         await w.step("first", lambda _: None)
@@ -163,6 +176,7 @@ def test_an_effect_outside_a_step_fails_even_if_it_is_caught(effect: Callable[[]
     assert flow(start(function, http=lambda _: Response(), sql=lambda _: 1)).error.kind == "needs-step"
 
 
+@in_both_editions
 def test_clocks_and_random_numbers_repeat_whatever_the_steps_draw() -> None:
     async def function(w: Workflow, _: Message) -> object:
         await w.sleep(SECOND)
@@ -190,6 +204,7 @@ def test_a_replay_that_does_not_fit_is_reported() -> None:
     assert error.text == "a replay gave ['open #1 receive Go'], but the journal has ['open #1 sleep']"
 
 
+@in_both_editions
 def test_a_stopped_function_has_no_effects_and_a_replay_does_not_log() -> None:
     async def function(w: Workflow, _: Message) -> None:
         log.info("started")
@@ -206,6 +221,7 @@ def test_a_stopped_function_has_no_effects_and_a_replay_does_not_log() -> None:
     assert ([line.text for line in run.logs], len(run.published)) == (["cleaning up"], 1)
 
 
+@in_both_editions
 def test_finished_operations_are_freed() -> None:
     async def function(w: Workflow, _: Message) -> int:
         for _ in range(200):

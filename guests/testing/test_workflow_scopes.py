@@ -15,6 +15,8 @@ from sprag.testing import TestHost
 from sprag.workflow import Cancelled, TimedOut, Workflow
 from test_workflows import HOUR, SECOND, define, empty_handler, flow, raising, start  # noqa: F401 (a fixture)
 
+pytestmark = pytest.mark.parametrize("empty_handler", [2027], indirect=True)
+
 DECLINE = raising(sprag.failed("declined", "no"))
 
 

@@ -16,10 +16,15 @@ from sprag.workflow import Cancelled, Problem, Workflow, workflow, workflow_prog
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)
+_options: dict[str, Any] = {}
+
+#: Other tests have the edition of their project, which is 2026.
+in_both_editions = pytest.mark.parametrize("empty_handler", [2026, 2027], indirect=True)
 
 
 @pytest.fixture(autouse=True)
-def empty_handler() -> Iterator[None]:
+def empty_handler(request: pytest.FixtureRequest) -> Iterator[None]:
+    _options["edition"] = getattr(request, "param", None)
     functions = dict(sprag._functions)
     sprag._functions.clear()
     yield
@@ -30,7 +35,7 @@ def empty_handler() -> Iterator[None]:
 
 def define(function: Callable[..., Any], **options: Any) -> TestHost:
     workflow("Flow", receives=["Go", "Stop"])(function)
-    return TestHost(sprag, now=NOW, **options)
+    return TestHost(sprag, now=NOW, **_options, **options)
 
 
 def start(function: Callable[..., Any], **options: Any) -> TestHost:
@@ -58,6 +63,7 @@ def try_seconds(host: TestHost) -> list[int]:
 
 
 @pytest.mark.parametrize("crashes", [False, True])
+@in_both_editions
 def test_a_step_commits_its_effects_once(crashes: bool) -> None:
     def charge(key: str) -> object:
         http.post("https://pay.test/", headers={"Idempotency-Key": key})
@@ -79,6 +85,7 @@ def test_a_step_commits_its_effects_once(crashes: bool) -> None:
     assert keys == ([keys[0]] * 2 + [keys[-1]] * 2 if crashes else [keys[0], keys[-1]])
 
 
+@in_both_editions
 def test_an_error_is_retried_with_backoff_and_leaves_no_effects() -> None:
     def code(_: str) -> int:
         state.set(f"try {context.attempt()}", "")
@@ -94,6 +101,7 @@ def test_an_error_is_retried_with_backoff_and_leaves_no_effects() -> None:
     assert "Traceback" in runs[0].logs[0].text
 
 
+@in_both_editions
 def test_retry_after_lengthens_the_wait_until_the_step_gives_up() -> None:
     def code(_: str) -> None:
         http.get("https://pay.test/").success()
@@ -117,6 +125,7 @@ def test_retry_after_lengthens_the_wait_until_the_step_gives_up() -> None:
         (lambda _: sprag.discard("no"), "bad-result"),
     ],
 )
+@in_both_editions
 def test_the_function_can_catch_the_failure_of_a_step(code: Callable[[str], object], kind: str) -> None:
     async def function(w: Workflow, _: Message) -> object:
         try:
@@ -139,6 +148,7 @@ def test_a_resubmission_continues_at_the_uncaught_failure() -> None:
     assert (flow(host).output, [it.name for it in flow(host).tries]) == (7, ["first", "second", "second"])
 
 
+@in_both_editions
 def test_a_step_is_recorded_even_if_the_function_then_fails() -> None:
     divisor = 0
 
@@ -152,6 +162,7 @@ def test_a_step_is_recorded_even_if_the_function_then_fails() -> None:
     assert (flow(host).output, len(flow(host).tries)) == (3, 1)
 
 
+@in_both_editions
 def test_a_step_cannot_use_the_workflow_even_if_it_catches_the_error() -> None:
     async def function(w: Workflow, _: Message) -> object:
         def hide(_: str) -> None:
@@ -166,6 +177,7 @@ def test_a_step_cannot_use_the_workflow_even_if_it_catches_the_error() -> None:
     assert flow(start(function)).output == ["nested-operation"] * 4
 
 
+@in_both_editions
 def test_signals_are_kept_in_order_and_a_receive_times_out() -> None:
     async def function(w: Workflow, _: Message) -> object:
         began = time.time()
@@ -188,6 +200,7 @@ def test_signals_are_kept_in_order_and_a_receive_times_out() -> None:
     assert flow(host).output == [["before the start", "early", "awaited"], 3602]
 
 
+@in_both_editions
 def test_a_refused_signal_becomes_a_dead_letter() -> None:
     async def function(w: Workflow, _: Message) -> object:
         return (await w.receive("Go")).json()
@@ -199,6 +212,7 @@ def test_a_refused_signal_becomes_a_dead_letter() -> None:
     assert flow(host).output == 1
 
 
+@in_both_editions
 def test_calls_return_json_bytes_or_nothing_and_can_fail_or_wait() -> None:
     replies = {"Json": {"a": 1}, "Bytes": b"\xff", "Empty": None, "Fail": sprag.failed("lost", "no"), "Late": NO_ANSWER}
 
@@ -267,6 +281,7 @@ def test_a_cancellation_passes_over_a_step_that_is_not_cancellable_and_stops_the
 
 
 @pytest.mark.parametrize(("reply", "status"), [(sprag.failed("cancelled", ""), None), ("shipped", "shipped")])
+@in_both_editions
 def test_a_sent_call_passes_the_cancellation_on_and_stays_open(reply: object, status: object) -> None:
     async def function(w: Workflow, _: Message) -> None:
         w.set_status(await w.call("shipping", "Ship"))
@@ -291,6 +306,7 @@ def test_a_failed_compensation_is_not_hidden_by_the_cancellation() -> None:
     assert flow(host).error == Problem("refund", "no")
 
 
+@in_both_editions
 def test_a_restart_has_new_input_and_new_keys() -> None:
     async def function(w: Workflow, message: Message) -> object:
         await w.step("work", lambda _: None)
@@ -314,6 +330,7 @@ def test_a_second_start_is_refused_unless_the_workflow_receives_it() -> None:
     assert host.workflow("Batch").output == [1, 2]
 
 
+@in_both_editions
 def test_a_plain_handler_reads_the_progress() -> None:
     async def function(w: Workflow, _: Message) -> None:
         w.set_status({"stage": "waiting"})
@@ -349,6 +366,7 @@ def test_a_plain_handler_reads_the_progress() -> None:
         (lambda w, _: asyncio.Event().wait(), "waits for something that is not a step"),
     ],
 )
+@in_both_editions
 def test_a_function_that_fails_at_its_start_stores_nothing(function: Callable[..., Any], text: str) -> None:
     host = define(function)
     assert text in host.deliver("Flow").text
