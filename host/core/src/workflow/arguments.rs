@@ -9,7 +9,7 @@ use super::{
 
 #[derive(Debug, Clone, Default)]
 pub struct ArgumentCheck {
-    /// The names of the steps and calls that have no arguments, or whose arguments have not matched exactly.
+    /// The names of the steps and calls that have no arguments, or whose arguments are `uncertain`.
     names: BTreeMap<String, NameUse>,
     pub(super) difference: Option<Difference>,
     /// The first operation whose arguments differ, perhaps only in an address that release 0.5.0 allowed to change.
@@ -75,12 +75,10 @@ impl ArgumentCheck {
         let Some(recorded) = recorded else { return self.note_name(id, operation) };
         let recorded = Digests::parse(recorded);
         let found = Digests::parse(&found);
-        if recorded.exact == found.exact {
+        if recorded.exact == found.exact || (recorded.masked.is_some() && recorded.masked == found.masked) {
             return;
         }
-        if recorded.masked.is_some() && recorded.masked == found.masked {
-            self.note_name(id, operation);
-        } else if recorded.may_mask_addresses {
+        if recorded.may_mask_addresses {
             self.uncertain.get_or_insert_with(|| operation.name());
             self.note_name(id, operation);
         } else {

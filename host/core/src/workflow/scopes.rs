@@ -93,6 +93,37 @@ impl Workflow {
         }
     }
 
+    /// Whether the commands open an operation that is not cancelled after them.
+    pub(super) fn opens_live_operation(&self, commands: &[Command]) -> bool {
+        let mut joined = BTreeMap::new();
+        let mut ended = BTreeSet::new();
+        let mut requested = BTreeSet::new();
+        for command in commands {
+            match command {
+                Command::Join(id, membership) => _ = joined.insert(*id, *membership),
+                Command::Close { id, .. } | Command::Abandon(id) => _ = ended.insert(*id),
+                Command::Cancel(id) => _ = requested.insert(*id),
+                _ => {}
+            }
+        }
+        let is_live = |mut id: OperationId| loop {
+            if ended.contains(&id) || (!joined.contains_key(&id) && self.cancellation_of_scope(id).is_some()) {
+                return false;
+            }
+            let stored = || self.operations.get(&id).map(|scope| scope.membership);
+            match joined.get(&id).copied().or_else(stored).filter(|it| id != WORKFLOW_SCOPE && !it.is_shielded) {
+                Some(_) if requested.contains(&id) => return false,
+                Some(membership) => id = membership.scope,
+                None => return true,
+            }
+        };
+        commands.iter().any(|command| match command {
+            Command::Open(_, Operation::Scope { .. }) => false,
+            Command::Open(id, _) => is_live(*id),
+            _ => false,
+        })
+    }
+
     /// Whether a cause that is on the agenda will cancel the operation, which therefore must not begin or end before.
     ///
     /// A wait takes an earlier signal unless the cancellation has come during a step before it. The host's delay in

@@ -503,7 +503,7 @@ fn a_replay_compares_arguments_if_both_versions_have_them() {
         (Some("a"), Some("b"), false, true),
         (None, Some("a"), true, false),
         (Some("a"), None, true, false),
-        (Some("a masked references"), Some("b masked references"), true, false),
+        (Some("a masked references"), Some("b masked references"), true, true),
         (Some("a masked references"), Some("b other references"), false, true),
         // Release 0.5.0 has let the workflow continue after a change of the secret or the address in these arguments.
         (Some("a masked"), Some("a"), true, true),

@@ -1,6 +1,6 @@
 //! Follows an error through the scopes of an edition 2027 function, before anything of that is recorded.
 //!
-//! If the error leaves the function and nothing has been opened on its way, the workflow fails as it was before the
+//! If the error leaves the function and nothing has begun on its way, the workflow fails as it was before the
 //! error, so a repair can continue it with all of its branches. Otherwise the outcomes count. Those of calls that have
 //! not ended were only assumed, so the callees are ended first, and a later turn delivers their true outcomes.
 
@@ -15,6 +15,7 @@ use crate::{
         agenda::{Due, Source},
         calls::CallRoutes,
         protocol::{Command, Document, Resolution, WORKFLOW_SCOPE},
+        record::Workflow,
     },
 };
 
@@ -26,7 +27,7 @@ impl TurnRun {
         let cancels =
             |command: &Command| matches!(command, Command::Close { has_failed: true, .. } | Command::Cancel(_));
         offer.is_some_and(|offer| self.turn.is_repairable(offer.due.id))
-            || (!continues(commands) && (is_error || commands.iter().any(cancels)))
+            || ((is_error || commands.iter().any(cancels)) && !continues(&self.turn.workflow, commands))
     }
 
     pub(super) fn begin_unwinding(
@@ -73,7 +74,7 @@ impl TurnRun {
         let is_assumed = |due: &&Due| due.source == Source::Callee || unwinding.turn.is_repairable(due.id);
         let assumed = offer.as_ref().map(|offer| &offer.due).filter(is_assumed).cloned();
         unwinding.assumed.extend(assumed);
-        if continues(&commands) {
+        if continues(&unwinding.turn.workflow, &commands) {
             if !unwinding.assumed.is_empty() {
                 return self.end_callees(&unwinding, context);
             }
@@ -170,7 +171,7 @@ impl Unwinding {
     }
 }
 
-/// Whether the function does anything but let its error pass.
-fn continues(commands: &[Command]) -> bool {
-    commands.iter().any(|command| matches!(command, Command::Open(..) | Command::End(_)))
+/// Whether the function does anything but let its error pass. The next job of a pool is cancelled as soon as it is opened.
+fn continues(workflow: &Workflow, commands: &[Command]) -> bool {
+    matches!(commands.last(), Some(Command::End(_))) || workflow.opens_live_operation(commands)
 }
