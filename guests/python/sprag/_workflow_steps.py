@@ -17,7 +17,7 @@ from ._workflow_errors import describe, leaves
 from ._workflow_inputs import StepCode
 from ._workflow_loop import await_value, generators, to_result
 
-# The host drops an instance that draws 32 bytes at once, and then replays the whole journal after every step.
+# In edition 2026, the host drops an instance that draws 32 bytes at once, and then replays the whole journal.
 _SEED_BYTES = 24
 _NESTED_OPERATION = (
     "a step cannot use `w` or await its operations. Return a value from the step, and use `w` in the workflow function"
