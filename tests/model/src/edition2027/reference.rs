@@ -499,9 +499,9 @@ impl<'a> World<'a> {
         self.finish(execution, index, error)
     }
 
-    /// Whether the function would fail on this reply without a compensation. An operation that it opens only to have it
-    /// cancelled may count as one: the host cannot tell a `finally` from a pool's next job.
-    fn leaves_function(&mut self, execution: &Execution<'a>, index: usize, reply: &Reply) -> bool {
+    /// Whether the function would fail on this reply without a compensation. An operation that is cancelled from its
+    /// opening, such as a pool's next job, is none.
+    fn leaves_function(&self, execution: &Execution<'a>, index: usize, reply: &Reply) -> bool {
         let mut workflow = execution.workflow.clone();
         let mut function = self.start_function(execution.program);
         for (id, reply) in &workflow.history {
@@ -509,14 +509,14 @@ impl<'a> World<'a> {
         }
         function.take_requests();
         function.resume(workflow.members.remove(index).id(), reply.clone());
-        let mut has_opened = false;
         loop {
-            for request in function.take_requests() {
-                has_opened |= matches!(request, Request::Open(..) | Request::OpenScope { .. });
-                workflow.apply(request);
+            let earlier = workflow.members.len();
+            function.take_requests().into_iter().for_each(|request| workflow.apply(request));
+            if workflow.members[earlier..].iter().any(|member| !workflow.is_doomed(member)) {
+                return false;
             }
             if let Some(ending) = function.ending() {
-                return matches!(ending, Err(Error::Failed(_))) && (!has_opened || self.choices.either());
+                return matches!(ending, Err(Error::Failed(_)));
             }
             let empty_scope = workflow.empty_scopes().next();
             if let Some(index) = workflow.members.iter().position(|member| workflow.is_doomed(member)) {
