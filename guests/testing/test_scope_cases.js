@@ -121,6 +121,10 @@ export function createCases({ failed, parseJson, stringifyJson, state, Cancelled
       const signal = w.receive("A");
       return kindOf(w.step("nested", async () => await kindOf(signal)));
     }),
+    "a step that returns an open operation": completes("nested-operation", [], (w) => {
+      const signal = w.receive("A");
+      return kindOf(w.step("nested", () => signal));
+    }),
     "a step that awaits a finished operation": completes(2, [], async (w) => {
       const first = w.step("first", () => 1);
       await first;

@@ -40,6 +40,7 @@ import { beginTry, finishTry, nestedOperation, reportProgress } from "./tries.js
  * @property {boolean} cancellable
  * @property {Definition} [definition] An operation's.
  * @property {Scope} [scope] A scope's.
+ * @property {any} promise
  * @property {(value: unknown) => void} resolve
  * @property {(error: unknown) => void} reject
  *
@@ -51,10 +52,11 @@ const NativePromise = globalThis.Promise;
 const DONE = Object.freeze({ tag: "done" });
 /** @type {unknown[]} */
 const NO_ERRORS = [];
-/** Of the promise of an operation or a scope: throws if a step subscribes to it while it is open. */
-const CHECK = Symbol("check");
+/** Of the promise of an open operation or scope. */
+const EXECUTION = Symbol("execution");
 
-const createPromise = createPromiseFactory((promise) => Reflect.get(promise, CHECK)?.());
+// No outcome arrives during a step, so a step that waits for one would never end.
+const createPromise = createPromiseFactory((promise) => promise[EXECUTION]?.refuseInStep());
 const isIdle = scheduler.isIdle ?? (() => false);
 
 export class Execution {
@@ -119,11 +121,13 @@ export class Execution {
     let result;
     try {
       result = /** @type {any} */ (code(key));
+      // This throws if the step returns the promise of an open operation.
+      if (typeof result?.then === "function") result = NativePromise.resolve(result);
     } catch (error) {
       return this.#endTryAfterWork({ error });
     }
-    if (typeof result?.then !== "function") return this.#endTryAfterWork(completionOf(result));
-    return new NativePromise((resolve) => resolve(result)).then(
+    if (!(result instanceof NativePromise)) return this.#endTryAfterWork(completionOf(result));
+    return result.then(
       (value) => this.#endTryAfterWork(completionOf(value)),
       (error) => this.#endTryAfterWork({ error }),
     );
@@ -207,12 +211,14 @@ export class Execution {
 
   /** @type {(id: number, owner: Scope, cancellable: boolean, definition?: Definition, scope?: Scope) => Promise<any>} */
   #addMember(id, owner, cancellable, definition, scope) {
-    const promise = createPromise((resolve, reject) => {
-      this.#open.set(id, { owner, cancellable, definition, scope, resolve, reject });
+    const member = /** @type {Member} */ ({ owner, cancellable, definition, scope });
+    member.promise = createPromise((resolve, reject) => {
+      member.resolve = resolve;
+      member.reject = reject;
     });
-    // No outcome arrives during a step, so the step would never end.
-    Reflect.set(promise, CHECK, () => this.#step && this.#open.has(id) && this.refuseInStep());
-    return promise;
+    member.promise[EXECUTION] = this;
+    this.#open.set(id, member);
+    return member.promise;
   }
 
   /** @param {number} id An operation that may have ended. */
@@ -229,7 +235,8 @@ export class Execution {
   }
 
   /** @type {(id: number, member: Member, outcome: Variant) => void} */
-  #deliver(id, { owner, cancellable, definition, scope, resolve, reject }, outcome) {
+  #deliver(id, { owner, cancellable, definition, scope, promise, resolve, reject }, outcome) {
+    promise[EXECUTION] = undefined;
     this.#open.delete(id);
     if (!scope) this.#operationCount--;
     if (outcome.tag === "cancelled" && !scope) return reject(new Cancelled(outcome.val, "the operation"));

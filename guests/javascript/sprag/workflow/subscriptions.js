@@ -10,14 +10,9 @@ const HAS_SUBSCRIBER = Symbol("hasSubscriber");
 
 let isWatching = false;
 
-/** @type {(promise: any) => void} */
-function noteSubscriber(promise) {
-  if (!isWatching) Reflect.set(promise, HAS_SUBSCRIBER, true);
-}
-
 /**
  * Returns a function that creates native promises. `check` runs before each subscription to one of them, and can throw.
- * @type {(check: (promise: Promise<unknown>) => void) => (executor: Executor) => Promise<any>}
+ * @type {(check: (promise: any) => void) => (executor: Executor) => Promise<any>}
  */
 export function createPromiseFactory(check) {
   function OperationPromise() {}
@@ -26,7 +21,7 @@ export function createPromiseFactory(check) {
     constructor: {
       get() {
         check(this);
-        noteSubscriber(this);
+        if (!isWatching) this[HAS_SUBSCRIBER] = true;
         return NativePromise;
       },
     },
@@ -44,7 +39,7 @@ export function watch(promise, onValue, onError) {
     const { constructor } = promise;
     Reflect.set(promise, HAS_SUBSCRIBER, false);
     const get = () => {
-      noteSubscriber(promise);
+      if (!isWatching) Reflect.set(promise, HAS_SUBSCRIBER, true);
       return constructor;
     };
     Reflect.defineProperty(promise, "constructor", { get, configurable: true });
