@@ -39,15 +39,15 @@
 //! # Cancellation
 //!
 //! Every operation belongs to the scope whose [`Context`] created it, and the workflow is the outermost scope. In a
-//! cancelled scope, open and later operations return [`Error::Cancelled`]. `cancellable(false)` shields an operation or a
-//! [scope](Context::scope), which is how a function compensates. A running try finishes, and the function gets its result
-//! before any cancellation or failure.
+//! cancelled scope, open and later operations return [`Error::Cancelled`]. `cancellable(false)` shields an operation or
+//! a [scope](Context::scope), which is how a function compensates. A running try finishes, and the function gets its
+//! result before any cancellation or failure.
 //!
 //! # Concurrency
 //!
-//! The SDK polls the function itself, so it needs no runtime and cannot use Tokio's. An operation opens when it is first
-//! polled, and then progresses even while the function awaits something else. Only a step that the function polls and
-//! puts aside again before it next waits stays unopened until its next poll. Open steps run concurrently.
+//! The SDK polls the function itself, so it needs no runtime and cannot use Tokio's. An operation opens when it is
+//! first polled, and then progresses even while the function awaits something else. Only a step that the function polls
+//! and puts aside again before it next waits stays unopened until its next poll. Open steps run concurrently.
 //!
 //! | To | Write |
 //! |---|---|
@@ -57,11 +57,12 @@
 //! | Stop work at a deadline | [`Context::scope`] with a [`timeout`](Scope::timeout) |
 //! | Take the first of several results, and keep the others open | [`Context::wait`] |
 //!
-//! **Dropping a future cancels its operations, and none of its remaining code runs**, so it cannot compensate. A running
-//! try still commits, but its result is lost. A called workflow is cancelled unless the call has `cancellable(false)`.
-//! [`race`], `select!` and the `futures` crate's `try_join!` and `try_join_all` all drop their unfinished branches. That
-//! crate's `join!` and `FuturesUnordered` are safe if they run to their end. Prefer its `select_biased!` to `select!`,
-//! whose order of polling is repeated by the host's replays, but not by those of a unit test.
+//! **Dropping a future cancels its operations, and none of its remaining code runs**, so it cannot compensate. A
+//! running try still commits, but its result is lost. A called workflow is cancelled unless the call has
+//! `cancellable(false)`. [`race`], `select!` and the `futures` crate's `try_join!` and `try_join_all` all drop their
+//! unfinished branches. That crate's `join!` and `FuturesUnordered` are safe if they run to their end. Prefer its
+//! `select_biased!` to `select!`, whose order of polling is repeated by the host's replays, but not by those of a unit
+//! test.
 //!
 //! These are the rules of edition 2027. The manual's reference has those of edition 2026.
 
@@ -95,8 +96,8 @@ use crate::{DeadLetter, Failed, Failure, Handler, Message, Success, Transient, a
 pub const CANCEL_WORKFLOW: &str = "sprag.CancelWorkflow";
 
 #[cfg(not(edition2026))]
-pub(crate) const MISSING_EDITION_2026: &str = "this copy of the SDK has no workflows of edition 2026. Run `sprag build`, \
-    which adds them or marks the component as edition 2027, or else `sprag build --update-sdk`";
+pub(crate) const MISSING_EDITION_2026: &str = "this copy of the SDK has no workflows of edition 2026. Run \
+    `sprag build`, which adds them or marks the component as edition 2027, or else `sprag build --update-sdk`";
 
 /// An entry of [`Handler::WORKFLOWS`].
 ///

@@ -1,4 +1,5 @@
 //! The pipe to `sprag test --pipe`, which runs the workflows of edition 2027. Tests reuse each other's processes.
+#![allow(clippy::disallowed_types, reason = "the SDK does not depend on parking_lot")]
 
 use std::cell::RefCell;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -33,8 +33,8 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
 }
 
 /// Like [`join_all`], but the first error cancels the other futures: their open and later operations return
-/// [`Error::Cancelled`](super::Error::Cancelled), except under `cancellable(false)`. The join drops none of them, so each
-/// can compensate, and it returns the error when all have ended.
+/// [`Error::Cancelled`](super::Error::Cancelled), except under `cancellable(false)`. The join drops none of them, so
+/// each can compensate, and it returns the error when all have ended.
 ///
 /// ```
 /// # use sprag_handler::workflow::{Context, Error, try_join_all};
