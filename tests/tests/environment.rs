@@ -23,11 +23,6 @@ NODE_ENV = "staging"
 PORT = 25
 ASSIGNED = "host"
 REGIONS = "file:regions"
-BATCH_SIZE = "file:size"
-LOG_LEVEL = "file:level"
-PROVIDER = "file:provider"
-MIRROR = "file:mirror"
-CATALOG = "file:catalog"
 "#;
 const SCENARIO: &str = r#"
 faults = []
@@ -41,16 +36,7 @@ send = { type = "Go", session = "a" }
 expect.workflows = [{ session = "a", phase = "completed", result = ["file:region 19", "file:region 19"] }]
 "#;
 const FIRST_KEY: &str = "key-hunter2";
-const VALUES: [(&str, &str); 8] = [
-    ("key", FIRST_KEY),
-    ("region", "eu"),
-    ("regions", "eu,us"),
-    ("size", "1"),
-    ("level", "info"),
-    ("provider", "https://old.invalid"),
-    ("mirror", "https://mirror.invalid"),
-    ("catalog", "summer"),
-];
+const VALUES: [(&str, &str); 3] = [("key", FIRST_KEY), ("region", "eu"), ("regions", "eu,us")];
 const RELOADED: &str = "secrets and certificates reloaded";
 
 #[test]
@@ -60,11 +46,12 @@ fn variables_reach_top_level_code_and_can_change() {
     let host = place.run();
     messages_start_from_the_loaded_memory(&host);
     only_the_host_can_initialize(&host);
-    a_rotated_secret_lets_a_workflow_continue(&place, &host);
+    a_retry_accepts_a_rotated_secret_in_arguments(&place, &host);
     a_changed_argument_stops_a_workflow_until_it_is_restored(&place, &host);
-    changes::check(&place, &host);
+    changes::a_new_reference_stops_only_other_arguments(&place, &host);
     an_invalid_value_leaves_the_previous_one(&place, &host);
     secrets_are_neither_logged_nor_stored(&place, host);
+    changes::a_written_value_stops_only_loops_without_arguments(&place);
 }
 
 fn build(parent: &Path) -> Place {
@@ -129,8 +116,7 @@ fn messages_start_from_the_loaded_memory(host: &Host) {
         "text": "a;\nb;\nc",
         "all": {
             "ASSIGNED": "1", "MAIL_KEY": true, "NODE_ENV": "staging", "PORT": "25", "REGION": "eu",
-            "REGIONS": "eu,us", "BATCH_SIZE": "1", "LOG_LEVEL": "info", "PROVIDER": "https://old.invalid",
-            "MIRROR": "https://mirror.invalid", "CATALOG": "summer",
+            "REGIONS": "eu,us",
         },
         "unset": "default",
         "guarded": "eu",
@@ -150,10 +136,13 @@ fn only_the_host_can_initialize(host: &Host) {
     assert_eq!(host.log().matches("top level with [env:MAIL_KEY]").count(), 1, "{}", host.log());
 }
 
-fn a_rotated_secret_lets_a_workflow_continue(place: &Place, host: &Host) {
+fn a_retry_accepts_a_rotated_secret_in_arguments(place: &Place, host: &Host) {
     start_workflow(host, "rotated");
     change(place, host, "key", "key-hunter2-new", RELOADED);
     send(host, "Go", "rotated");
+    wait_for_workflow(host, "rotated", "status=failed");
+    place.sprag(&["workflows", "retry", "--session", "rotated", "--yes"]).done();
+    wait_for_workflow(host, "rotated", "status=completed");
     assert_eq!(call(host, "Ship", "rotated", "50s").ok(), json!(["eu 11", "eu 15"]));
     assert_eq!(read(host, "reloaded")["loadedAt"], read(host, "first")["loadedAt"]);
 }
@@ -172,7 +161,7 @@ fn a_changed_argument_stops_a_workflow_until_it_is_restored(place: &Place, host:
 
 fn an_invalid_value_leaves_the_previous_one(place: &Place, host: &Host) {
     change(place, host, "key", "bad-hunter2", "MAIL_KEY is invalid: [env:MAIL_KEY]");
-    assert_eq!(read(host, "kept")["settings"]["key"], "KEY-HUNTER2-NEXT");
+    assert_eq!(read(host, "kept")["settings"]["key"], "KEY-HUNTER2-NEW");
 }
 
 fn secrets_are_neither_logged_nor_stored(place: &Place, host: Host) {

@@ -171,3 +171,25 @@ pub(super) fn to_progress(workflow: Workflow) -> Option<wit::Progress> {
     }
     Some(progress)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{SecretMask, digest_arguments};
+    use crate::config::HandlerConfig;
+
+    #[test]
+    fn only_the_first_digest_of_arguments_depends_on_a_secret() {
+        let digests = |key: &str, region: &str| {
+            let env = [("KEY".to_owned(), key.to_owned()), ("REGION".to_owned(), region.to_owned())].into();
+            let config = HandlerConfig { env, secret_variables: ["KEY".to_owned()].into(), ..HandlerConfig::default() };
+            let mask = SecretMask::for_whole_values(&config);
+            let text = digest_arguments(format!(r#"["{key}","{region}"]"#).as_bytes(), mask.as_ref());
+            Vec::from_iter(text.split(' ').map(str::to_owned))
+        };
+        let original = digests("first-secret", "europe");
+        let rotated = digests("second-secret", "europe");
+        assert_ne!(original[0], rotated[0]);
+        assert_eq!(original[1], rotated[1]);
+        assert_ne!(original[1], digests("first-secret", "america")[1]);
+    }
+}

@@ -8,12 +8,15 @@ mod fixture;
 mod interruptions;
 mod joins;
 mod late_input;
+mod late_steps;
 mod moves;
 mod overlap;
+mod repeated_steps;
 mod round_trips;
 mod settings;
 mod shared_commits;
 mod shared_sessions;
+mod signal_copies;
 mod unapplied;
 
 use std::{

@@ -10,14 +10,15 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use serde_json::{Map, Value};
 use sprag_api::call::{Answer, CALLER, CallState, OpenCall};
 use sprag_core::{
     action::{ActionKind, ActionState},
-    effect::OutcomeWrite,
+    effect::{OutcomeWrite, StoreWrite},
     message::{Body, Message},
     outcome::{Failure, Outcome},
     run::{End, Outgoing, StateRead, StateWrite, UnitOfWork},
-    workflow::{Ending, Phase, Workflow},
+    workflow::{Definition, Ending, Phase, Workflow},
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{RunInput, workflow::StepResult};
@@ -145,6 +146,8 @@ pub(super) struct Fixture {
     pub(super) world: World,
     recorder: Arc<Recorder>,
     serving: Arc<AtomicU8>,
+    /// `None`: those of [`FakeHandlers::new`].
+    definitions: Option<Vec<Definition>>,
 }
 
 impl Fixture {
@@ -163,7 +166,7 @@ impl Fixture {
     where
         F: Future<Output = Result<Ending, Raised>> + Send + 'static,
     {
-        Self::build(bench, setup, false, Box::new(move |context| Box::pin(function(context)))).await
+        Self::build(bench, setup, false, None, Box::new(move |context| Box::pin(function(context)))).await
     }
 
     /// With a function whose steps overlap.
@@ -174,10 +177,27 @@ impl Fixture {
     where
         F: Future<Output = Result<Ending, Raised>> + Send + 'static,
     {
-        Self::build(Bench::Embedded, setup, true, Box::new(move |context| Box::pin(function(context)))).await
+        Self::build(Bench::Embedded, setup, true, None, Box::new(move |context| Box::pin(function(context)))).await
     }
 
-    async fn build(bench: Bench, setup: Setup, reports_attention: bool, function: Function) -> Self {
+    pub(super) async fn start_with_definitions<F>(
+        definitions: Vec<Definition>,
+        function: impl Fn(Context) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Ending, Raised>> + Send + 'static,
+    {
+        let function: Function = Box::new(move |context| Box::pin(function(context)));
+        Self::build(Bench::Embedded, Setup::default(), true, Some(definitions), function).await
+    }
+
+    async fn build(
+        bench: Bench,
+        setup: Setup,
+        reports_attention: bool,
+        definitions: Option<Vec<Definition>>,
+        function: Function,
+    ) -> Self {
         let recorder = Arc::new(Recorder {
             function,
             reports_attention,
@@ -191,14 +211,19 @@ impl Fixture {
         });
         let plain = Arc::clone(&recorder);
         let world = World::build(bench, setup, move |input, _| Arc::clone(&plain).run_plain(input)).await;
-        let fixture = Self { world, recorder, serving: Arc::new(AtomicU8::new(1)) };
+        let fixture = Self { world, recorder, serving: Arc::new(AtomicU8::new(1)), definitions };
         fixture.start_host().await;
         fixture
     }
 
-    fn handlers(&self) -> FakeHandlers {
+    pub(super) fn handlers(&self) -> FakeHandlers {
         let program = Arc::clone(&self.recorder);
-        FakeHandlers::new(program, Arc::clone(&self.world.script), Arc::clone(&self.serving))
+        let plain = Arc::clone(&self.world.script);
+        let serving = Arc::clone(&self.serving);
+        match self.definitions.clone() {
+            Some(own) => FakeHandlers::with_definitions(program, plain, own, move |_| serving.load(Ordering::SeqCst)),
+            None => FakeHandlers::new(program, plain, serving),
+        }
     }
 
     pub(super) async fn start_host(&self) {
@@ -289,6 +314,25 @@ impl Fixture {
     pub(super) async fn workflow(&self, session: &str) -> Option<Workflow> {
         let records = WorkflowRecords(&self.world.endpoint).of_session(&session.into()).await;
         records.expect("the store answers").pop()?.workflow
+    }
+
+    /// Changes the JSON of the session's records, as a host of another release would.
+    pub(super) async fn rewrite_records(&self, session: &str, change: impl Fn(&mut Map<String, Value>)) {
+        let config = &self.world.endpoint;
+        let mut unit = UnitOfWork::default();
+        for stored in WorkflowRecords(config).of_session(&session.into()).await.expect("the store answers") {
+            let Ok(Value::Object(mut record)) = serde_json::to_value(stored.workflow) else {
+                panic!("it is an object")
+            };
+            change(&mut record);
+            let value = Some(Value::Object(record).to_string().into());
+            unit.writes.push(StateWrite { key: stored.key, value, ttl: None });
+        }
+        config
+            .store
+            .write(&config.name, StoreWrite { unit, ..StoreWrite::default() })
+            .await
+            .expect("the store answers");
     }
 
     pub(super) async fn until_workflow(&self, session: &str, holds: impl Fn(&Workflow) -> bool) -> Workflow {

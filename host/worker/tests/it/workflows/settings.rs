@@ -1,81 +1,188 @@
-//! Changes of environment variables that come with a deployment, or while steps are running.
+//! Changes of environment variables while workflows wait.
 
+use serde_json::json;
 use sprag_core::{
+    effect::OutcomeWrite,
     outcome::Outcome,
     workflow::{Ending, kind},
 };
 
 use super::fixture::{Fixture, completed, error_kind};
 use crate::{
-    fake_workflow::{Context, DECISION, ORDER, Raised, document, returned},
+    fake_workflow::{Context, DECISION, ORDER, Raised, SHIPMENT, document, returned},
+    warnings::Warnings,
     world::{Bench, Setup, simulated, until},
 };
 
 simulated! {
-    a_deployment_with_a_new_setting_stops_only_the_affected_workflow
-    a_moved_workflow_is_compared_with_its_own_version
-    no_try_begins_with_other_inputs
-    a_reordered_list_stops_a_workflow_whose_inputs_are_the_same
-    a_new_size_stops_a_workflow_that_has_restarted_at_a_position
+    a_change_stops_no_workflow_whose_steps_can_be_told_apart
+    a_written_change_stops_a_loop_without_arguments_until_it_is_restored
+    a_retry_accepts_only_the_values_that_its_error_names
+    a_written_change_stops_a_loop_of_calls
+    a_changed_reference_only_warns
+    other_arguments_stop_a_workflow_until_they_are_accepted
+    a_workflow_moves_once_its_new_arguments_are_accepted
+    no_try_begins_with_other_arguments
+    the_baseline_of_an_earlier_release_is_kept_and_stops_nothing
 }
 
-/// Each version captures other values. Only the session `affected` also captures the setting.
-async fn function(context: Context) -> Result<Ending, Raised> {
-    let setting = context.setting.filter(|_| context.session == "affected");
-    context.capture(&format!("{} {setting:?}", context.version));
-    context.step("first").await?;
-    context.receive(None).await?;
-    context.step("second").await?;
-    context.receive(None).await?;
-    Ok(returned(&context.version.to_string()))
+/// Reorders [`Context::regions`].
+const REORDERED: u8 = 3;
+/// Added to a setting, it makes the variable a reference.
+const REFERENCE: u8 = 100;
+
+/// The session's name selects the kind of step. Each round waits for a signal.
+async fn ship(context: Context) -> Result<Ending, Raised> {
+    if context.event_type == SHIPMENT {
+        return Ok(returned("shipped"));
+    }
+    let mut shipped = Vec::new();
+    for region in context.regions() {
+        match context.session.as_str() {
+            "arguments" => context.step_with("ship", region).await?,
+            "names" => context.step(region).await?,
+            "calls" => context.call(SHIPMENT, region, "").await?,
+            _ => context.step("ship").await?,
+        };
+        shipped.push(region);
+        context.receive(None).await?;
+        if context.session == "restarts" && context.body.is_empty() {
+            return Ok(Ending::Restarted(Some(document("again"))));
+        }
+    }
+    Ok(returned(&format!("{} on {}", shipped.join(","), context.version)))
 }
 
-async fn start() -> Fixture {
-    let fixture = Fixture::start(Bench::Embedded, function).await;
-    fixture.set_setting(1);
-    for session in ["affected", "other"] {
+async fn start(setting: u8, sessions: &[&str]) -> Fixture {
+    let fixture = Fixture::start(Bench::Embedded, ship).await;
+    fixture.set_setting(setting);
+    for session in sessions {
         fixture.send(session, session, ORDER, "").await;
         fixture.until_waiting(session, "receive Decision").await;
     }
     fixture
 }
 
-async fn finish(fixture: Fixture) {
-    fixture.send("affected", "a1", DECISION, "").await;
-    let event = fixture.until_event("affected", Outcome::Failed).await;
-    assert_eq!(error_kind(&event), kind::ENVIRONMENT_CHANGED);
-    assert_eq!(fixture.tries(), ["first"; 2]);
+async fn signal(fixture: &Fixture, session: &str, numbers: &[u8]) {
+    for number in numbers {
+        fixture.send(session, &format!("{session}-{number}"), DECISION, "").await;
+    }
+}
 
-    fixture.send("other", "o1", DECISION, "").await;
-    until("the second step has committed", async || fixture.published().await.len() == 3).await;
-    fixture.send("other", "o2", DECISION, "").await;
-    assert_eq!(fixture.until_ended("other").await, completed("2"));
+async fn until_stopped(fixture: &Fixture, session: &str, kind: &str) -> OutcomeWrite {
+    let event = fixture.until_event(session, Outcome::Failed).await;
+    assert_eq!(error_kind(&event), kind);
+    event
+}
 
-    fixture.set_setting(1);
-    fixture.resubmit(&event).await;
-    fixture.send("affected", "a2", DECISION, "").await;
-    assert_eq!(fixture.until_ended("affected").await, completed("2"));
+async fn a_change_stops_no_workflow_whose_steps_can_be_told_apart() {
+    let sessions = ["arguments", "names", "restarts"];
+    let fixture = start(1, &sessions).await;
+    fixture.set_setting(2);
+    for session in sessions {
+        signal(&fixture, session, if session == "restarts" { &[1, 2, 3] } else { &[1, 2] }).await;
+        assert_eq!(fixture.until_ended(session).await, completed("eu,us on 1"), "{session}");
+    }
     fixture.world.end().await;
 }
 
-async fn a_deployment_with_a_new_setting_stops_only_the_affected_workflow() {
-    let fixture = start().await;
-    fixture.set_setting(2);
-    fixture.deploy(2, &["affected", "other"]).await;
-    finish(fixture).await;
+async fn a_written_change_stops_a_loop_without_arguments_until_it_is_restored() {
+    let fixture = start(1, &["first round", "second round"]).await;
+    signal(&fixture, "second round", &[1]).await;
+    fixture.until_workflow("second round", |workflow| workflow.journal.operations == 4).await;
+    fixture.set_setting(REORDERED);
+    signal(&fixture, "first round", &[1, 2]).await;
+    signal(&fixture, "second round", &[2]).await;
+    let first = until_stopped(&fixture, "first round", kind::ENVIRONMENT_CHANGED).await;
+    let second = until_stopped(&fixture, "second round", kind::ENVIRONMENT_CHANGED).await;
+    assert_eq!(fixture.tries(), ["ship"; 3]);
+
+    fixture.set_setting(1);
+    for (session, event) in [("first round", first), ("second round", second)] {
+        fixture.resubmit(&event).await;
+        assert_eq!(fixture.until_ended(session).await, completed("eu,us on 1"), "{session}");
+    }
+    assert_eq!(fixture.tries(), ["ship"; 4]);
+    fixture.world.end().await;
 }
 
-async fn a_moved_workflow_is_compared_with_its_own_version() {
-    let fixture = start().await;
+async fn a_retry_accepts_only_the_values_that_its_error_names() {
+    let fixture = start(1, &["loop"]).await;
+    fixture.set_setting(REORDERED);
+    signal(&fixture, "loop", &[1]).await;
+    let event = until_stopped(&fixture, "loop", kind::ENVIRONMENT_CHANGED).await;
+    let first_failure = fixture.until_workflow("loop", |workflow| workflow.failure.is_some()).await.failure;
+
+    fixture.set_setting(2);
+    fixture.resubmit(&event).await;
+    fixture.until_workflow("loop", |workflow| workflow.failure.is_some() && workflow.failure != first_failure).await;
+    assert_eq!(fixture.tries(), ["ship"]);
+
+    fixture.resubmit(&event).await;
+    signal(&fixture, "loop", &[2]).await;
+    assert_eq!(fixture.until_ended("loop").await, completed("eu,us on 1"));
+    fixture.world.end().await;
+}
+
+async fn a_written_change_stops_a_loop_of_calls() {
+    let fixture = start(1, &["calls"]).await;
+    fixture.set_setting(REORDERED);
+    signal(&fixture, "calls", &[1]).await;
+    until_stopped(&fixture, "calls", kind::ENVIRONMENT_CHANGED).await;
+    assert_eq!(fixture.workflow("us").await, None);
+    fixture.world.kill().await;
+}
+
+async fn a_changed_reference_only_warns() {
+    let warnings = Warnings::capture();
+    let fixture = start(REFERENCE + 1, &["arguments", "loop"]).await;
+    fixture.set_setting(REFERENCE + 2);
+    for (session, total) in [("arguments", 0), ("loop", 1)] {
+        signal(&fixture, session, &[1, 2]).await;
+        assert_eq!(fixture.until_ended(session).await, completed("eu,us on 1"));
+        assert_eq!(warnings.count("a reference in `env` has changed"), total, "{session}");
+    }
+    fixture.world.end().await;
+}
+
+async fn other_arguments_stop_a_workflow_until_they_are_accepted() {
+    let fixture = start(REFERENCE + 1, &["arguments"]).await;
+    fixture.set_setting(REFERENCE + REORDERED);
+    signal(&fixture, "arguments", &[1]).await;
+    let event = until_stopped(&fixture, "arguments", kind::NONDETERMINISTIC).await;
+    assert_eq!(fixture.tries(), ["ship"]);
+
+    fixture.resubmit(&event).await;
+    fixture.until_workflow("arguments", |workflow| workflow.journal.operations == 4).await;
+    // The acceptance outlasts the host, but does not cover a further change.
+    fixture.world.stop().await;
+    fixture.set_setting(REFERENCE + 1);
+    fixture.start_host().await;
+    signal(&fixture, "arguments", &[2]).await;
+    let event = until_stopped(&fixture, "arguments", kind::NONDETERMINISTIC).await;
+    fixture.set_setting(REFERENCE + REORDERED);
+    fixture.resubmit(&event).await;
+    assert_eq!(fixture.until_ended("arguments").await, completed("us,eu on 1"));
+    fixture.world.end().await;
+}
+
+async fn a_workflow_moves_once_its_new_arguments_are_accepted() {
+    let fixture = start(1, &["arguments"]).await;
+    fixture.set_setting(REORDERED);
     fixture.deploy(2, &[]).await;
-    fixture.set_setting(2);
-    finish(fixture).await;
+    signal(&fixture, "arguments", &[1]).await;
+    let event = until_stopped(&fixture, "arguments", kind::NONDETERMINISTIC).await;
+    fixture.resubmit(&event).await;
+    fixture.until_workflow("arguments", |workflow| workflow.journal.operations == 4).await;
+    signal(&fixture, "arguments", &[2]).await;
+    assert_eq!(fixture.until_ended("arguments").await, completed("us,eu on 2"));
+    fixture.world.end().await;
 }
 
-async fn no_try_begins_with_other_inputs() {
+async fn no_try_begins_with_other_arguments() {
     let fixture = Fixture::start_overlapping(Setup::default(), |context| async move {
-        context.capture(&format!("{:?}", context.setting));
-        futures_util::future::try_join(context.step("fast"), context.step("slow")).await?;
+        let fast = context.step_with("fast", &format!("{:?}", context.setting));
+        futures_util::future::try_join(fast, context.step("slow")).await?;
         context.step("last").await?;
         Ok(returned("done"))
     })
@@ -87,8 +194,7 @@ async fn no_try_begins_with_other_inputs() {
     until("both steps are running", async || fixture.held_tries() == 2).await;
     fixture.set_setting(2);
     fixture.release_step("fast");
-    let event = fixture.until_event("s", Outcome::Failed).await;
-    assert_eq!(error_kind(&event), kind::ENVIRONMENT_CHANGED);
+    let event = until_stopped(&fixture, "s", kind::NONDETERMINISTIC).await;
     assert_eq!(fixture.tries().len(), 2);
 
     fixture.set_setting(1);
@@ -100,48 +206,21 @@ async fn no_try_begins_with_other_inputs() {
     fixture.world.end().await;
 }
 
-async fn a_reordered_list_stops_a_workflow_whose_inputs_are_the_same() {
-    let fixture = start().await;
-    fixture.set_setting(3);
-    fixture.send("other", "o1", DECISION, "").await;
-    let event = fixture.until_event("other", Outcome::Failed).await;
-    assert_eq!(error_kind(&event), kind::ENVIRONMENT_CHANGED);
-    assert_eq!(fixture.tries(), ["first"; 2]);
-
-    fixture.resubmit(&event).await;
-    fixture.send("other", "o2", DECISION, "").await;
-    assert_eq!(fixture.until_ended("other").await, completed("1"));
-    fixture.world.end().await;
-}
-
-async fn a_new_size_stops_a_workflow_that_has_restarted_at_a_position() {
-    let fixture = Fixture::start(Bench::Embedded, |context| async move {
-        if context.body.is_empty() {
-            context.capture("first");
-            context.step("first").await?;
-            let input = if context.session == "page" { r#"{"next":1}"# } else { r#"{"next":"a"}"# };
-            return Ok(Ending::Restarted(Some(document(input))));
-        }
-        context.receive(None).await?;
-        context.step("second").await?;
-        Ok(returned("done"))
-    })
-    .await;
-    fixture.set_setting(1);
-    for session in ["page", "cursor"] {
-        fixture.send(session, session, ORDER, "").await;
-        fixture.until_waiting(session, "receive Decision").await;
-    }
-    fixture.set_setting(2);
-    fixture.send("cursor", "c1", DECISION, "").await;
-    assert_eq!(fixture.until_ended("cursor").await, completed("done"));
-    fixture.send("page", "p1", DECISION, "").await;
-    let event = fixture.until_event("page", Outcome::Failed).await;
-    assert_eq!(error_kind(&event), kind::ENVIRONMENT_CHANGED);
-    assert_eq!(fixture.tries(), ["first", "first", "second"]);
-
-    fixture.set_setting(1);
-    fixture.resubmit(&event).await;
-    assert_eq!(fixture.until_ended("page").await, completed("done"));
+async fn the_baseline_of_an_earlier_release_is_kept_and_stops_nothing() {
+    let slots = json!({ "values": [[1, 2]], "tails": [] });
+    let baseline = json!({ "settings": { "all": u64::MAX, "sizes": 7, "slots": slots }, "inputs": 9 });
+    let fixture = start(1, &["loop"]).await;
+    fixture
+        .rewrite_records("loop", |record| {
+            record.remove("settings").expect("this release has stored its digests");
+            record["version"]["baseline"] = baseline.clone();
+            record.insert("has_restarted_at_position".to_owned(), true.into());
+        })
+        .await;
+    fixture.deploy(2, &[]).await;
+    signal(&fixture, "loop", &[1, 2]).await;
+    assert_eq!(fixture.until_ended("loop").await, completed("eu,us on 2"));
+    let version = fixture.workflow("loop").await.and_then(|workflow| workflow.version);
+    assert_eq!(version.and_then(|version| version.baseline), Some(baseline));
     fixture.world.end().await;
 }

@@ -58,7 +58,8 @@ pub(super) const WORKFLOWS: Group = Group {
         Kind {
             name: "environment-changed",
             meaning: "A value that is written in the handler's `env` has changed, and the workflow repeats a step or a \
-                      call without `args`. If that value selects the loop's work, the workflow could repeat or skip work.",
+                      call without `args`. If that value selects the loop's work, the workflow could repeat or \
+                      skip work.",
             advice: "Restore the previous values, then run `sprag workflows retry`. If the change does not affect the \
                      finished steps, retry without restoring them, which accepts the new values.",
         },
