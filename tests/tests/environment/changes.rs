@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use sprag_tests::host::{Host, Place};
 
-use super::{CONFIG, RELOADED, call, change, send, wait_for_workflow, write};
+use super::{CONFIG, FIRST_KEY, RELOADED, call, change, send, wait_for_workflow, write};
 
 const WARNING: &str = "while a workflow repeats a name without `args`";
 
@@ -25,6 +25,7 @@ pub(super) fn a_new_reference_stops_only_other_arguments(place: &Place, host: &H
 }
 
 pub(super) fn a_written_value_stops_only_loops_without_arguments(place: &Place) {
+    write(place, "key", FIRST_KEY);
     let run_with = |regions: &str, more: &str| {
         write(place, "sprag.toml", &(CONFIG.replace("file:regions", regions) + more));
         place.run()
