@@ -12,7 +12,6 @@ use crate::{
     run_state::{MAX_HANDLES, RunState},
     snapshot::{
         LOAD_GLOBALS, SAVE_GLOBALS,
-        faults::PageFaults,
         handles::{HandleList, HandleRange, RemovedPlaceholders},
         memory::GuestMemory,
         resources::{delete_resources, is_stateless, list_resources, peak_resources},
@@ -64,9 +63,8 @@ impl Checkpoint {
         Ok(true)
     }
 
-    /// Follows a call that has returned. `faults` must cover that call. Unless the result is true, the instance must be
-    /// dropped.
-    pub(super) async fn roll_back(&self, store: &mut Store<RunState>, faults: PageFaults) -> Result<bool> {
+    /// Follows a call that has returned. Unless the result is true, the instance must be dropped.
+    pub(super) async fn roll_back(&self, store: &mut Store<RunState>) -> Result<bool> {
         let state = store.data_mut();
         let peak = state.wasi.as_mut().map_or(0, |wasi| peak_resources(&mut wasi.table));
         if peak >= MAX_RESOURCES {
@@ -74,7 +72,7 @@ impl Checkpoint {
         }
         #[expect(unsafe_code, reason = "writes to the guest's memory")]
         // SAFETY: the store is borrowed exclusively, and the caller drops it unless the following call succeeds.
-        let size = unsafe { self.memory.roll_back(faults) }?;
+        let size = unsafe { self.memory.roll_back() }?;
         state.limiter.set_memory(size);
         suspend_deadline(store);
         self.load_globals_and_remove_handles(store, peak).await?;

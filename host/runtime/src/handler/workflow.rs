@@ -23,6 +23,7 @@ use crate::{
     ends::Came,
     input::RunInput,
     run_clock::RunClock,
+    snapshot::faults::PageFaults,
     workflow::{
         Moment, Response, Signal, StepResult, WorkflowFunction,
         polls::Polls,
@@ -235,7 +236,7 @@ impl WorkflowFunction for ComponentFunction {
             && let Err(Some(returned)) = self.advance(Some(Directive::Stop)).await
             && matches!(returned.came, Came::Answered(_))
         {
-            self.handler.restore_function(returned.instance).await;
+            self.handler.restore_function(returned.instance, PageFaults::Possible).await;
         }
     }
 }

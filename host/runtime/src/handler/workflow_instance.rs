@@ -153,16 +153,16 @@ impl Handler {
         };
         let log_tail = state.sink.take_tail(self.config());
         if is_healthy {
-            self.restore_function(instance).await;
+            self.restore_function(instance, PageFaults::Possible).await;
         }
         FunctionError { end, log_tail, raised }
     }
 
-    pub(super) async fn restore_function(&self, instance: WorkflowInstance) {
+    pub(super) async fn restore_function(&self, instance: WorkflowInstance, faults: PageFaults) {
         if let Some(exports) = instance.exports {
             let mut live = Live::new(instance.store, exports);
             live.runs = instance.runs;
-            self.restore(live, PageFaults::Possible).await;
+            self.restore(live, faults).await;
         }
     }
 }

@@ -67,9 +67,11 @@ impl TaskFunction {
     }
 
     /// Keeps the instance of a try that has returned, if the try can be undone.
-    async fn undo_try(&mut self, mut instance: WorkflowInstance, checkpoint: Option<Checkpoint>, faults: PageFaults) {
-        let Some(checkpoint) = checkpoint else { return self.handler.restore_function(instance).await };
-        match checkpoint.roll_back(&mut instance.store, faults).await {
+    async fn undo_try(&mut self, mut instance: WorkflowInstance, checkpoint: Option<Checkpoint>) {
+        let Some(checkpoint) = checkpoint else {
+            return self.handler.restore_function(instance, PageFaults::Possible).await;
+        };
+        match checkpoint.roll_back(&mut instance.store).await {
             Ok(true) => {
                 self.instance = Some(instance);
                 self.checkpoint = Some(checkpoint);
@@ -111,8 +113,16 @@ async fn call_task(instance: &mut WorkflowInstance, task: wit::Task) -> Came {
         body: &[],
         body_kind: types::BodyKindParam::None,
     };
-    let called = clock.drive(pin!(exports.call_handle(store, message))).await;
+    let (called, faults) = watch_faults(clock.drive(pin!(exports.call_handle(&mut *store, message)))).await;
+    note_faults(instance, faults);
     called.map_or(Came::TimedOut, |called| called.map_or_else(Came::Broke, Came::Answered))
+}
+
+/// A scan for modified pages costs more than a short task, and is needed only after a page fault.
+fn note_faults(instance: &WorkflowInstance, faults: PageFaults) {
+    if let Some(snapshot) = &instance.store.data().snapshot {
+        snapshot.memory.note_faults(faults);
+    }
 }
 
 #[async_trait]
@@ -122,7 +132,9 @@ impl WorkflowFunction for TaskFunction {
         let clock = RunClock::start(self.handler.config().limits.time);
         let protocol = Protocol::Tasks(TaskCall { task: Some(wit::Task::Start), ..TaskCall::default() });
         let mut instance = self.handler.prepare_function(&moment, seed, Arc::clone(&clock), protocol)?;
-        let came = clock.drive(pin!(self.handler.call_function(&mut instance, &moment.input))).await;
+        let (came, faults) =
+            watch_faults(clock.drive(pin!(self.handler.call_function(&mut instance, &moment.input)))).await;
+        note_faults(&instance, faults);
         self.respond(instance, came.unwrap_or(Came::TimedOut)).await
     }
 
@@ -155,8 +167,7 @@ impl WorkflowFunction for TaskFunction {
         let timeout = input.step.as_ref().and_then(|step| step.timeout);
         let clock = RunClock::start_step(self.handler.config().limits.time, timeout);
         instance.store.data_mut().begin_try(Arc::new(input), now, clock);
-        let task = wit::Task::RunStep(wit::StepTry { id, key });
-        let (mut came, faults) = watch_faults(call_task(&mut instance, task)).await;
+        let mut came = call_task(&mut instance, wit::Task::RunStep(wit::StepTry { id, key })).await;
         let is_healthy = matches!(came, Came::Answered(_));
         let state = instance.store.data_mut();
         let call = state.finish_task();
@@ -168,7 +179,7 @@ impl WorkflowFunction for TaskFunction {
         self.recording = finished.recording;
         self.was_try_local = finished.is_local;
         if is_healthy {
-            self.undo_try(instance, checkpoint, faults).await;
+            self.undo_try(instance, checkpoint).await;
         }
         finished.result
     }
@@ -209,7 +220,8 @@ impl WorkflowFunction for TaskFunction {
     async fn close(mut self: Box<Self>) {
         self.release_checkpoint();
         if let Some(instance) = self.instance.take() {
-            self.handler.restore_function(instance).await;
+            // The memory was told about the faults of every call.
+            self.handler.restore_function(instance, PageFaults::None).await;
         }
     }
 }

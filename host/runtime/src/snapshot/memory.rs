@@ -3,6 +3,7 @@
 #![expect(unsafe_code, reason = "Wasmtime's interface for host-provided memory is unsafe")]
 
 mod checkpoint;
+mod lines;
 
 use std::{
     fs::File,
@@ -21,7 +22,10 @@ use rustix::mm::{self, MapFlags, MprotectFlags, ProtFlags};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
 
-use self::checkpoint::Checkpoint;
+use self::{
+    checkpoint::{Checkpoint, initial_block},
+    lines::{BLOCK, LINE, apply_lines, encode_line},
+};
 use super::{Data, Split, binary::WASM_PAGE, faults::PageFaults};
 use crate::headroom::{self, COMPACTED_BYTES, Usage};
 
@@ -38,10 +42,8 @@ const MAX_RESIDENT_GROWTH: usize = 1 << 20;
 const MAX_RESIDENT: usize = 4 << 20;
 /// An overwritten page still counts as modified, so one large message would otherwise slow all later restores.
 const DISCARD_INTERVAL: usize = 1_024;
-/// Compaction compares blocks, then lines, and stores the words that differ. Every page size is a multiple of all.
-const BLOCK: usize = 4 << 10;
-const LINE: usize = WORD * u32::BITS as usize;
-const WORD: usize = size_of::<u32>();
+/// One scan reports at most 500 ranges, which this many bytes cannot exceed.
+const SCAN_CHUNK: usize = 512 * BLOCK;
 
 /// Address space, inaccessible until parts of it are mapped, with a guard on both sides.
 struct Mapping {
@@ -195,7 +197,7 @@ pub(crate) struct GuestMemory {
     image: Arc<Image>,
     mapping: Option<Mapping>,
     size: AtomicUsize,
-    /// The ranges that the previous restore overwrote.
+    /// The image's modified ranges, as of the latest scan by a restore or a checkpoint.
     modified: Mutex<Option<Vec<Range<usize>>>>,
     checkpoint: Mutex<Option<Checkpoint>>,
     /// A restore failed halfway, so the protection of the pages is unknown.
@@ -224,7 +226,7 @@ impl GuestMemory {
     pub(crate) unsafe fn compact(&self, may_scan: bool) -> Option<Compacted<'_>> {
         let image = &self.image;
         if let Some(checkpoint) = &mut *self.checkpoint.lock() {
-            checkpoint.compact(image);
+            checkpoint.compact(image.contents());
         }
         let platform = sprag_platform::current();
         let whole = || may_scan.then(|| std::iter::once(0..image.size).collect());
@@ -259,7 +261,8 @@ impl GuestMemory {
         Some(compacted)
     }
 
-    /// Undoes all writes and growth. `faults` must cover all writes since the previous restore.
+    /// Undoes all writes and growth. `faults` must cover all writes since the previous restore, except those
+    /// that [`Self::note_faults`] was told about.
     ///
     /// # Safety
     /// The instance must not be running, and its memory must not be borrowed. Wasmtime still has the previous size, so
@@ -327,6 +330,74 @@ impl GuestMemory {
         }
         Ok(())
     }
+
+    /// Must follow each call into an instance that uses checkpoints, so that they can reuse the latest scan.
+    pub(crate) fn note_faults(&self, faults: PageFaults) {
+        if faults == PageFaults::Possible {
+            *self.modified.lock() = None;
+        }
+    }
+
+    /// Saves the size and the contents for [`Self::roll_back`].
+    ///
+    /// # Safety
+    /// The instance must not be running.
+    pub(crate) unsafe fn save_checkpoint(&self) {
+        // SAFETY: the caller rules out writes.
+        let contents = unsafe { self.contents() };
+        *self.checkpoint.lock() = Some(Checkpoint::new(contents, self.find_modified(contents)));
+    }
+
+    pub(crate) fn discard_checkpoint(&self) {
+        *self.checkpoint.lock() = None;
+    }
+
+    /// Returns to the checkpoint, which stays valid, and returns its size.
+    ///
+    /// # Safety
+    /// As for [`Self::restore`], but the next call must be the function that loads the globals.
+    pub(crate) unsafe fn roll_back(&self) -> io::Result<usize> {
+        let checkpoint = self.checkpoint.lock();
+        let checkpoint = checkpoint.as_ref().ok_or_else(|| io::Error::other("the memory has no checkpoint"))?;
+        // SAFETY: the caller gives the same guarantees.
+        unsafe { self.shrink(checkpoint.size) }.inspect_err(|_| self.is_damaged.store(true, Relaxed))?;
+        // SAFETY: this many bytes are writable, and the caller rules out other access.
+        let contents: &mut [u8] = unsafe { std::slice::from_raw_parts_mut(self.mapping().at(0), checkpoint.size) };
+        let modified = self.find_modified(contents);
+        checkpoint.write_back(contents, modified, self.image.contents());
+        if checkpoint.has_lost_pages {
+            *self.modified.lock() = None;
+        }
+        Ok(checkpoint.size)
+    }
+
+    /// Ascending ranges that include every block that differs from its [`initial_block`].
+    fn find_modified(&self, contents: &[u8]) -> Vec<Range<usize>> {
+        if !sprag_platform::current().finds_modified_pages() {
+            let blocks = (0..contents.len()).step_by(BLOCK).map(|offset| offset..offset + BLOCK);
+            return blocks
+                .filter(|block| contents[block.clone()] != *initial_block(self.image.contents(), block.start))
+                .collect();
+        }
+        let mut ranges = self.modified.lock().get_or_insert_with(|| self.scan(0..self.image.size)).clone();
+        // Growth can reuse resident pages, which causes no fault.
+        if contents.len() > self.image.size {
+            ranges.extend(self.scan(self.image.size..contents.len()));
+        }
+        ranges
+    }
+
+    /// Asks the kernel for the modified pages. A part for which that fails counts as modified.
+    fn scan(&self, part: Range<usize>) -> Vec<Range<usize>> {
+        match sprag_platform::current().modified_ranges(self.mapping().base + part.start, part.len()) {
+            Some(found) => found.into_iter().map(|range| part.start + range.start..part.start + range.end).collect(),
+            None if part.len() <= SCAN_CHUNK => vec![part],
+            None => {
+                let chunks = part.clone().step_by(SCAN_CHUNK).map(|start| start..part.end.min(start + SCAN_CHUNK));
+                chunks.flat_map(|chunk| self.scan(chunk)).collect()
+            }
+        }
+    }
 }
 
 impl Drop for GuestMemory {
@@ -338,34 +409,6 @@ impl Drop for GuestMemory {
             && unsafe { self.restore(PageFaults::Possible) }.is_ok()
         {
             self.image.idle.lock().extend(self.mapping.take().map(|mapping| (mapping, slot)));
-        }
-    }
-}
-
-/// Appends the line's offset, a bit mask of its modified words, and those words.
-fn encode_line(encoded: &mut Vec<u32>, offset: usize, line: &[u8], original: &[u8]) {
-    encoded.extend([offset as u32, 0]);
-    let mask = encoded.len() - 1;
-    for (index, (word, original)) in line.as_chunks::<WORD>().0.iter().zip(original.as_chunks::<WORD>().0).enumerate() {
-        if word != original {
-            encoded[mask] |= 1 << index;
-            encoded.push(u32::from_ne_bytes(*word));
-        }
-    }
-}
-
-/// Writes the words that [`encode_line`] has stored.
-///
-/// # Safety
-/// The lines must be from the image's part of this mapping, which must not be in use.
-unsafe fn apply_lines(mapping: &Mapping, lines: &[u32]) {
-    let mut encoded = lines.iter().copied();
-    while let Some((line, mut mask)) = encoded.next().zip(encoded.next()) {
-        for word in encoded.by_ref().take(mask.count_ones() as usize) {
-            let offset = line as usize + mask.trailing_zeros() as usize * WORD;
-            mask &= mask - 1;
-            // SAFETY: the word is from this aligned place, and the caller rules out other access.
-            unsafe { mapping.at::<u32>(offset).write(word) };
         }
     }
 }
@@ -383,7 +426,10 @@ impl Drop for Compacted<'_> {
         // SAFETY: the caller of `compact` rules out other access.
         unsafe {
             self.memory.image.copy_private_blocks(self.memory.mapping());
-            apply_lines(self.memory.mapping(), &self.lines);
+            apply_lines(
+                std::slice::from_raw_parts_mut(self.memory.mapping().at(0), self.memory.image.size),
+                &self.lines,
+            );
         }
     }
 }

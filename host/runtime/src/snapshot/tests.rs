@@ -76,8 +76,9 @@ impl Guest {
     }
 
     fn roll_back(&mut self, faults: faults::PageFaults) {
+        self.memory.note_faults(faults);
         // SAFETY: no call is in progress, and the function that loads the globals follows.
-        unsafe { self.memory.roll_back(faults) }.unwrap();
+        unsafe { self.memory.roll_back() }.unwrap();
         let load = self.instance.get_typed_func::<(HandleRange,), (HandleRange,)>(&mut self.store, LOAD_GLOBALS);
         load.unwrap().call(&mut self.store, (HandleRange(0),)).unwrap();
     }
@@ -238,4 +239,9 @@ async fn a_checkpoint_restores_the_contents_and_the_size() {
     // SAFETY: the call has returned.
     let growth = &unsafe { guest.memory.contents() }[saved.len()..];
     assert_eq!(growth.iter().map(|byte| usize::from(*byte)).sum::<usize>(), 1);
+    // SAFETY: the call has returned, and has faulted only beyond the image.
+    unsafe {
+        guest.memory.restore(faults::PageFaults::None).unwrap();
+        assert!(guest.memory.contents() == vec![1; 96 * WASM_PAGE]);
+    }
 }
