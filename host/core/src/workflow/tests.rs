@@ -217,7 +217,7 @@ fn a_cancelled_call_waits_for_its_callee_and_keeps_a_success() {
     turn.keep_answer(0, Err(call_failure("exception", true)), Timestamp(20));
     assert_eq!(next(&turn, 20), None, "its compensation may need a repair");
     turn.keep_answer(0, Ok(None), Timestamp(20));
-    assert!(turn.call_resolution(0).is_err(), "the reply is stored");
+    assert_eq!(turn.call_resolution(0), Ok(Resolution::Returned(None)));
     finish_next(&mut turn, Resolution::Returned(None));
     apply(&mut turn, vec![Command::Open(1, call())]);
     assert_eq!(next(&turn, 20), Some((1, Source::Cancellation)));
