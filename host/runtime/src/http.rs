@@ -6,6 +6,7 @@
 //! Both `wasi:http` and the contract's own interface ([`import`]) lead to [`Calls::dispatch`]; start reading there.
 //! [`grant`] says what is allowed.
 
+mod address;
 mod capture;
 mod client;
 mod coding;
@@ -29,7 +30,6 @@ mod timer;
 mod upload;
 
 use std::{
-    fmt,
     pin::{Pin, pin},
     sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
@@ -42,7 +42,6 @@ use hyper::{
     Method, Request, Response, Uri,
     body::{Body, Frame, Incoming, SizeHint},
     header::{HOST, HeaderName, HeaderValue, USER_AGENT},
-    http::uri::Scheme,
 };
 use sprag_core::{outcome::kind, run::End};
 use sprag_http::connect::{Fault, Place, Wire};
@@ -50,6 +49,7 @@ use tokio::sync::watch;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpHooks};
 
 use self::{
+    address::{Shown, place},
     capture::Traffic,
     client::Client,
     connection::Connection,
@@ -277,35 +277,6 @@ impl Calls {
             gate: run.gate.clone(),
             stub: run.stub.clone(),
         })
-    }
-}
-
-/// Where a request goes; none if its address says something beside a host and a port, such as a user's name.
-fn place(uri: &Uri) -> Option<Place> {
-    let authority = uri.authority().filter(|authority| !authority.as_str().contains('@'))?;
-    let secure = *uri.scheme()? == Scheme::HTTPS;
-    let port = match authority.as_str().strip_prefix(authority.host())? {
-        "" if secure => 443,
-        "" => 80,
-        _ => authority.port_u16()?,
-    };
-    let host = authority.host();
-    let host = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
-    Some(Place { host: host.to_owned(), port, secure })
-}
-
-/// A place in a line of the log. Never more of the address: what comes after the host may be secret.
-struct Shown<'p>(&'p Place);
-
-impl fmt::Display for Shown<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Place { host, port, secure } = self.0;
-        let (scheme, usual) = if *secure { ("https", 443) } else { ("http", 80) };
-        match host.contains(':') {
-            true => write!(f, "{scheme}://[{host}]")?,
-            false => write!(f, "{scheme}://{host}")?,
-        }
-        if *port == usual { Ok(()) } else { write!(f, ":{port}") }
     }
 }
 

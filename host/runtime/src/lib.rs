@@ -46,6 +46,8 @@ mod shared;
 mod snapshot;
 mod sql;
 mod sql_address;
+mod sql_text;
+mod stand_in;
 mod suspension;
 pub mod waiting;
 pub mod watch;
@@ -71,7 +73,8 @@ pub use self::{
     memo::RunMemos,
     registry::{Registry, Resolution},
     snapshot::{SnapshotError, replace_snapshot},
-    sql::{EMBEDDED, text_without_timeout},
+    sql::EMBEDDED,
     sql_address::{SqlAddress, SqlAddresses},
+    sql_text::text_without_timeout,
     watch::ControlError,
 };

@@ -21,7 +21,7 @@ use sprag_core::{
     time::Timestamp,
 };
 
-pub(crate) use self::redact::{STAND_IN_PREFIX, SecretMask};
+pub(crate) use self::redact::SecretMask;
 use self::value::visit_text;
 pub use self::{
     effects::{Effects, HttpRequest, Published, RunResult, SqlStatement, StateChange, Status},

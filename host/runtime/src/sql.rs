@@ -33,14 +33,6 @@ const TIMEOUT_CODES: [&str; 2] = ["57014", "SQLITE_INTERRUPT"];
 /// The embedded store's name. A component can use it for any store of its endpoint, so it survives `sprag move`.
 pub const EMBEDDED: &str = "embedded";
 
-/// A statement's text without the directive `--sprag:timeout`, whose value differs between executions.
-pub fn text_without_timeout(statement: &Statement) -> &str {
-    match statement.text.rsplit_once("\n--sprag:timeout=") {
-        Some((text, milliseconds)) if statement.mode.is_text() && milliseconds.parse::<u32>().is_ok() => text,
-        _ => &statement.text,
-    }
-}
-
 type Answer<T, E = SqlError> = wasmtime::Result<Result<T, E>>;
 
 impl Host for RunState {

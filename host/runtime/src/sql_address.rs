@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use crate::{bindings::sprag::handler::sql::Address, recording::STAND_IN_PREFIX};
+use crate::{bindings::sprag::handler::sql::Address, stand_in::STAND_IN_PREFIX};
 
 /// One server and database.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,9 +14,8 @@ use sprag_http::connect::Place;
 use wasmtime_wasi_http::{Error, WasiBody};
 
 use super::{
-    Shown,
+    address::{Shown, place},
     grant::{Allowed, Wanted},
-    place,
 };
 use crate::{
     config::{HandlerConfig, size},

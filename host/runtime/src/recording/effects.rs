@@ -187,7 +187,7 @@ impl From<&sprag_core::sql::Statement> for SqlStatement {
             Mode::Untyped | Mode::Typed | Mode::Settings => None,
         };
         let typed = statement.mode == Mode::Typed;
-        let text = crate::text_without_timeout(statement).to_owned();
+        let text = crate::sql_text::text_without_timeout(statement).to_owned();
         let recorded = Self { text, parameters: Vec::new(), typed, parameter_types };
         Self { parameters: recorded.scalars(&statement.parameters), ..recorded }
     }

@@ -17,12 +17,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use serde_json::Value as Json;
 
 use super::{Data, HttpCall, Recording, SqlCall, value::visit_text};
-use crate::config::HandlerConfig;
+use crate::{config::HandlerConfig, stand_in::STAND_IN_PREFIX};
 
 /// Replaces a credential.
 pub const REDACTED: &str = "REDACTED";
-/// Starts the name in every [`stand_in`].
-pub(crate) const STAND_IN_PREFIX: &str = "redacted-";
 const MARKER: &str = "[config:";
 /// Shorter values, such as `1` or `true`, occur in unrelated data.
 const MIN_SECRET: usize = 6;
