@@ -320,8 +320,12 @@ impl<'a> World<'a> {
             match *message {
                 Message::Cancel if !workflow.is_cancelled() => return vec![(*time, Event::Cancel)],
                 Message::Signal(signal) => {
-                    let takes =
-                        |member: &Member| member.matches(signal) && !member.is_too_late && !workflow.is_doomed(member);
+                    let takes = |member: &Member| {
+                        member.matches(signal)
+                            && member.phase == Phase::Idle
+                            && !member.is_too_late
+                            && !workflow.is_doomed(member)
+                    };
                     let Some(oldest) = workflow.members.iter().find(|member| takes(member)) else { continue };
                     // Exact times serve the real SDKs, whose locks differ in the order of one response's requests.
                     let is_candidate = |member: &Member| {

@@ -261,3 +261,15 @@ fn observed_replies_that_break_a_rule_have_no_run() {
         assert_eq!(reference::runs(&case, Join::Continues, &timing, &facts).any(|run| run.is_ok()), is_allowed);
     }
 }
+
+#[test]
+fn a_cancellation_can_replace_the_signal_on_which_a_function_has_failed() {
+    let mut w = Builder::default();
+    let second = catch(w.receive("A", None), Some(CANCELLED), w.shielded_step("release", 1));
+    let body = Node::Settle(vec![w.step("charge!", 1), second]);
+    let case = w.case(body, &[(5, "A"), (9, CANCEL)]);
+    let timing = Timing::instant(&case);
+    let runs = reference::runs(&case, Join::Continues, &timing, &w.facts).map(|run| run.expect("the program ends"));
+    let summaries = BTreeSet::from_iter(runs.map(|run| w.summarise(&run)));
+    assert!(summaries.contains("charge!, release, failed: charge!"), "{summaries:?}");
+}
