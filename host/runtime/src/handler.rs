@@ -551,7 +551,7 @@ impl Handler {
         let mut table = ResourceTable::new();
         table.set_max_capacity(MAX_HANDLES);
         let http = self.shared.http.is_some().then(|| Http::new(self.shared.clone(), sink.clone(), refusals.clone()));
-        Ok(Wasi { ctx: builder.build(), table, http, pinned: Vec::new() })
+        Ok(Wasi { ctx: builder.build(), table, http, pinned: Vec::new(), had_resources: false })
     }
 
     fn describe(&self) -> Result<Info, LoadError> {

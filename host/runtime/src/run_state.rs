@@ -80,6 +80,8 @@ pub(crate) struct Wasi {
     pub(crate) http: Option<Http>,
     /// The resources of a workflow's function, which outlast a step that drops their handles.
     pub(crate) pinned: Vec<u32>,
+    /// The table has replaced one with a step's resources, whose aborted tasks may still be running.
+    pub(crate) had_resources: bool,
 }
 
 /// The parts of an instance that a restore needs. It lives in the instance's store.

@@ -57,6 +57,9 @@ fn check_scopes(engine: Engine, component: &str) {
     let host = project.run();
     let case = |session| Case { project: &project, host: &host, session };
     a_cancellation_stops_a_row_of_steps(&case("row"));
+    a_cancellation_during_a_step_precedes_the_next_call(&case("call"));
+    a_cancellation_during_a_step_precedes_a_kept_signal(&case("kept"));
+    a_step_that_fails_after_the_cancellation_does_not_suspend(&case("failure"));
     a_cancellation_stops_the_jobs_behind_a_lock(&case("lock"));
     a_function_that_ignores_errors_runs_no_later_step(&case("ignored"));
     a_deadline_runs_the_finally_of_its_scope_first(&case("deadline"));
@@ -145,6 +148,33 @@ fn a_cancellation_stops_a_row_of_steps(case: &Case<'_>) {
     case.respond("check");
     until_status(case.host, case.session, "cancelled");
     case.assert_steps(&["check", "undo"], &["pay"]);
+}
+
+fn a_cancellation_during_a_step_precedes_the_next_call(case: &Case<'_>) {
+    let charge = json!({ "call": "work", "type": "Plain", "session": "charge", "json": { "value": "charged" } });
+    case.start_held(&json!({ "seq": [case.step("reserve"), ignoring_errors(&charge)] }), &["reserve"]);
+    case.cancel();
+    case.respond("reserve");
+    assert_eq!(case.result(), json!(["reserve", { "error": "cancelled", "then": [] }]));
+}
+
+fn a_cancellation_during_a_step_precedes_a_kept_signal(case: &Case<'_>) {
+    case.host.send("work", &[message(case.session, "Go", json!({}))]);
+    case.start_held(&json!({ "seq": [case.step("reserve"), go()] }), &["reserve"]);
+    case.cancel();
+    case.respond("reserve");
+    until_status(case.host, case.session, "cancelled");
+}
+
+fn a_step_that_fails_after_the_cancellation_does_not_suspend(case: &Case<'_>) {
+    let mut flight = case.step("flight");
+    flight["fail"] = json!("sold-out");
+    case.start_held(&json!({ "all": [flight, case.step("car")] }), &["flight", "car"]);
+    case.cancel();
+    case.respond("car");
+    case.respond("flight");
+    until_status(case.host, case.session, "cancelled");
+    case.assert_steps(&["car"], &[]);
 }
 
 fn a_cancellation_stops_the_jobs_behind_a_lock(case: &Case<'_>) {

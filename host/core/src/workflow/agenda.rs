@@ -274,7 +274,8 @@ impl Workflow {
             }
             Wait::Call(call) => {
                 // Its callee is dismissed only once the function waits for it.
-                let is_postponed = call.is_repairable() && (call.is_abandoned || call.ignored_at.is_some());
+                let is_ignored = !self.has_scopes() && (call.is_abandoned || call.ignored_at.is_some());
+                let is_postponed = call.is_repairable() && is_ignored;
                 let raises = operation.is_cancelled && call.failure.is_some() && self.pending_cancellation().is_some();
                 let answered_at = call.answered_at.filter(|_| !is_postponed && (takes_cancellation || !raises));
                 messages.extend(answered_at.map(|at| message(Receipt { at, position: call.position }, Source::Answer)));

@@ -355,6 +355,8 @@ impl Turn {
 
     /// Sends a signal back to the session, where it becomes a dead letter. `message` is `signal`, decoded.
     pub fn reject_signal(&mut self, signal: &StoredMessage, mut message: Message, failure: Failure) {
+        // It may be the outcome on which the function was about to fail.
+        self.workflow.is_unwinding = false;
         let original = RejectedSignal {
             workflow: self.workflow.event_type.clone(),
             event_type: signal.event_type.clone(),

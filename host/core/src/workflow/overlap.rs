@@ -155,7 +155,7 @@ impl Workflow {
 }
 
 impl Turn {
-    fn step_mut(&mut self, id: OperationId) -> Option<&mut StepWait> {
+    pub(super) fn step_mut(&mut self, id: OperationId) -> Option<&mut StepWait> {
         match &mut self.workflow.operations.get_mut(&id)?.wait {
             Wait::Step(step) => Some(step),
             _ => None,

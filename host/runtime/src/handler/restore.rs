@@ -81,7 +81,7 @@ impl Handler {
         state.limiter.set_memory(image.size);
         // Releases the message and its transaction.
         state.begin(NO_INPUT.clone(), Arc::clone(&state.clock));
-        if resources > 0 {
+        if resources > 0 || state.wasi.as_ref().is_some_and(|wasi| wasi.had_resources) {
             // Dropping the old context closes the run's streams and aborts its tasks. A task that is still being
             // polled on another thread keeps the old sink, so it cannot write to the next message's log.
             state.sink = Sink::new(self.name().clone(), self.shared.mask.clone(), NO_INPUT.clone(), 0);

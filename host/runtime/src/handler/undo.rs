@@ -81,6 +81,7 @@ impl Checkpoint {
         if wasi.pinned.is_empty() {
             // A new table has no peak, which spares later tries the search for handles.
             wasi.table = ResourceTable::new();
+            wasi.had_resources = true;
             wasi.table.set_max_capacity(MAX_HANDLES);
         } else {
             let mut leftovers = list_resources(&mut wasi.table, peak);

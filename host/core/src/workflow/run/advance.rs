@@ -115,6 +115,7 @@ impl TurnRun {
                 Resolution::Failed(failure.expect("it is due because of its failure").0)
             }
             Source::Answer => return Ok(Next::Enter(self.take_answer(due))),
+            Source::Signal(_) if self.may_have_missed_request() => return Ok(Next::Enter(Stage::Close)),
             Source::Signal(slot) => match self.cached(slot) {
                 Some(signal) => Resolution::Received(signal.message.clone()),
                 None => return Ok(Next::Act(Action::ReadSignal(slot.clone()))),
@@ -276,6 +277,9 @@ impl TurnRun {
         }
         if calls.is_empty() {
             return self.follow(std::mem::take(commands), BTreeMap::new(), context).map(Next::Enter);
+        }
+        if self.may_have_missed_request() {
+            return Ok(Next::Act(Action::CheckInput { until: self.turn.now }));
         }
         Ok(Next::Act(Action::RouteCalls(calls)))
     }

@@ -2,7 +2,10 @@
 //!
 //! Each failure has a checksum of the new state. A resubmission accepts only the state that its failure has named.
 
-use super::{actions::Trigger, state::TurnRun};
+use super::{
+    actions::Trigger,
+    state::{Progress, TurnRun},
+};
 use crate::{
     outcome::Failure,
     workflow::{
@@ -28,6 +31,8 @@ impl TurnRun {
         log.update(settings, self.history.arguments.last_new_name());
         if is_accepted {
             log.accept_written();
+            // The acceptance commits even if the function then fails on something else.
+            self.progress = self.progress.max(Progress::Repeatable);
         }
         let repeated = self.history.arguments.find_repeated(|first| log.has_written_changed_since(first));
         repeated.map_or(Ok(()), |name| Err(self.environment_changed(&name)))
@@ -62,6 +67,7 @@ impl TurnRun {
             return Err(Failure::new(kind::NONDETERMINISTIC, text));
         }
         self.turn.workflow.accepted_arguments = Some(difference.digest);
+        self.progress = self.progress.max(Progress::Repeatable);
         if let Some(version) = &mut self.turn.workflow.version {
             // These arguments may be the only reason why the serving version has not fitted.
             version.unfit = None;

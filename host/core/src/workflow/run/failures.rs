@@ -59,6 +59,9 @@ impl TurnRun {
             }
         }
         if has_scopes {
+            if offer.as_ref().is_some_and(|offer| self.cancel_instead(offer, &error)) {
+                return Ok(Stage::Close);
+            }
             return Ok(self.stop(offer.as_ref(), error));
         }
         if is_pending {

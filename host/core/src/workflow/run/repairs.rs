@@ -104,6 +104,10 @@ impl TurnRun {
             for &RecordedFailure { position, id, .. } in &bisection.failures[*first..] {
                 calls.extend(self.turn.retract(position, id, history.operation(id).cloned()).map(|call| (id, call)));
             }
+            if self.turn.workflow.has_scopes() {
+                // Whether a call is sent depends on its shield.
+                self.turn.adopt_scopes(history);
+            }
         }
         Next::Enter(if calls.is_empty() || self.has_reopened { Stage::Reload } else { Stage::RepeatCalls(calls) })
     }

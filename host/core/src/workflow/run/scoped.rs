@@ -1,14 +1,14 @@
 //! How cancellations take effect in a workflow of edition 2027, and how they end one that has failed.
 
 use super::{
-    actions::{Action, FunctionError, TurnContext},
+    actions::{Action, FunctionError, InputBacklog, TurnContext},
     state::{Next, Offer, Progress, Stage, TurnRun},
 };
 use crate::{
     time::Timestamp,
     workflow::{
         agenda::{Due, Source},
-        protocol::Resolution,
+        protocol::{Command, Resolution},
         turn::Turn,
     },
 };
@@ -42,6 +42,42 @@ impl TurnRun {
         self.turn.cancel_callees(&Vec::from_iter(calls.map(|due| due.id)), context.seal());
         self.progress = self.progress.max(Progress::Repeatable);
         if self.turn.workflow.is_held() { Stage::Close } else { Stage::Agenda }
+    }
+
+    /// An outcome that would suspend the workflow gives way to its cancellation, as if that had come a moment later. A
+    /// result does not, and neither does the failure of a shielded operation.
+    pub(super) fn cancel_instead(&mut self, offer: &Offer, error: &FunctionError) -> bool {
+        let workflow = &mut self.turn.workflow;
+        let is_shielded = workflow.operations.get(&offer.due.id).is_none_or(|it| workflow.is_shielded(it));
+        if error.raised.is_none() || is_shielded || matches!(offer.resolution, Resolution::Returned(_)) {
+            return false;
+        }
+        if workflow.pending_cancellation().is_some() && !workflow.is_interrupted {
+            workflow.is_interrupted = true;
+            workflow.raised_error = error.failure().map(Into::into);
+        } else if !(workflow.is_cancelled() && offer.due.is_step()) {
+            return false;
+        }
+        if let Some(step) = self.turn.step_mut(offer.due.id) {
+            step.failure = None;
+        }
+        self.progress = self.progress.max(if offer.due.is_try() { Progress::Tried } else { Progress::Repeatable });
+        true
+    }
+
+    /// Whether a cancellation may have been queued during this turn's try.
+    pub(super) fn may_have_missed_request(&self) -> bool {
+        self.has_waited_for_try && self.turn.workflow.has_scopes() && self.turn.workflow.cancellation.is_none()
+    }
+
+    /// With input ahead of it, the next wake gets the same response from the function.
+    pub(super) fn follow_unless_queued(&mut self, commands: Vec<Command>, backlog: InputBacklog) -> Stage {
+        if backlog == InputBacklog::None {
+            self.has_waited_for_try = false;
+            return Stage::Follow(commands);
+        }
+        self.is_spent = true;
+        Stage::Close
     }
 
     /// A failed workflow that is cancelled, and raises the same error again, has nothing left to run. That does not

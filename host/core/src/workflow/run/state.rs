@@ -33,6 +33,8 @@ pub struct TurnRun {
     pub(super) history: History,
     pub(super) progress: Progress,
     pub(super) has_run_ahead: bool,
+    /// A try has taken time, during which messages may have been queued.
+    pub(super) has_waited_for_try: bool,
     /// It has waited for the running steps, and none has ended.
     pub(super) has_awaited_steps: bool,
     /// It has reopened the failed operations that a pending cancellation can end.
@@ -204,6 +206,7 @@ impl TurnRun {
             history: History::default(),
             progress: Progress::None,
             has_run_ahead: false,
+            has_waited_for_try: false,
             has_awaited_steps: false,
             has_reopened: false,
             is_spent: false,
@@ -324,6 +327,7 @@ impl TurnRun {
             (Stage::Unwind(unwinding, UnwindingStep::Offer(offer)), Event::Responded(response)) => {
                 self.unwinding_responded(unwinding, offer, response, context)?
             }
+            (Stage::Follow(commands), Event::InputChecked(backlog)) => self.follow_unless_queued(commands, backlog),
             (Stage::Follow(commands), Event::CallsRouted(routes)) => self.follow(commands, routes, context)?,
             (Stage::RepeatCalls(calls), Event::CallsRouted(routes)) => self.repeat_calls(&calls, routes, context),
             (Stage::Bisect(bisection), Event::TrialEnded(trial)) => Stage::Bisect(bisection.narrow(trial)),

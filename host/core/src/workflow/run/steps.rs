@@ -120,6 +120,7 @@ impl TurnRun {
     ) -> Stage {
         let due = ticket.due;
         self.turn.advance_to(time.end);
+        self.has_waited_for_try |= !ticket.is_ahead && time.end > time.start;
         let stage = match result {
             TryResult::Discarded => {
                 // It may have changed the function's variables.
