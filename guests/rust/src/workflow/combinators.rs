@@ -1,13 +1,17 @@
 //! Deterministic joins and races. They start their futures in order, and then poll only the woken ones.
 #![allow(clippy::disallowed_types, reason = "a waker must be `Sync`, and the SDK does not depend on parking_lot")]
 
+use std::any::type_name;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::mem::discriminant;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
+use super::Error;
 use super::executor::current_scheduler;
 use super::scheduler::{Join, Scheduler};
 #[cfg(edition2026)]
@@ -33,7 +37,7 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
 }
 
 /// Like [`join_all`], but the first error cancels the other futures: their open and later operations return
-/// [`Error::Cancelled`](super::Error::Cancelled), except under `cancellable(false)`. The join drops none of them, so
+/// [`Error::Cancelled`], except under `cancellable(false)`. The join drops none of them, so
 /// each can compensate, and it returns the error when all have ended.
 ///
 /// ```
@@ -52,8 +56,11 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
 /// # }
 /// ```
 ///
-/// The error of a future in which an operation with `cancellable(false)` has failed takes precedence, so a cancellation
-/// does not hide a failed compensation. In edition 2026 the join returns at once, and drops the other futures.
+/// It returns `Cancelled` only if there is no other error. Among the others, that of a future in which an operation
+/// with `cancellable(false)` has failed comes first, and then the earliest. An error of another type than [`Error`]
+/// counts as `Cancelled` if an operation of its future was cancelled.
+///
+/// In edition 2026 the join returns at once, and drops the other futures.
 pub async fn try_join_all<F, T, E>(futures: impl IntoIterator<Item = F>) -> Result<Vec<T>, E>
 where
     F: Future<Output = Result<T, E>>,
@@ -80,33 +87,51 @@ where
     let mut values = Vec::new();
     let mut errors = Vec::new();
     while values.len() + errors.len() < group.members.len() {
-        for (index, (result, has_shielded_failure)) in group.next_outputs().await {
+        for (index, (result, history)) in group.next_outputs().await {
             match result {
                 Ok(value) => values.push((index, value)),
                 Err(error) => {
                     scheduler.cancel_join(&join);
-                    errors.push((error, has_shielded_failure));
+                    let is_cancelled = inspect_cancelled(&error).unwrap_or(history.has_cancellation);
+                    errors.push((error, (is_cancelled, !history.has_shielded_failure)));
                 }
             }
         }
     }
-    match errors.into_iter().min_by_key(|(_, has_shielded_failure)| !has_shielded_failure) {
+    match errors.into_iter().min_by_key(|(_, rank)| *rank) {
         Some((error, _)) => Err(error),
         None => Ok(in_order(values)),
     }
 }
 
-/// Also returns whether a shielded operation has failed in the branch, because the join cannot inspect its errors.
-async fn run_branch<F: Future>(scheduler: &Scheduler, join: &Rc<Join>, future: F) -> (F::Output, bool) {
+/// Whether the error is [`Error::Cancelled`], or `None` if it has another type. `Any` would need `E: 'static`, which
+/// the signature of [`try_join_all`] does not require.
+fn inspect_cancelled<E>(error: &E) -> Option<bool> {
+    let hasher = BuildHasherDefault::<DefaultHasher>::default();
+    let cancelled = discriminant(&Error::Cancelled(String::new()));
+    (type_name::<E>() == type_name::<Error>())
+        .then(|| hasher.hash_one(discriminant(error)) == hasher.hash_one(cancelled))
+}
+
+/// The errors that a branch has got from its operations.
+#[derive(Default)]
+struct BranchHistory {
+    has_cancellation: bool,
+    has_shielded_failure: bool,
+}
+
+async fn run_branch<F: Future>(scheduler: &Scheduler, join: &Rc<Join>, future: F) -> (F::Output, BranchHistory) {
     let mut future = pin!(future);
-    let mut has_shielded_failure = false;
+    let mut history = BranchHistory::default();
     let polling = poll_fn(|context| {
-        let count = scheduler.shielded_failures();
+        let before = scheduler.error_counts();
         let poll = scheduler.poll_in(Some(Rc::clone(join)), || future.as_mut().poll(context));
-        has_shielded_failure |= scheduler.shielded_failures() > count;
+        let after = scheduler.error_counts();
+        history.has_cancellation |= after.cancellations > before.cancellations;
+        history.has_shielded_failure |= after.shielded_failures > before.shielded_failures;
         poll
     });
-    (polling.await, has_shielded_failure)
+    (polling.await, history)
 }
 
 /// Runs the futures concurrently, returns the output of the first that ends, and drops the others.

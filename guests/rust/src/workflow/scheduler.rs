@@ -11,6 +11,7 @@ use super::tries::Tries;
 use super::wit::{
     Document, Membership, Operation, OperationRequest, Outcome, Request, ScopeClosing, ScopeRequest, StepLimits,
 };
+use crate::log;
 
 pub(crate) const WORKFLOW_SCOPE: u32 = 0;
 
@@ -71,11 +72,25 @@ struct State {
     outcomes: BTreeMap<u32, Result<Outcome, Error>>,
     /// The failures among them, also after their futures have been dropped.
     unhandled: BTreeMap<u32, Error>,
+    /// The operations and scopes that a `wait` has polled, with its `wait_depth`.
+    watched: BTreeMap<u32, u32>,
+    /// How many nested `wait`s are being polled.
+    wait_depth: u32,
+    /// The shielded steps and calls whose futures were dropped, with the scope that gets their late failure.
+    dropped_shielded: BTreeMap<u32, u32>,
     /// The host may still be waiting for a dropped step, call or scope.
     has_dropped_work: bool,
     /// The innermost join whose branch is being polled.
     join: Option<Rc<Join>>,
-    shielded_failures: u64,
+    error_counts: ErrorCounts,
+}
+
+/// How many errors the function has got from its operations and scopes.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ErrorCounts {
+    pub cancellations: u64,
+    /// Of those with `cancellable(false)`.
+    pub shielded_failures: u64,
 }
 
 struct OpenOperation {
@@ -147,6 +162,39 @@ impl State {
         scope.late_failure = Some(error.clone());
         true
     }
+
+    /// Reports a failure of shielded work whose future has been dropped.
+    fn report_dropped_failure(&mut self, scope: u32, error: &Error) {
+        if !self.record_late_failure(scope, error) {
+            log::warn(format_args!("a shielded operation has failed, and its future was dropped: {error}"));
+        }
+    }
+
+    fn note_pending(&mut self, id: u32) {
+        if self.wait_depth > 0 {
+            let depth = self.watched.entry(id).or_default();
+            *depth = self.wait_depth.max(*depth);
+        }
+    }
+
+    fn take_outcome(&mut self, id: u32) -> Option<Result<Outcome, Error>> {
+        let outcome = self.outcomes.remove(&id)?;
+        self.unhandled.remove(&id);
+        self.watched.remove(&id);
+        Some(outcome)
+    }
+
+    /// A `wait` handles the failures of its futures, but not one that their own code drops while it polls them.
+    fn discard_outcome(&mut self, id: u32) {
+        self.outcomes.remove(&id);
+        let has_lost_wait = self.watched.remove(&id).is_some_and(|depth| depth > self.wait_depth);
+        if !has_lost_wait {
+            return;
+        }
+        if let Some(error) = self.unhandled.remove(&id) {
+            log::warn(format_args!("a future has failed after its wait had ended: {error}"));
+        }
+    }
 }
 
 impl Backend for Scheduler {
@@ -156,10 +204,11 @@ impl Backend for Scheduler {
 
     fn poll(&self, id: &mut Option<u32>, description: &Description, waker: &Waker) -> Poll<Result<Outcome, Error>> {
         let state = &mut *self.state.borrow_mut();
-        if let Some((id, outcome)) = id.and_then(|id| state.outcomes.remove_entry(&id)) {
-            state.unhandled.remove(&id);
-            if !description.is_cancellable && matches!(outcome, Err(Error::Failure(_))) {
-                state.shielded_failures += 1;
+        if let Some(outcome) = id.and_then(|id| state.take_outcome(id)) {
+            match outcome {
+                Err(Error::Cancelled(_)) => state.error_counts.cancellations += 1,
+                Err(Error::Failure(_)) if !description.is_cancellable => state.error_counts.shielded_failures += 1,
+                _ => {}
             }
             return Poll::Ready(outcome);
         }
@@ -172,15 +221,19 @@ impl Backend for Scheduler {
         open.join.clone_from(&state.join);
         open.is_polled = true;
         state.requests.extend(open.cancel_with_join());
+        state.note_pending(open_id);
         Poll::Pending
     }
 
     fn abandon(&self, id: u32) {
         let state = &mut *self.state.borrow_mut();
-        state.outcomes.remove(&id);
+        state.discard_outcome(id);
         let Some(open) = state.operations.remove(&id) else { return };
         if id <= state.last_submitted_id {
             state.has_dropped_work |= open.kind != Kind::Wait;
+            if open.kind != Kind::Wait && !open.member.cancellable {
+                state.dropped_shielded.insert(id, open.member.scope);
+            }
             state.requests.push(Request::Drop(id));
         }
     }
@@ -214,26 +267,33 @@ impl Scheduler {
     /// failure.
     pub(super) fn poll_scope(&self, id: u32, waker: &Waker) -> Poll<Result<bool, Error>> {
         let mut state = self.state.borrow_mut();
-        let Some(outcome) = state.outcomes.remove(&id) else {
+        let Some(outcome) = state.take_outcome(id) else {
             state.scopes.entry(id).or_default().waker = Some(waker.clone());
+            state.note_pending(id);
             return Poll::Pending;
         };
-        state.unhandled.remove(&id);
         Poll::Ready(outcome.map(|outcome| matches!(outcome, Outcome::Elapsed)))
     }
 
     /// Reports the failure with which a scope has ended to the scope and the join around it.
     pub(super) fn record_scope_failure(&self, member: Membership, error: &Error) {
         let mut state = self.state.borrow_mut();
-        state.shielded_failures += u64::from(!member.cancellable);
+        state.error_counts.shielded_failures += u64::from(!member.cancellable);
         state.record_late_failure(member.scope, error);
     }
 
-    /// Forgets a scope whose future has been dropped.
-    pub(super) fn abandon_scope(&self, id: u32) {
+    /// Forgets a scope whose future has been dropped. The scope around it takes over its late failures.
+    pub(super) fn abandon_scope(&self, member: Membership) {
         let mut state = self.state.borrow_mut();
-        state.outcomes.remove(&id);
+        let id = member.id;
+        if let Some(error) = state.scopes.get_mut(&id).and_then(|scope| scope.late_failure.take()) {
+            state.unhandled.insert(id, error);
+        }
+        state.discard_outcome(id);
         let Some(scope) = state.scopes.remove(&id) else { return };
+        for owner in state.dropped_shielded.values_mut().filter(|owner| **owner == id) {
+            *owner = member.scope;
+        }
         state.has_dropped_work = true;
         if !scope.has_body_ended {
             state.requests.push(Request::CloseScope(ScopeClosing { id, failed: false }));
@@ -263,15 +323,25 @@ impl Scheduler {
         }
     }
 
-    /// How many failures the function has got from operations and scopes with `cancellable(false)`.
-    pub(super) fn shielded_failures(&self) -> u64 {
-        self.state.borrow().shielded_failures
+    pub(super) fn error_counts(&self) -> ErrorCounts {
+        self.state.borrow().error_counts
+    }
+}
+
+/// For `wait`.
+impl Scheduler {
+    /// Calls `poll`. If an operation that it leaves pending fails and is never polled again, that is only logged.
+    pub(super) fn poll_watched<T>(&self, poll: impl FnOnce() -> T) -> T {
+        self.state.borrow_mut().wait_depth += 1;
+        let output = poll();
+        self.state.borrow_mut().wait_depth -= 1;
+        output
     }
 }
 
 /// For the executor.
 impl Scheduler {
-    /// Keeps an outcome for its future, and wakes that. The outcome of a dropped future is ignored.
+    /// Keeps an outcome for its future, and wakes that. Of a dropped future, only a shielded failure counts.
     pub(super) fn deliver(&self, id: u32, mut outcome: Result<Outcome, Error>) {
         let mut state = self.state.borrow_mut();
         let mut is_handled = false;
@@ -284,6 +354,9 @@ impl Scheduler {
             outcome = scope.late_failure.map_or(outcome, Err);
             scope.waker
         } else {
+            if let (Some(scope), Err(error @ Error::Failure(_))) = (state.dropped_shielded.remove(&id), &outcome) {
+                state.report_dropped_failure(scope, error);
+            }
             return;
         };
         if let (Err(error @ Error::Failure(_)), false) = (&outcome, is_handled) {

@@ -8,6 +8,7 @@ use std::task::{self, Poll};
 use std::time::Duration;
 
 use super::scheduler::Scheduler;
+use super::wit::Membership;
 use super::{Context, Error};
 use crate::outcome::millis;
 
@@ -85,7 +86,7 @@ async fn run<T, F: Future<Output = Result<T, Error>>>(
 ) -> Result<T, Error> {
     let scheduler = outer.require_scopes("`scope`")?;
     let member = scheduler.open_scope(outer.scope, options.is_cancellable.get(), options.timeout.get());
-    let _guard = AbandonOnDrop { scheduler, id: member.id };
+    let _guard = AbandonOnDrop { scheduler, member };
     let result = {
         let mut body = pin!(body(Context { scope: member.id, ..outer.clone() }));
         if member.cancellable {
@@ -108,11 +109,11 @@ async fn run<T, F: Future<Output = Result<T, Error>>>(
 
 struct AbandonOnDrop<'a> {
     scheduler: &'a Scheduler,
-    id: u32,
+    member: Membership,
 }
 
 impl Drop for AbandonOnDrop<'_> {
     fn drop(&mut self) {
-        self.scheduler.abandon_scope(self.id);
+        self.scheduler.abandon_scope(self.member);
     }
 }

@@ -28,7 +28,9 @@ impl Context {
     /// ```
     ///
     /// After the wait, the open operations of the other futures continue, but their code runs only when they are polled
-    /// again. In edition 2026 it fails as `needs-edition`.
+    /// again. If one of those operations fails and its future is dropped, the failure is logged as a warning.
+    ///
+    /// In edition 2026 it fails as `needs-edition`.
     pub fn wait<'a, F>(&self, futures: impl IntoIterator<Item = &'a mut F>) -> Wait<'a, F>
     where
         F: Future + Unpin + ?Sized,
@@ -51,9 +53,9 @@ impl<'a, F: Future + Unpin + ?Sized> Wait<'a, F> {
     }
 
     fn poll_futures(&mut self, context: &mut task::Context<'_>) -> Poll<Result<(usize, F::Output), Error>> {
-        self.context.require_scopes("`wait`")?;
+        let scheduler = self.context.require_scopes("`wait`")?;
         for (index, future) in self.futures.iter_mut().enumerate() {
-            if let Poll::Ready(output) = Pin::new(future).poll(context) {
+            if let Poll::Ready(output) = scheduler.poll_watched(|| Pin::new(future).poll(context)) {
                 return Poll::Ready(Ok((index, output)));
             }
         }

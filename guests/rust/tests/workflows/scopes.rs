@@ -76,6 +76,57 @@ fn a_cancellation_does_not_hide_a_failed_compensation() {
     assert_eq!(failure(host.cancel("changed my mind")).kind(), "refund!");
 }
 
+/// Ignores a failed compensation, and returns the cancellation.
+async fn reserve(w: &Context) -> Result<(), Error> {
+    let result = w.receive("Go").await.map(drop);
+    assert!(shielded(w, "release!").await.is_err());
+    result
+}
+
+#[test]
+fn a_join_prefers_a_failure_to_a_cancellation() {
+    let joins = [
+        host!(async |w, _| {
+            let first: Branch<'_, ()> = Box::pin(reserve(&w));
+            Ok(kind(try_join_all([first, Box::pin(step(&w, "pay!"))]).await))
+        }),
+        host!(async |w, _| {
+            let first: Branch<'_, ()> = Box::pin(async {
+                assert!(shielded(&w, "audit!").await.is_err());
+                w.receive("Go").await.map(drop)
+            });
+            Ok(kind(try_join_all([first, Box::pin(step(&w, "pay!"))]).await))
+        }),
+        host!(async |w, _| {
+            let branches: [Branch<'_, ()>; 2] = [Box::pin(reserve(&w)), Box::pin(step(&w, "pay!"))];
+            let wrapped = branches.map(async |branch| branch.await.map_err(|error| (&w, error)));
+            Ok(kind(try_join_all(wrapped).await.map_err(|(_, error)| error)))
+        }),
+    ];
+    for host in joins.map(started) {
+        assert_eq!(output(&host), json!("pay!"));
+    }
+}
+
+#[test]
+fn a_cancelled_join_returns_a_failure_of_any_branch() {
+    let mut host = started(host!(async |w, _| {
+        let first: Branch<'_, ()> = Box::pin(reserve(&w));
+        let second = Box::pin(async { w.receive("Stop").await.map(drop).or_else(|_| Ok(act("own!")?)) });
+        try_join_all([first, second]).await
+    }));
+    assert_eq!(failure(host.cancel("changed my mind")).kind(), "own!");
+}
+
+#[test]
+fn a_failed_compensation_precedes_the_failure_that_caused_it() {
+    let host = started(host!(async |w, _| {
+        let first: Branch<'_, ()> = Box::pin(step(&w, "pay!"));
+        Ok(kind(try_join_all([first, Box::pin(charge(&w, "refund!"))]).await))
+    }));
+    assert_eq!(output(&host), json!("refund!"));
+}
+
 #[test]
 fn a_failed_join_cancels_its_other_branches_and_nothing_else() {
     let mut host = started(host!(async |w, _| {
@@ -187,6 +238,74 @@ fn a_failure_that_the_function_never_polls_fails_the_workflow() {
     }));
     host.answer(0, CallResult::failed("declined", "no funds"));
     assert_eq!(failure(host.deliver(Message::new("Go", ""))).kind(), "declined");
+}
+
+#[test]
+fn a_failure_after_a_wait_is_logged() {
+    let mut host = started(host!(async |w, _| {
+        let mut paying = pin!(w.call("bank", "Pay"));
+        w.wait([&mut paying]).timeout(seconds(1)).await?;
+        w.receive("Go").await.map(drop)
+    }));
+    host.advance(seconds(1));
+    host.answer(0, CallResult::failed("declined", "no funds"));
+    let run = host.deliver(Message::new("Go", ""));
+    assert_eq!(run.logs[0].text, "a future has failed after its wait had ended: declined: no funds");
+    assert_eq!(output(&host), json!(null));
+}
+
+#[test]
+fn a_wait_does_not_handle_a_failure_that_its_future_drops() {
+    let mut host = started(host!(async |w, _| {
+        let mut work = pin!(async {
+            let mut paying = pin!(w.call("bank", "Pay"));
+            poll_once(paying.as_mut()).await;
+            w.receive("Go").await.map(drop)
+        });
+        w.wait([&mut work]).await?.1
+    }));
+    host.answer(0, CallResult::failed("declined", "no funds"));
+    assert_eq!(failure(host.deliver(Message::new("Go", ""))).kind(), "declined");
+}
+
+/// Drops the future after a second.
+async fn leave_open(w: &Context, future: impl Future) -> Result<(), Error> {
+    w.wait([&mut pin!(future)]).timeout(seconds(1)).await.map(drop)
+}
+
+#[test]
+fn a_shielded_call_that_is_dropped_at_the_end_fails_the_workflow() {
+    let functions = [
+        host!(async |w, _| leave_open(&w, w.call("bank", "Refund").cancellable(false)).await),
+        host!(async |w, _| leave_open(&w, w.scope(|w| w.call("bank", "Refund").cancellable(false))).await),
+    ];
+    for mut host in functions.map(started) {
+        host.advance(seconds(1));
+        assert_eq!(failure(host.answer(0, CallResult::failed("closed", "no account"))).kind(), "closed");
+    }
+}
+
+#[test]
+fn a_shielded_call_that_is_dropped_at_the_end_of_a_body_fails_its_scope() {
+    let mut host = started(host!(async |w, _| {
+        Ok(kind(w.scope(async |w| leave_open(&w, w.call("bank", "Refund").cancellable(false)).await).await))
+    }));
+    host.advance(seconds(1));
+    host.answer(0, CallResult::failed("closed", "no account"));
+    assert_eq!(output(&host), json!("closed"));
+}
+
+#[test]
+fn a_running_shielded_step_that_is_dropped_at_the_end_of_a_body_fails_its_scope() {
+    let host = started(host!(async |w, _| {
+        let racing = w.scope(async |w| {
+            let first: Branch<'_, ()> = Box::pin(step(&w, "pick"));
+            race([first, Box::pin(shielded(&w, "audit!"))]).await
+        });
+        Ok(kind(racing.await))
+    }));
+    assert_eq!(steps(&host), ["pick", "audit!"]);
+    assert_eq!(output(&host), json!("audit!"));
 }
 
 #[test]
