@@ -45,6 +45,16 @@ export function createCases({ failed, parseJson, stringifyJson, state, Cancelled
       return w.step("one", () => 1);
     }),
     "a late failure that its scope reports": completes("no", [], (w) => kindOf(w.scope((w) => void fail(w, SHIELDED)))),
+    "a late failure of a scope that is not awaited": fails("no", [10, 20], async (w) => {
+      const compensate = (w) => w.receive("B").catch(() => fail(w, SHIELDED));
+      w.scope((w) => Promise.all([w.receive("A"), compensate(w)]), { timeout: 10 });
+      await w.sleep(30);
+    }),
+    "a shielded failure in a scope that has ended": fails("no", [10], async (w) => {
+      const [ended] = await w.scope((w) => [w]);
+      fail(ended, SHIELDED);
+      await w.sleep(10);
+    }),
     "a nested scope that waits for a plain promise": completes(1, [], (w) =>
       w.scope((w) => {
         w.scope(() => new Promise(() => {}));
@@ -78,10 +88,25 @@ export function createCases({ failed, parseJson, stringifyJson, state, Cancelled
       },
     ),
     "a wait gives the first error": completes("no", [], (w) => kindOf(w.wait(new Set([w.receive("A"), fail(w)])))),
-    "a wait does not handle a later failure": fails("no", [10, 10, 30], async (w) => {
+    "a wait handles a later failure": completes(1, [10, 10, 30], async (w) => {
       await w.wait([failLater(w)], { timeout: 10 });
       await w.sleep(30);
+      return 1;
     }),
+    "a failure that is caught before a wait": completes(1, [10, 10, 30], async (w) => {
+      const branch = failLater(w);
+      branch.catch(() => {});
+      await w.wait([branch], { timeout: 10 });
+      await w.sleep(30);
+      return 1;
+    }),
+    "an unhandled failure of a wait": fails("no", [10], async (w) => {
+      (async () => await w.wait([fail(w, SHIELDED)], { timeout: 1000 }))();
+      await w.sleep(10);
+    }),
+    "a wait's shielded loser after the body's end": completes("no", [], (w) =>
+      kindOf(w.scope((w) => w.wait([1, fail(w, SHIELDED)]))),
+    ),
     "a failure that is caught after a wait": completes("no", [10, 10, 30], async (w) => {
       const branch = failLater(w);
       await w.wait([branch], { timeout: 10 });
@@ -120,6 +145,10 @@ export function createCases({ failed, parseJson, stringifyJson, state, Cancelled
     "a step that awaits an open operation": completes("nested-operation", [], (w) => {
       const signal = w.receive("A");
       return kindOf(w.step("nested", async () => await kindOf(signal)));
+    }),
+    "a step that awaits an open operation directly": completes("nested-operation", [], (w) => {
+      const signal = w.receive("A");
+      return kindOf(w.step("nested", async () => await signal));
     }),
     "a step that returns an open operation": completes("nested-operation", [], (w) => {
       const signal = w.receive("A");

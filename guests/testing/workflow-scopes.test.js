@@ -58,6 +58,26 @@ test("a forgotten await is logged, unless the step is shielded", async () => {
   );
 });
 
+test("a failure after a wait is logged, unless a later wait throws it", async () => {
+  for (const [timeouts, count] of [
+    [[5, 5], 1],
+    [[5, 100], 0],
+  ]) {
+    const host = createHost(async (w) => {
+      const branch = w.receive("A").then(() => Promise.reject(new Error("late")));
+      for (const timeout of timeouts) await w.wait([branch], { timeout }).catch(() => {});
+      await w.receive("B");
+    });
+    await host.deliver("Flow", { sessionId: "s" });
+    await host.advance(10);
+    const { logs } = await host.deliver("A", { sessionId: "s" });
+    assert.deepEqual(
+      logs.map(({ text }) => text),
+      Array(count).fill("a promise has failed after its wait had ended: Error: late"),
+    );
+  }
+});
+
 test("invalid arguments of scopes and waits", async () => {
   const host = createHost((w) => {
     assert.throws(() => w.scope(w.sleep(1)), /a scope's body must be a function/);

@@ -156,7 +156,7 @@ export interface WorkflowContext<Signal extends string = string> {
   scope<T>(body: (w: WorkflowContext<Signal>) => T, options?: ScopeOptions): Promise<Awaited<T>>;
   /**
    * Gives the value or the error of the first promise that settles, and cancels nothing. If another of them fails
-   * later, await it or catch its error after this call; otherwise it fails the workflow.
+   * later, that is logged as a warning, and fails the workflow only if you await it.
    */
   wait<T extends readonly unknown[] | []>(
     promises: T,

@@ -18,7 +18,6 @@ import {
 } from "./results.js";
 import { scheduler } from "./scheduler.js";
 import { Scope, hasFailed, isCancelled } from "./scope.js";
-import { createPromiseFactory, hasSubscriber, watch } from "./subscriptions.js";
 import { beginTry, finishTry, nestedOperation, reportProgress } from "./tries.js";
 
 /** @import { Failure } from "../index.js" */
@@ -52,11 +51,6 @@ const NativePromise = globalThis.Promise;
 const DONE = Object.freeze({ tag: "done" });
 /** @type {unknown[]} */
 const NO_ERRORS = [];
-/** Of the promise of an open operation or scope. */
-const EXECUTION = Symbol("execution");
-
-// No outcome arrives during a step, so a step that waits for one would never end.
-const createPromise = createPromiseFactory((promise) => promise[EXECUTION]?.refuseInStep());
 const isIdle = scheduler.isIdle ?? (() => false);
 
 export class Execution {
@@ -77,10 +71,9 @@ export class Execution {
   #ending;
   /** @type {Error | undefined} Fails the workflow, even if the function catches it. */
   #refusal;
-  /** @type {Set<unknown>} The errors that a scope or a wait has passed on, so their own promises need no handler. */
-  #raisedErrors = new Set();
-  /** @type {Map<Promise<unknown>, unknown>} The errors of promises that have failed after their wait had ended. */
-  #errorsAfterWaits = new Map();
+  /** @type {WeakMap<Promise<unknown>, object>} The latest wait of each promise, so that a loop of waits warns once. */
+  #latestWaits = new WeakMap();
+  #promiseType = createPromiseType();
   #hasReceived = false;
   /** @type {{ misuse?: Failure } | undefined} Set while a step is running. */
   #step;
@@ -117,11 +110,12 @@ export class Execution {
     // They are the function's, and return when the host restores its memory.
     scheduler.takeUnhandledRejections();
     this.#step = {};
+    this.#refuseAwaits();
     beginTry();
     let result;
     try {
       result = /** @type {any} */ (code(key));
-      // This throws if the step returns the promise of an open operation.
+      // This rejects if the step returns the promise of an open operation.
       if (typeof result?.then === "function") result = NativePromise.resolve(result);
     } catch (error) {
       return this.#endTryAfterWork({ error });
@@ -161,9 +155,9 @@ export class Execution {
     this.refuseInStep();
     return new NativePromise((resolve, reject) => {
       const timerId = timeout === undefined ? undefined : this.#nextId;
-      let hasEnded = false;
+      const wait = { hasEnded: false };
       const end = () => {
-        hasEnded = true;
+        wait.hasEnded = true;
         if (timerId !== undefined) this.#drop(timerId);
       };
       const onValue = (/** @type {unknown} */ value) => {
@@ -173,11 +167,12 @@ export class Execution {
       const operation = { tag: "sleep", val: timeout };
       const timers = timeout === undefined ? [] : [this.openOperation(owner, { operation, cancellable })];
       for (const value of [...values, ...timers]) {
-        const isPromise = value instanceof NativePromise;
-        const promise = isPromise ? value : NativePromise.resolve(value);
-        watch(promise, onValue, (error) => {
-          if (!hasEnded) this.#raisedErrors.add(error);
-          else if (isPromise) this.#errorsAfterWaits.set(promise, error);
+        const promise = NativePromise.resolve(value);
+        this.#latestWaits.set(promise, wait);
+        promise.then(onValue, (error) => {
+          if (wait.hasEnded && this.#latestWaits.get(promise) === wait && !(error instanceof Cancelled)) {
+            log.warn(`a promise has failed after its wait had ended: ${error}`);
+          }
           end();
           reject(error);
         });
@@ -212,13 +207,31 @@ export class Execution {
   /** @type {(id: number, owner: Scope, cancellable: boolean, definition?: Definition, scope?: Scope) => Promise<any>} */
   #addMember(id, owner, cancellable, definition, scope) {
     const member = /** @type {Member} */ ({ owner, cancellable, definition, scope });
-    member.promise = createPromise((resolve, reject) => {
+    /** @type {ConstructorParameters<PromiseConstructor>[0]} */
+    const executor = (resolve, reject) => {
       member.resolve = resolve;
       member.reject = reject;
-    });
-    member.promise[EXECUTION] = this;
+    };
+    member.promise = Reflect.construct(NativePromise, [executor], this.#promiseType);
     this.#open.set(id, member);
     return member.promise;
+  }
+
+  /**
+   * No outcome arrives during a step, so one that awaits an open operation would never end. The host undoes this change
+   * with the step's others.
+   */
+  #refuseAwaits() {
+    const execution = this;
+    Object.assign(this.#promiseType.prototype, {
+      // `await` calls `then` only on a promise whose constructor is not `Promise`.
+      constructor: undefined,
+      /** @param {any[]} callbacks */
+      then(...callbacks) {
+        if ([...execution.#open.values()].some(({ promise }) => promise === this)) execution.refuseInStep();
+        return Reflect.apply(NativePromise.prototype.then, this, callbacks);
+      },
+    });
   }
 
   /** @param {number} id An operation that may have ended. */
@@ -236,7 +249,6 @@ export class Execution {
 
   /** @type {(id: number, member: Member, outcome: Variant) => void} */
   #deliver(id, { owner, cancellable, definition, scope, promise, resolve, reject }, outcome) {
-    promise[EXECUTION] = undefined;
     this.#open.delete(id);
     if (!scope) this.#operationCount--;
     if (outcome.tag === "cancelled" && !scope) return reject(new Cancelled(outcome.val, "the operation"));
@@ -248,8 +260,8 @@ export class Execution {
       }
       return resolve(completion.value);
     }
-    if (scope?.lateFailure) this.#raisedErrors.add(completion.error);
-    if (scope || !cancellable) owner.noteMemberError(completion.error);
+    // The owner throws its late failure, so this promise needs no handler of its own.
+    if ((scope || !cancellable) && owner.noteMemberError(completion.error)) promise.catch(() => {});
     reject(completion.error);
   }
 
@@ -287,15 +299,15 @@ export class Execution {
     if (this.#refusal) throw this.#refusal;
     const root = this.#root;
     if (isRootEmpty) {
-      this.#end(this.#withUnhandledError(root.conclude(DONE), rejections));
+      this.#end(withUnhandledError(root.conclude(DONE), rejections));
     } else if (!root.body && this.#completion) {
-      const body = this.#withUnhandledError(this.#checkResult(this.#completion), rejections);
+      const body = withUnhandledError(this.#checkResult(this.#completion), rejections);
       if ("value" in body) this.#warnOfForgottenOperations();
       if (this.#open.size === 0) this.#end(body);
       else this.#close(root, body);
     } else if (this.#isStuck()) {
       // Without an error to explain it, the host reports that the function waits for nothing.
-      const errors = this.#findUnhandledErrors(rejections);
+      const errors = withoutCancellations(rejections);
       if (errors.length > 0) throw errors[0];
     }
     const requests = this.#requests;
@@ -326,20 +338,6 @@ export class Execution {
   #end(completion) {
     if ("error" in completion && !isCancelled(completion)) throw completion.error;
     this.#requests.push({ tag: "end", val: "value" in completion ? this.#ending : { tag: "cancelled" } });
-  }
-
-  /** @type {(completion: Completion, rejections: unknown[]) => Completion} */
-  #withUnhandledError(completion, rejections) {
-    if (hasFailed(completion) || (rejections.length === 0 && this.#errorsAfterWaits.size === 0)) return completion;
-    const errors = this.#findUnhandledErrors(rejections);
-    return errors.length > 0 ? { error: errors[0] } : completion;
-  }
-
-  /** @param {unknown[]} rejections */
-  #findUnhandledErrors(rejections) {
-    const unread = [...this.#errorsAfterWaits].filter(([promise]) => !hasSubscriber(promise));
-    const errors = [...rejections, ...unread.map(([, error]) => error)];
-    return errors.filter((error) => !(error instanceof Cancelled) && !this.#raisedErrors.has(error));
   }
 
   /** The function's end cancels these before the host can begin them. */
@@ -378,6 +376,25 @@ export class Execution {
     host.setStepResult(val);
     return DONE;
   }
+}
+
+/** Gives an execution's promises a prototype of their own, which is empty outside a step. */
+function createPromiseType() {
+  function OperationPromise() {}
+  OperationPromise.prototype = Object.create(NativePromise.prototype);
+  return OperationPromise;
+}
+
+/** @type {(errors: unknown[]) => unknown[]} */
+function withoutCancellations(errors) {
+  return errors.filter((error) => !(error instanceof Cancelled));
+}
+
+/** @type {(completion: Completion, rejections: unknown[]) => Completion} */
+function withUnhandledError(completion, rejections) {
+  if (hasFailed(completion) || rejections.length === 0) return completion;
+  const errors = withoutCancellations(rejections);
+  return errors.length > 0 ? { error: errors[0] } : completion;
 }
 
 /**

@@ -10,6 +10,7 @@ export class Scope {
   body;
   /** @type {{ error: unknown } | undefined} The first failure of a shielded operation or a scope after `body`. */
   lateFailure;
+  #hasEnded = false;
 
   /**
    * @param {number} id
@@ -23,10 +24,15 @@ export class Scope {
     this.endsWithFunction = cancellable && (parent?.endsWithFunction ?? true);
   }
 
-  /** @param {unknown} error The error of a shielded operation, or of any scope, that was opened through this one. */
+  /**
+   * Returns whether the scope will fail with this error.
+   * @param {unknown} error The error of a shielded operation, or of any scope, that was opened through this one.
+   */
   noteMemberError(error) {
-    if (this.body === undefined || error instanceof Cancelled || error instanceof TimedOut) return;
-    this.lateFailure ??= { error };
+    if (this.body === undefined || this.#hasEnded || this.lateFailure) return false;
+    if (error instanceof Cancelled || error instanceof TimedOut) return false;
+    this.lateFailure = { error };
+    return true;
   }
 
   /**
@@ -34,6 +40,7 @@ export class Scope {
    * @type {(outcome: Variant) => Completion}
    */
   conclude(outcome) {
+    this.#hasEnded = true;
     const completion = this.lateFailure ?? this.body;
     if (!completion) throw new Error(`the host has ended scope ${this.id}, whose body is still running`);
     if (outcome.tag !== "elapsed" || !isCancelled(completion)) return completion;
