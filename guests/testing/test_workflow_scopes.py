@@ -4,6 +4,7 @@ A try takes no time here, so a call that is answered late stands in for a runnin
 """
 
 import asyncio
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -267,6 +268,60 @@ def test_a_failure_can_be_read_later_and_a_join_raises_only_one() -> None:
     host = start(function)
     host.advance(SECOND)
     assert flow(host).output == "done"
+
+
+def test_a_late_failure_that_its_scope_raises_can_be_caught() -> None:
+    async def function(w: Workflow, _: Message) -> int:
+        with pytest.raises(Failure):
+            async with w.scope() as w:
+                w.step("refund", DECLINE, cancellable=False)
+        return 1
+
+    assert flow(start(function)).output == 1
+
+
+@pytest.mark.parametrize(("timeout", "warnings"), [(SECOND, 1), (HOUR, 0)])
+def test_a_failure_after_a_wait_is_logged_unless_a_later_wait_raises_it(timeout: Any, warnings: int) -> None:
+    async def charge(w: Workflow) -> None:
+        await w.receive("Go")
+        raise ValueError("late")
+
+    async def function(w: Workflow, _: Message) -> int:
+        task = asyncio.create_task(charge(w))
+        await w.wait([task], timeout=SECOND)
+        with suppress(ValueError):
+            await w.wait([task], timeout=timeout)
+        await w.receive("Stop")
+        return 1
+
+    host = start(function)
+    host.advance(2 * SECOND)
+    logs = [line.text for line in host.deliver("Go").logs]
+    assert logs == ["an awaitable has failed after its wait had ended: ValueError('late')"] * warnings
+    host.deliver("Stop")
+    assert flow(host).output == 1
+
+
+def test_a_wait_that_ends_at_once_handles_the_other_failures() -> None:
+    async def function(w: Workflow, _: Message) -> object:
+        steps = [w.step("first", lambda _: 1), w.step("charge", DECLINE)]
+        await asyncio.wait(steps)
+        return await w.wait(steps)
+
+    assert flow(start(function)).output == 1
+
+
+def test_a_long_argument_does_not_depend_on_the_environment() -> None:
+    async def function(w: Workflow, _: Message) -> int:
+        certificate = await w.step("read", lambda _: os.environ["CERTIFICATE"])
+        await w.step("use", lambda *_: None, certificate)
+        await w.receive("Go")
+        return await w.step("count", lambda _: len(certificate))
+
+    host = start(function, env={"CERTIFICATE": "x" * 300})
+    host.env["CERTIFICATE"] = "rotated"
+    host.deliver("Go")
+    assert flow(host).output == 300
 
 
 def test_a_leaked_cancelled_error_is_a_failure() -> None:

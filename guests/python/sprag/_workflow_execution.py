@@ -57,7 +57,7 @@ class _Operation:
 
     def fail(self, error: Exception) -> None:
         if not self.future.is_cancellable:
-            self.scope.note_failure(error)
+            self.scope.note_failure(error, self.future)
         self.future.set_exception(error)
 
 
@@ -72,6 +72,7 @@ class Scope:
         self.id = 0
         self.is_closed = False
         self.late_failure: BaseException | None = None
+        self._late_operation: HostOperation | None = None
         #: Whether its own timeout has cancelled it. A cancelled task also waits for this.
         self.outcome = HostOperation(execution.loop, execution, cancellable=False, request_cancel=lambda: None)
         self._has_left = contextvars.ContextVar("has_left", default=False)
@@ -154,6 +155,9 @@ class Scope:
         reported = self.late_failure or (None if isinstance(failure, TimedOut) else failure)
         if reported:
             self._parent.note_failure(reported)
+        if self._late_operation:
+            # The block raises this error, so it counts as retrieved.
+            self._late_operation.exception()
         if self.late_failure:
             raise self.late_failure
         if has_elapsed and error and not failure and _has_scope_cancellation(error):
@@ -163,10 +167,11 @@ class Scope:
         self.is_closed = True
         self._execution.requests.append(host.Request_CloseScope(host.ScopeClosing(self.id, has_failed)))
 
-    def note_failure(self, error: BaseException) -> None:
+    def note_failure(self, error: BaseException, operation: HostOperation | None = None) -> None:
         """Of a shielded operation or a nested scope. After the body's end, no code may be left to read it."""
         if self.is_closed and self.late_failure is None:
             self.late_failure = error
+            self._late_operation = operation
 
     def _resolve(self) -> "Scope":
         """`as w` outlasts its block, so for the code that follows the block, `w` is the enclosing scope again."""

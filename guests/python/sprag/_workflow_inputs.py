@@ -4,7 +4,6 @@ import copy
 import dataclasses
 import hashlib
 import json
-import os
 import pickle
 from collections import deque
 from collections.abc import Callable, Mapping, Set
@@ -29,11 +28,17 @@ class StepCode:
         self.name = name
         self._function = function
         #: The same for equal arguments in every build and replay. None if there are no arguments.
-        self.digest = _digest(name, arguments) if arguments else None
+        self.digest = _digest(name, arguments, self._abbreviate) if arguments else None
         self._copy_arguments = _snapshot(arguments) if arguments else tuple
 
     def call(self, key: str) -> Any:
         return self._function(key, *self._copy_arguments())
+
+    @staticmethod
+    def _abbreviate(argument: object) -> str:
+        """Hashes a long argument."""
+        text = canonical(argument)
+        return text if len(text) <= _MAX_ARGUMENT_LENGTH else f'"{hashlib.sha256(text.encode()).hexdigest()}"'
 
 
 def _snapshot(arguments: tuple[Any, ...]) -> Callable[[], tuple[Any, ...]]:
@@ -45,9 +50,9 @@ def _snapshot(arguments: tuple[Any, ...]) -> Callable[[], tuple[Any, ...]]:
         return partial(copy.deepcopy, copy.deepcopy(arguments))
 
 
-def _digest(name: str, arguments: tuple[Any, ...]) -> bytes:
+def _digest(name: str, arguments: tuple[Any, ...], abbreviate: Callable[[object], str]) -> bytes:
     try:
-        return f"[{','.join(map(_abbreviate, arguments))}]".encode()
+        return f"[{','.join(map(abbreviate, arguments))}]".encode()
     except (RecursionError, ValueError) as error:
         raise ValueError(f"an argument of step {name!r} contains itself, or is nested too deeply") from error
     except TypeError as error:
@@ -57,26 +62,18 @@ def _digest(name: str, arguments: tuple[Any, ...]) -> bytes:
         ) from error
 
 
-def _abbreviate(argument: object) -> str:
-    """Hashes a long argument. The host must see the others, so that it can allow for a rotated secret."""
-    text = _canonical(argument)
-    if len(text) <= _MAX_ARGUMENT_LENGTH or (isinstance(argument, str) and argument in os.environ.values()):
-        return text
-    return f'"{hashlib.sha256(text.encode()).hexdigest()}"'
-
-
-def _canonical(value: Any) -> str:
+def canonical(value: Any) -> str:
     """Journals hold digests of this text, so it must never change. It omits class names, which a version may change."""
     try:
         return _ENCODER.encode(value)
     except TypeError:
         # The encoder is much faster than this recursion, but refuses keys such as tuples, and keys of mixed types.
         if isinstance(value, dict):
-            members = [f"{_canonical(key)}:{_canonical(member)}" for key, member in value.items()]
+            members = [f"{canonical(key)}:{canonical(member)}" for key, member in value.items()]
             return f"{{{','.join(sorted(members))}}}"
         if isinstance(value, list | tuple):
-            return f"[{','.join(map(_canonical, value))}]"
-    return _canonical(_to_plain_data(value))
+            return f"[{','.join(map(canonical, value))}]"
+    return canonical(_to_plain_data(value))
 
 
 def _to_plain_data(value: Any) -> object:
@@ -85,7 +82,7 @@ def _to_plain_data(value: Any) -> object:
     if isinstance(value, Mapping):
         return dict(value)
     if isinstance(value, Set):
-        return sorted(map(_canonical, value))
+        return sorted(map(canonical, value))
     if isinstance(value, deque | range):
         return list(value)
     if isinstance(value, bytes | bytearray):

@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable, Generator
 from typing import Any
 
+from . import log
+from ._workflow_errors import Cancelled, leaves
 from ._workflow_loop import Operation
 from ._workflow_steps import StepRunner
 from ._workflow_tasks import ScopedFuture, ScopedLoop, TaskCancelled, current_task
@@ -71,19 +73,22 @@ class HostOperation(_Awaited):
 
 
 class Wait(_Awaited):
-    """Ends like the first of some futures, and cancels none of them."""
+    """Ends like the first of some futures, and cancels none of them. The failures of the others are only logged."""
 
     def __init__(
         self, loop: ScopedLoop, steps: StepRunner, cancellable: bool, futures: list[asyncio.Future[Any]]
     ) -> None:
         super().__init__(loop, steps, cancellable)
         self._futures = futures
+        self._first: asyncio.Future[Any] | None = None
+        self.add_done_callback(self._detach)
+        for future in futures:
+            future.remove_done_callback(_warn_of_failure)
         if first := next((future for future in futures if future.done()), None):
             self._copy(first)
             return
         for future in futures:
             future.add_done_callback(self._copy)
-        self.add_done_callback(self._detach)
 
     def add_timer(self, timer: asyncio.Future[Any], drop: Callable[[], None]) -> None:
         timer.add_done_callback(self._copy)
@@ -97,6 +102,7 @@ class Wait(_Awaited):
     def _copy(self, future: asyncio.Future[Any]) -> None:
         if self.done():
             return
+        self._first = future
         if future.cancelled():
             asyncio.Future.cancel(self)
         elif error := future.exception():
@@ -107,3 +113,13 @@ class Wait(_Awaited):
     def _detach(self, _: object) -> None:
         for future in self._futures:
             future.remove_done_callback(self._copy)
+            if future is not self._first:
+                future.remove_done_callback(_warn_of_failure)
+                future.add_done_callback(_warn_of_failure)
+
+
+def _warn_of_failure(future: asyncio.Future[Any]) -> None:
+    """Retrieves the exception, so that it does not fail the workflow."""
+    error = None if future.cancelled() else future.exception()
+    if error and not all(isinstance(it, Cancelled | asyncio.CancelledError) for it in leaves(error)):
+        log.warn(f"an awaitable has failed after its wait had ended: {error!r}")

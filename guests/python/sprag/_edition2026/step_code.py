@@ -2,13 +2,14 @@
 
 import dis
 import gc
+import os
 from collections.abc import Callable, Iterable
 from functools import partial
 from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any
 
 from .. import failed, log
-from .._workflow_inputs import StepCode
+from .._workflow_inputs import StepCode, canonical
 
 _UNBOUND = object()
 
@@ -28,6 +29,13 @@ class CheckedStepCode(StepCode):
             if value is not _UNBOUND and not _is_same(value, _read(cell)):
                 self._report_rebinding(variable, cell)
         return super().call(key)
+
+    @staticmethod
+    def _abbreviate(argument: object) -> str:
+        """The host must see a variable's value in full, so that it can allow for a rotated secret."""
+        if isinstance(argument, str) and argument in os.environ.values():
+            return canonical(argument)
+        return StepCode._abbreviate(argument)
 
     def _report_rebinding(self, variable: str, cell: CellType) -> None:
         if _is_assigned_by(self._closures, cell):
