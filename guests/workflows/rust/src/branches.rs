@@ -95,16 +95,13 @@ impl Branches {
         }
     }
 
-    /// The result of the latest branch of this name.
+    /// The result of the latest branch of this name. An `await` or a `wait` handles its failure.
     pub(crate) fn result_of(&self, name: &str) -> Result<Evaluation<'static>, Error> {
         let all = self.all.borrow();
         let (_, branch) = all.iter().rfind(|(known, _)| known == name).ok_or(format!("nothing is open as {name}"))?;
         let branch = Rc::clone(branch);
-        Ok(Box::pin(async move {
-            let result = branch.ended.until(|| branch.result.borrow().clone()).await;
-            branch.is_handled.set(true);
-            result
-        }))
+        branch.is_handled.set(true);
+        Ok(Box::pin(async move { branch.ended.until(|| branch.result.borrow().clone()).await }))
     }
 }
 
