@@ -1041,7 +1041,7 @@ typedef struct sprag_handler_workflow_request_t {
 // Cancels an operation as its scope would. It still gets an outcome, which can be a result.
 #define SPRAG_HANDLER_WORKFLOW_REQUEST_CANCEL 3
 // The function has forgotten an operation. A step's running try and a call that has been sent stay open until they
-// end, and the guest ignores their outcomes.
+// end, and still get their outcomes.
 #define SPRAG_HANDLER_WORKFLOW_REQUEST_DROP 4
 // Sets what `get-progress` returns as `status`. At most 64 KiB.
 #define SPRAG_HANDLER_WORKFLOW_REQUEST_SET_STATUS 5
