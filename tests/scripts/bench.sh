@@ -29,7 +29,7 @@ bench_binary() {
     reload | servicebus | limits | maintenance | outgoing | rabbitmq | scale-out | million | steady | refusals | large)
       step 'Build the test handlers' build_test_handlers
       ;;
-    aged) prepare_released_binary release ;;
+    aged) prepare_released_binary SPRAG_RELEASED_BINARY 0.4.0 release ;;
     workflows) step 'Build the workflow handlers' "$sprag" build guests/workflows --out guests/out ;;
   esac
   [[ ! $part =~ ^(rabbitmq|steady)$ ]] ||

@@ -10,7 +10,7 @@ cluster       several hosts under hundreds of faults, on PostgreSQL, RabbitMQ an
 workflows     the workflow suite in each language, with duplicates and a crash at every point
 signals       workflows that are sent more signals than they may keep
 retention     steady traffic through twelve retention periods, on both engines
-upgrade       rolling upgrades, rollbacks and killed backfills, with a build of release 0.4.0
+upgrade       rolling upgrades, rollbacks and killed backfills, with builds of releases 0.4.0 and 0.5.0
 back-ends     scenarios and conformance suites that CI runs on another back end
 variants      process tests that CI runs on another engine or in another language
 stress        large messages, hundreds of sessions, and series of faults
@@ -110,27 +110,32 @@ soak_retention() {
   nextest soak --test process --run-ignored only --success-output final -E "$(in_module workflows::retention)" "$@"
 }
 
-# The commit of release 0.4.0. A shallow clone lacks it.
-released_commit=fa7de66d6464ecae88236c18857541a7adbec080
+# A shallow clone lacks these commits.
+declare -A released_commits=(
+  [0.4.0]=fa7de66d6464ecae88236c18857541a7adbec080
+  [0.5.0]=38bb8472abdb45ae25a9027f340510ba6c4e5159
+)
 
-# build_released_sprag DIRECTORY PROFILE
+# build_released_sprag VERSION PROFILE
 build_released_sprag() {
-  mkdir -p "$1"
-  git archive "$released_commit" | tar -x -C "$1"
-  (cd "$1" && RUSTC_WORKSPACE_WRAPPER='' cargo build --locked --profile "$2" --bin sprag --target-dir target)
+  local source=$work/released/$1
+  mkdir -p "$source"
+  git archive "${released_commits[$1]}" | tar -x -C "$source"
+  (cd "$source" && RUSTC_WORKSPACE_WRAPPER='' cargo build --locked --profile "$2" --bin sprag --target-dir target)
 }
 
-# prepare_released_binary dev|release
+# prepare_released_binary VARIABLE VERSION dev|release
 prepare_released_binary() {
-  if [ -z "${SPRAG_RELEASED_BINARY:-}" ]; then
-    step 'Compile release 0.4.0' build_released_sprag "$work/released" "$1"
-    export SPRAG_RELEASED_BINARY=$work/released/target/${1/dev/debug}/sprag
+  if [ -z "${!1:-}" ]; then
+    step "Compile release $2" build_released_sprag "$2" "$3"
+    export "$1=$work/released/$2/target/${3/dev/debug}/sprag"
   fi
 }
 
 soak_upgrade() {
   prepare_needs postgresql handlers released
-  prepare_released_binary dev
+  prepare_released_binary SPRAG_RELEASED_BINARY 0.4.0 dev
+  prepare_released_binary SPRAG_RELEASED_BINARY_0_5 0.5.0 dev
   nextest soak --test process --run-ignored only -E 'test(/::compatibility::rolling::|by_the_released_binary/)' "$@"
 }
 

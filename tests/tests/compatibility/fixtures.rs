@@ -40,21 +40,26 @@ pub(super) fn next_number() -> usize {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Like `Place::command`, with the binary of release 0.4.0.
-pub(super) fn released_command(place: &Place, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env::var_os("SPRAG_RELEASED_BINARY").expect("SPRAG_RELEASED_BINARY is set"));
-    command.args(arguments).current_dir(place.path());
-    for (name, value) in place.command(&[]).get_envs() {
-        match value {
-            Some(value) => command.env(name, value),
-            None => command.env_remove(name),
-        };
-    }
-    command
-}
-
 impl Release {
     pub(super) const ALL: [Self; 5] = [Self::V0_1, Self::V0_2, Self::V0_3, Self::V0_4, Self::V0_5];
+
+    /// Like `Place::command`, with the release's binary, which `./x soak upgrade` builds.
+    pub(super) fn command(self, place: &Place, arguments: &[&str]) -> Command {
+        let variable = match self {
+            Self::V0_4 => "SPRAG_RELEASED_BINARY",
+            Self::V0_5 => "SPRAG_RELEASED_BINARY_0_5",
+            _ => panic!("the soak builds no binary of {self:?}"),
+        };
+        let mut command = Command::new(env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set")));
+        command.args(arguments).current_dir(place.path());
+        for (name, value) in place.command(&[]).get_envs() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        command
+    }
 
     fn file(self, name: &str) -> PathBuf {
         let version = match self {

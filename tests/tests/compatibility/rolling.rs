@@ -1,7 +1,6 @@
-//! A host of release 0.4.0 and a current one share workflows on PostgreSQL.
+//! A released host and a current one share workflows on PostgreSQL.
 //!
-//! Both run the recorded components of `tests/compatibility/checkout`. `SPRAG_RELEASED_BINARY` is the path of the
-//! release's binary, which `./x soak upgrade` builds.
+//! Both run the recorded components of `tests/compatibility/checkout`. Release 0.5.0 has recorded only the one in Rust.
 
 #![allow(clippy::unwrap_used, reason = "a failing helper fails its test")]
 
@@ -18,32 +17,41 @@ use sprag_tests::{
     host::{Host, PATIENCE, Place, until},
 };
 
-use super::fixtures::{Release, next_number, read, released_command};
+use super::fixtures::{Release, next_number, read};
 use crate::services::workflows::provider::Provider;
 
 #[test]
 #[ignore = "needs the binary of release 0.4.0"]
 fn rust_workflows_pass_between_releases() {
-    share_workflows("rust");
+    share_workflows(Release::V0_4, Release::V0_4, "rust");
 }
 
 #[test]
 #[ignore = "needs the binary of release 0.4.0"]
 fn javascript_workflows_pass_between_releases() {
-    share_workflows("javascript");
+    share_workflows(Release::V0_4, Release::V0_4, "javascript");
 }
 
 #[test]
 #[ignore = "needs the binary of release 0.4.0"]
 fn python_workflows_pass_between_releases() {
-    share_workflows("python");
+    share_workflows(Release::V0_4, Release::V0_4, "python");
 }
 
-fn share_workflows(language: &str) {
+#[test]
+#[ignore = "needs the binary of release 0.5.0"]
+fn workflows_pass_to_and_from_release_0_5() {
+    share_workflows(Release::V0_5, Release::V0_5, "rust");
+    for language in ["rust", "javascript", "python"] {
+        share_workflows(Release::V0_5, Release::V0_4, language);
+    }
+}
+
+fn share_workflows(binary: Release, component: Release, language: &str) {
     let runtime = flow::runtime();
     let database = runtime.block_on(fresh_database());
-    let old = Node::new(language, &database, true);
-    let new = Node::new(language, &database, false);
+    let old = Node::new(component.unpack_workflows(language, "postgres"), &database, Some(binary));
+    let new = Node::new(component.unpack_workflows(language, "postgres"), &database, None);
     alternate([&old, &new], "from-old");
     run_together([&old, &new]);
     alternate([&new, &old], "from-new");
@@ -53,25 +61,23 @@ fn share_workflows(language: &str) {
 struct Node {
     place: Place,
     provider: Provider,
-    is_released: bool,
+    /// `None` for the current binary.
+    release: Option<Release>,
 }
 
 impl Node {
-    fn new(language: &str, database: &Database, is_released: bool) -> Self {
-        let place = Release::V0_4.unpack_workflows(language, "postgres");
+    fn new(place: Place, database: &Database, release: Option<Release>) -> Self {
         let provider = Provider::start();
         let config = place.path().join("sprag.toml");
         fs::write(&config, read(&config).replace("PROVIDER", &provider.address)).unwrap();
         fs::rename(place.path().join("component.wasm"), place.handler("checkout")).unwrap();
         flow::set_url(&place, database.url());
-        Self { place, provider, is_released }
+        Self { place, provider, release }
     }
 
     fn run(&self) -> Host {
-        if !self.is_released {
-            return self.place.run();
-        }
-        let mut host = self.place.start(released_command(&self.place, &["run"]));
+        let Some(release) = self.release else { return self.place.run() };
+        let mut host = self.place.start(release.command(&self.place, &["run"]));
         host.ready();
         host
     }
@@ -94,7 +100,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         if thread::panicking() {
             let log = fs::read_to_string(self.place.path().join("host.log"));
-            eprintln!("--- released: {} ---\n{}", self.is_released, log.unwrap_or_else(|error| error.to_string()));
+            eprintln!("--- release: {:?} ---\n{}", self.release, log.unwrap_or_else(|error| error.to_string()));
         }
     }
 }

@@ -7,7 +7,7 @@ use sprag_tests::host::{Ended, Host, PATIENCE, Place, until, until_none_is_left}
 
 use crate::{
     core::compatibility::{
-        fixtures::{Postgres, Release, read, released_command},
+        fixtures::{Postgres, Release, read},
         operator::assert_includes,
         sessions::wait_for_labels,
     },
@@ -41,7 +41,7 @@ impl Binary {
     }
 
     fn command(self, place: &Place, arguments: &[&str]) -> Command {
-        if self == Self::Released { released_command(place, arguments) } else { place.command(arguments) }
+        if self == Self::Released { Release::V0_4.command(place, arguments) } else { place.command(arguments) }
     }
 }
 
