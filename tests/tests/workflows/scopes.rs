@@ -70,6 +70,8 @@ fn check_scopes(engine: Engine, component: &str) {
     a_failed_compensation_fails_the_workflow(&case("failed"));
     a_cancellation_ends_a_loop_that_catches_timeouts(&case("loop"));
     only_open_receives_take_signals(&case("signals"));
+    steps_continue_after_a_signal_is_rejected_during_a_try(&case("rejected"));
+    a_retry_sends_the_failed_call_of_a_compensation_again(&case("resent"));
     a_step_cannot_append_to_the_functions_list(&case("memory"));
     every_branch_compensates_despite_a_crash(&project, host);
 }
@@ -292,6 +294,36 @@ fn only_open_receives_take_signals(case: &Case<'_>) {
     signal(case.host, case.session, "Go", "1");
     signal(case.host, case.session, "Go", "2");
     assert_eq!(case.result(), json!([null, "remind", [{ "text": "1" }, { "text": "2" }]]));
+}
+
+fn steps_continue_after_a_signal_is_rejected_during_a_try(case: &Case<'_>) {
+    let steps = json!({ "seq": [case.step("pick"), case.step("ship")] });
+    let approval = json!({ "receive": ["Go"], "timeout": 3_600_000 });
+    case.start_held(&json!({ "all": [steps, approval] }), &["pick"]);
+    let id = format!("{}-invalid", case.session);
+    case.host.send("work", &[json!({ "id": id, "session": case.session, "type": "Go", "body": "not JSON" })]);
+    case.host.outcome(&id, "completed");
+    case.respond("pick");
+    case.wait_for_request("ship");
+    signal(case.host, case.session, "Go", "1");
+    assert_eq!(case.result(), json!([["pick", "ship"], { "text": "1" }]));
+}
+
+/// The journal has the call's failure, because the join also waits for a signal.
+fn a_retry_sends_the_failed_call_of_a_compensation_again(case: &Case<'_>) {
+    let callee = format!("{}-callee", case.session);
+    let refund = json!({ "call": "work", "type": "Plain", "session": callee, "json": { "fail": "closed" }, "cancellable": false });
+    let undo = json!({ "settle": [refund, { "receive": ["Stop"], "cancellable": false }] });
+    start_at(case.host, case.session, &json!({ "try": go(), "finally": undo }), "receive Go");
+    case.cancel();
+    let skipped = format!("/api/events?session={callee}&outcome=skipped");
+    until("the failed call is dismissed", PATIENCE, || case.host.items(&skipped).pop());
+    signal(case.host, case.session, "Stop", "1");
+    until_status(case.host, case.session, "failed");
+
+    sprag(case.project, &format!("workflows retry --session {} --yes", case.session)).done();
+    let path = format!("/api/events?session={callee}&type=Plain");
+    until("the call is sent again", PATIENCE, || (case.host.items(&path).len() == 2).then_some(()));
 }
 
 fn a_step_cannot_append_to_the_functions_list(case: &Case<'_>) {

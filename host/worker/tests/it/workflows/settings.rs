@@ -3,8 +3,8 @@
 use serde_json::json;
 use sprag_core::{
     effect::OutcomeWrite,
-    outcome::Outcome,
-    workflow::{Ending, kind},
+    outcome::{Failure, Outcome},
+    workflow::{Ending, Workflow, kind},
 };
 
 use super::fixture::{Fixture, completed, error_kind};
@@ -21,6 +21,7 @@ simulated! {
     a_written_change_stops_a_loop_of_calls
     a_changed_reference_only_warns
     other_arguments_stop_a_workflow_until_they_are_accepted
+    an_acceptance_outlasts_a_failure_of_the_function
     a_workflow_moves_once_its_new_arguments_are_accepted
     no_try_begins_with_other_arguments
     the_baseline_of_an_earlier_release_is_kept_and_stops_nothing
@@ -164,6 +165,27 @@ async fn other_arguments_stop_a_workflow_until_they_are_accepted() {
     fixture.resubmit(&event).await;
     assert_eq!(fixture.until_ended("arguments").await, completed("us,eu on 1"));
     fixture.world.end().await;
+}
+
+async fn an_acceptance_outlasts_a_failure_of_the_function() {
+    let fixture = Fixture::start(Bench::Embedded, |context| async move {
+        context.step_with("quote", &format!("{:?}", context.setting)).await?;
+        context.receive(None).await?;
+        Err(Raised::Failed(Failure::new("declined", "the quote is too high")))
+    })
+    .await;
+    fixture.set_setting(1);
+    fixture.send("s", "s", ORDER, "").await;
+    fixture.until_waiting("s", "receive Decision").await;
+    fixture.set_setting(2);
+    signal(&fixture, "s", &[1]).await;
+    fixture.resubmit(&until_stopped(&fixture, "s", kind::NONDETERMINISTIC).await).await;
+    let is_declined = |workflow: &Workflow| workflow.failure.as_ref().is_some_and(|it| it.kind == "declined");
+    fixture.until_workflow("s", is_declined).await;
+
+    fixture.resubmit(&until_stopped(&fixture, "s", "declined").await).await;
+    until_stopped(&fixture, "s", "declined").await;
+    fixture.world.kill().await;
 }
 
 async fn a_workflow_moves_once_its_new_arguments_are_accepted() {
