@@ -58,7 +58,7 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
 ///
 /// It returns `Cancelled` only if there is no other error. Among the others, that of a future in which an operation
 /// with `cancellable(false)` has failed comes first, and then the earliest. An error of another type than [`Error`]
-/// counts as `Cancelled` if an operation of its future was cancelled.
+/// counts as `Cancelled` if an operation of its future was cancelled, and no such compensation has failed since.
 ///
 /// In edition 2026 the join returns at once, and drops the other futures.
 pub async fn try_join_all<F, T, E>(futures: impl IntoIterator<Item = F>) -> Result<Vec<T>, E>
@@ -92,7 +92,7 @@ where
                 Ok(value) => values.push((index, value)),
                 Err(error) => {
                     scheduler.cancel_join(&join);
-                    let is_cancelled = inspect_cancelled(&error).unwrap_or(history.has_cancellation);
+                    let is_cancelled = inspect_cancelled(&error).unwrap_or(history.ends_with_cancellation);
                     errors.push((error, (is_cancelled, !history.has_shielded_failure)));
                 }
             }
@@ -116,7 +116,8 @@ fn inspect_cancelled<E>(error: &E) -> Option<bool> {
 /// The errors that a branch has got from its operations.
 #[derive(Default)]
 struct BranchHistory {
-    has_cancellation: bool,
+    /// No shielded operation has failed since its last cancellation.
+    ends_with_cancellation: bool,
     has_shielded_failure: bool,
 }
 
@@ -127,8 +128,11 @@ async fn run_branch<F: Future>(scheduler: &Scheduler, join: &Rc<Join>, future: F
         let before = scheduler.error_counts();
         let poll = scheduler.poll_in(Some(Rc::clone(join)), || future.as_mut().poll(context));
         let after = scheduler.error_counts();
-        history.has_cancellation |= after.cancellations > before.cancellations;
-        history.has_shielded_failure |= after.shielded_failures > before.shielded_failures;
+        history.ends_with_cancellation |= after.cancellations > before.cancellations;
+        if after.shielded_failures > before.shielded_failures {
+            history.has_shielded_failure = true;
+            history.ends_with_cancellation = false;
+        }
         poll
     });
     (polling.await, history)

@@ -98,7 +98,11 @@ fn a_join_prefers_a_failure_to_a_cancellation() {
             Ok(kind(try_join_all([first, Box::pin(step(&w, "pay!"))]).await))
         }),
         host!(async |w, _| {
-            let branches: [Branch<'_, ()>; 2] = [Box::pin(reserve(&w)), Box::pin(step(&w, "pay!"))];
+            let first = Box::pin(async {
+                assert!(shielded(&w, "audit!").await.is_err());
+                w.receive("Go").await.map(drop)
+            });
+            let branches: [Branch<'_, ()>; 2] = [first, Box::pin(step(&w, "pay!"))];
             let wrapped = branches.map(async |branch| branch.await.map_err(|error| (&w, error)));
             Ok(kind(try_join_all(wrapped).await.map_err(|(_, error)| error)))
         }),
@@ -123,6 +127,16 @@ fn a_failed_compensation_precedes_the_failure_that_caused_it() {
     let host = started(host!(async |w, _| {
         let first: Branch<'_, ()> = Box::pin(step(&w, "pay!"));
         Ok(kind(try_join_all([first, Box::pin(charge(&w, "refund!"))]).await))
+    }));
+    assert_eq!(output(&host), json!("refund!"));
+}
+
+#[test]
+fn a_failed_compensation_comes_first_with_another_error_type() {
+    let host = started(host!(async |w, _| {
+        let branches: [Branch<'_, ()>; 2] = [Box::pin(step(&w, "pay!")), Box::pin(charge(&w, "refund!"))];
+        let wrapped = branches.map(async |branch| branch.await.map_err(|error| (&w, error)));
+        Ok(kind(try_join_all(wrapped).await.map_err(|(_, error)| error)))
     }));
     assert_eq!(output(&host), json!("refund!"));
 }
