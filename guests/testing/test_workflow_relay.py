@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import sprag
 from sprag import http, state
-from sprag.testing import Request, Response, TestHost, _pipe
+from sprag.testing import Limits, Request, Response, TestHost, _pipe
 from sprag.workflow import Workflow, workflow
 
 SUITE = Path(os.environ["WORKFLOW_SUITE"])
@@ -107,6 +107,37 @@ def test_a_stubs_exception_fails_the_test() -> None:
     with pytest.raises(pytest.fail.Exception, match="unexpected"):
         host.deliver("Flow")
     assert host.now == NOW
+
+
+def test_a_step_does_not_read_expired_state() -> None:
+    async def flow(w: Workflow, _: sprag.Message) -> Any:
+        await w.step("hold", lambda _: state.set_json("hold", 1, ttl=timedelta(hours=1)))
+        await w.sleep(timedelta(hours=2))
+        return await w.step("read", lambda _: state.get_json("hold", "expired"))
+
+    host = create_host(flow)
+    host.deliver("Flow")
+    host.advance(timedelta(hours=3))
+    assert host.workflow("Flow").output == "expired"
+
+
+def test_a_stub_cannot_run_another_workflow() -> None:
+    async def flow(w: Workflow, _: sprag.Message) -> Any:
+        return await w.call("shipping", "Ship")
+
+    callee = TestHost(sprag, edition=2027)
+    with pytest.raises(RuntimeError, match="Return NO_ANSWER"):
+        create_host(flow, call=lambda _: callee.deliver("Flow").result).deliver("Flow")
+
+
+def test_results_and_progress_have_their_limits() -> None:
+    async def flow(w: Workflow, message: sprag.Message) -> str:
+        await w.step("report", lambda _: w.report_progress("x" * message.json()))
+        return "x" * 100
+
+    host = create_host(flow, limits=Limits(body=50))
+    assert "the workflow's result has 102 bytes" in host.deliver("Flow", json=1, session_id="a").text
+    assert "the step's progress has 65538 bytes" in host.deliver("Flow", json=65536, session_id="b").text
 
 
 def test_a_missing_sprag_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:

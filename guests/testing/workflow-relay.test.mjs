@@ -144,13 +144,30 @@ test("more hosts than the server keeps open run concurrently", async () => {
   );
 });
 
-function runInChild(env) {
+test("results and the inputs of calls have the body limit", async () => {
+  const text = "x".repeat(100);
+  for (const flow of [async () => text, (w) => w.call("shipping", { type: "Ship", json: text })]) {
+    const run = await createHost(flow, { limits: { body: 50 } }).deliver("Flow");
+    assert.equal(run.kind, "output-limit");
+    assert.match(run.text, /has 102 bytes; the limit is 50/);
+  }
+});
+
+test("a message behind a failed workflow says that it is parked", async () => {
+  const host = createHost((w) => w.step("pay", () => Promise.reject(failed("declined", "half an emoji: \ud83d"))));
+  assert.equal((await host.deliver("Flow")).text, "step pay: half an emoji: \ufffd");
+  const run = await host.deliver("Go");
+  assert.equal(run.result, "transient");
+  assert.match(run.text, /parked behind a failed workflow/);
+});
+
+function runInChild(env, flow = "(w) => w.sleep(1)") {
   const sdk = new URL("../javascript/sprag/", import.meta.url);
   const script = `
     const { handler } = await import("${sdk}index.js");
     const { workflow } = await import("${sdk}workflow.js");
     const { TestHost } = await import("${sdk}testing/index.js");
-    const host = new TestHost(handler({ Plain() {}, Flow: workflow({}, (w) => w.sleep(1)) }), { edition: 2027 });
+    const host = new TestHost(handler({ Plain() {}, Flow: workflow({}, ${flow}) }), { edition: 2027 });
     console.log((await host.deliver("Plain")).result);
     console.log((await host.deliver("Flow")).result);`;
   const flags = ["--import", `${sdk}testing/register.js`, "--input-type=module", "--eval", script];
@@ -170,6 +187,10 @@ test("the server lets the test's process end, and deletes its files", (t) => {
   t.after(() => rmSync(directory, { recursive: true }));
   assert.equal(runInChild({ TMPDIR: directory }).stdout, "done\ndone\n");
   assert.deepEqual(readdirSync(directory), []);
+});
+
+test("a step that never settles does not keep the test's process running", () => {
+  assert.equal(runInChild({}, '(w) => w.step("hang", () => new Promise(() => {}))').stdout, "done\n");
 });
 
 /** Node.js has no TOML parser. */

@@ -82,7 +82,16 @@ impl Request {
     /// `url` is absolute: `https://api.example.com/v1/charges?expand=card`.
     pub fn new(method: impl Into<String>, url: impl Into<String>) -> Self {
         let (method, url) = (method.into(), url.into());
-        Self { method, url, headers: Vec::new(), body: None, timeout: None, default_type: None, json_error: None, decompress: true }
+        Self {
+            method,
+            url,
+            headers: Vec::new(),
+            body: None,
+            timeout: None,
+            default_type: None,
+            json_error: None,
+            decompress: true,
+        }
     }
 
     /// Adds a header. The host sets `Host` and the connection headers itself.
@@ -307,7 +316,8 @@ impl Answer {
         // JSON's own first bytes tell UTF-8 from UTF-16 more reliably than the header does.
         let is_unicode = self.charset().is_none_or(|charset| charset.starts_with("utf"));
         let text = if is_unicode { None } else { Some(self.text()?) };
-        crate::json::from_slice(text.as_ref().map_or(&self.body[..], String::as_bytes)).map_err(|it| self.unreadable(it))
+        crate::json::from_slice(text.as_ref().map_or(&self.body[..], String::as_bytes))
+            .map_err(|it| self.unreadable(it))
     }
 }
 

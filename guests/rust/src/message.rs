@@ -96,8 +96,7 @@ impl Message {
     /// Parses the payload as JSON. If that fails, the message is dead-lettered as `bad-body` unless the handler catches
     /// the error.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        crate::json::from_slice(self.payload())
-            .map_err(|error| self.bad_body(format!("{}: {error}", self.event_type)))
+        crate::json::from_slice(self.payload()).map_err(|error| self.bad_body(format!("{}: {error}", self.event_type)))
     }
 
     /// In a workflow, the failure applies to this signal even if others were received after it.

@@ -42,7 +42,11 @@ class Pipe {
     for (;;) {
       const output = await this.#read();
       if (output.tag === "report" || output.tag === "error") return output;
-      this.#write(await reply(output));
+      // The test runner reports a step that never settles only if nothing else keeps Node.js running.
+      this.setBusy(false);
+      const answer = await reply(output);
+      this.setBusy(true);
+      this.#write(answer);
     }
   }
 
@@ -77,6 +81,8 @@ class Pipe {
 function encode(key, value) {
   // `value` has passed through a Buffer's `toJSON`.
   if (this[key] instanceof Uint8Array) return [...this[key]];
+  // The server refuses a lone surrogate, which a component's bindings replace too.
+  if (typeof value === "string") return value.replace(/\p{Surrogate}/gu, "\uFFFD");
   return typeof value === "bigint" ? Number(value) : value;
 }
 

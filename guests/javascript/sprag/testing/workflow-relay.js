@@ -5,7 +5,7 @@ import { toBody, toOptions } from "../arguments.js";
 import { parseJson, toInputJson, toStateJson } from "../json.js";
 import { closeTransaction } from "./database.js";
 import { send } from "./pipe.js";
-import { Run } from "./run.js";
+import { DEFAULT_LIMITS, Run } from "./run.js";
 import { Content } from "./values.js";
 import { Instance, describeHandler } from "./workflow-instance.js";
 
@@ -136,12 +136,14 @@ export class WorkflowRelay {
   async #exchange(action) {
     const { options } = this.#host;
     const { now = new Date(), endpoint = "test", destinations, crashSteps = false } = options;
+    // JSON has no `Infinity`.
+    const bodyLimit = Math.floor(Math.min(options.limits?.body ?? DEFAULT_LIMITS.body, Number.MAX_SAFE_INTEGER));
     const request = {
       host: this.#id,
       droppedHosts: droppedHosts.splice(0),
       now: now.getTime(),
       handler: this.#declared,
-      options: { endpoint, destinations, crashSteps },
+      options: { endpoint, destinations, crashSteps, bodyLimit },
       action,
     };
     this.#runs = [];

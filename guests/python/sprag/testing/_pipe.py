@@ -11,6 +11,7 @@ import tempfile
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import is_dataclass
 from typing import Any
 
@@ -78,11 +79,28 @@ def _encode(value: Any) -> object:
 
 
 _lock = threading.Lock()
+_is_sending: ContextVar[bool] = ContextVar("is_sending", default=False)
 _pipe: _Pipe | None = None
 
 
 def send(request: dict[str, Any], reply: Callable[[str, Any], object]) -> dict[str, Any]:
     """Sends a request, replies to the server's questions, and returns its report."""
+    if _is_sending.get():
+        raise RuntimeError(
+            "a stub cannot run a workflow of another TestHost. Return NO_ANSWER from the stub, run the callee "
+            "afterwards, and pass its result to `host.answer`"
+        )
+    token = _is_sending.set(True)
+    try:
+        output = _exchange(request, reply)
+    finally:
+        _is_sending.reset(token)
+    if output["tag"] == "error":
+        raise RuntimeError(output["val"])
+    return dict(output["val"])
+
+
+def _exchange(request: dict[str, Any], reply: Callable[[str, Any], object]) -> Any:
     global _pipe
     with _lock:
         is_new = _pipe is None
@@ -98,6 +116,4 @@ def send(request: dict[str, Any], reply: Callable[[str, Any], object]) -> dict[s
             pipe.close()
             raise
         _pipe = pipe
-    if output["tag"] == "error":
-        raise RuntimeError(output["val"])
-    return dict(output["val"])
+    return output

@@ -135,6 +135,7 @@ class WorkflowRelay:
                 "endpoint": host.endpoint,
                 "destinations": host.destinations,
                 "crashSteps": host.crash_in_steps,
+                "bodyLimit": host.limits.body,
             },
             "action": {"tag": action, "val": value},
         }
@@ -268,6 +269,9 @@ class WorkflowRelay:
 
     def _run_step(self, instance: Instance, task: _Json, at: int) -> _Json:
         run = instance.run
+        # The run began at the time of the workflow's start.
+        self._host._expire_keys()
+        run.expiries = dict(self._host._expiries)
         run.attempt = task["attempt"]
         run.delivery_count = task["attempt"]
         result, is_raised = instance.perform(wit.Task_RunStep(wit.StepTry(task["id"], task["key"])), at)

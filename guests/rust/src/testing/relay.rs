@@ -129,7 +129,12 @@ impl TestHost {
         let request = json!({
             "now": unix_millis(now),
             "handler": { "eventTypes": self.event_types, "workflows": workflows },
-            "options": { "endpoint": self.endpoint, "destinations": self.destinations, "crashSteps": self.crash_in_steps },
+            "options": {
+                "endpoint": self.endpoint,
+                "destinations": self.destinations,
+                "crashSteps": self.crash_in_steps,
+                "bodyLimit": self.limits.body,
+            },
             "action": variant(action, value),
         });
         let remote = match self.relay.remote.take() {

@@ -11,7 +11,8 @@ use crate::bindings::sprag::handler::workflow::{
 use crate::{Failure, Message, Success};
 
 pub(super) fn read<T: DeserializeOwned>(value: &Value) -> T {
-    T::deserialize(value).unwrap_or_else(|error| panic!("the host has sent {value}, which this SDK cannot read: {error}"))
+    T::deserialize(value)
+        .unwrap_or_else(|error| panic!("the host has sent {value}, which this SDK cannot read: {error}"))
 }
 
 pub(super) fn variant(tag: &str, value: Value) -> Value {

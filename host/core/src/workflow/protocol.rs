@@ -295,6 +295,17 @@ impl Command {
         matches!(self, Self::Open(..) | Self::Abandon(_) | Self::End(_))
     }
 
+    /// The name and the size of its document, if `limits.body` applies to that.
+    pub fn limited_body(&self) -> Option<(&'static str, usize)> {
+        let (subject, document) = match self {
+            Self::Open(_, Operation::Call(call)) => ("the input of a call", &call.input),
+            Self::End(Ending::Returned(output)) => ("the workflow's result", output),
+            Self::End(Ending::Restarted(input)) => ("the input of the restart", input),
+            _ => return None,
+        };
+        Some((subject, document.as_ref()?.body.0.len()))
+    }
+
     /// Removes the command with which a function says that nothing awaits the operation that has just failed. Returns
     /// whether there was one. Journals do not record it.
     pub fn take_unawaited(commands: &mut Vec<Self>, failed: OperationId) -> bool {

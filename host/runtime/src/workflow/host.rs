@@ -5,10 +5,7 @@ use std::{sync::Arc, time::Duration};
 use sprag_core::{
     ids::EventType,
     time::Timestamp,
-    workflow::{
-        Command, Definition, Ending, ErrorDetails, Operation, OperationId, Resolution, RunningStep, Workflow, keys,
-        kind,
-    },
+    workflow::{Command, Definition, ErrorDetails, OperationId, Resolution, RunningStep, Workflow, keys, kind},
 };
 use wasmtime::{Error, Result, bail, ensure};
 
@@ -199,13 +196,7 @@ impl RunState {
     }
 
     pub(super) fn check_size(&self, command: &Command) -> Result<()> {
-        let (subject, document) = match command {
-            Command::Open(_, Operation::Call(call)) => ("the input of a call", &call.input),
-            Command::End(Ending::Returned(output)) => ("the workflow's result", output),
-            Command::End(Ending::Restarted(input)) => ("the input of the restart", input),
-            _ => return Ok(()),
-        };
-        let length = document.as_ref().map_or(0, |document| document.body.0.len());
+        let Some((subject, length)) = command.limited_body() else { return Ok(()) };
         let limit = self.shared.config.limits.body;
         if length > limit {
             let text = format!("{subject} has {}; the limit is {} (limits.body)", size(length), size(limit));

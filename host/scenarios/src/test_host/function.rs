@@ -10,7 +10,7 @@ use std::sync::{
 
 use sprag_core::{
     ids::Digest,
-    outcome::Failure,
+    outcome::{Failure, kind::OUTPUT_LIMIT},
     run::{End, UnitOfWork},
     time::Timestamp,
     workflow::{Command, Ending, ErrorDetails, FunctionError, Operation, OperationId, Problem, Resolution, kind},
@@ -64,6 +64,7 @@ impl RelayedFunction {
         self.restore().map_err(|end| FunctionError { end, log_tail: None, raised: None })?;
         let run = Run { task, at: moment.at.0, is_replay: moment.is_replay, workflows: Vec::new() };
         let commands = to_response(self.client.run(&run))?;
+        self.check_sizes(&commands)?;
         self.history.push(Run { is_replay: true, ..run });
         for command in &commands {
             if let Command::Open(_, Operation::Call(call)) = command {
@@ -73,6 +74,15 @@ impl RelayedFunction {
         }
         self.can_continue = true;
         Ok(commands)
+    }
+
+    fn check_sizes(&self, commands: &[Command]) -> Result<(), Failure> {
+        let limit = self.client.options.lock().body_limit;
+        let Some((subject, size)) = commands.iter().filter_map(Command::limited_body).find(|(_, size)| *size > limit)
+        else {
+            return Ok(());
+        };
+        Err(Failure::new(OUTPUT_LIMIT, format!("{subject} has {size} bytes; the limit is {limit} (limits.body)")))
     }
 
     async fn try_step(&self, task: Task, input: &RunInput, now: Timestamp) -> Result<Reply, End> {

@@ -6,6 +6,7 @@ use sprag_clock::VirtualClock;
 use sprag_core::{
     ids::{EventId, EventType},
     message::{Message, MessageType},
+    outcome::Outcome,
     run::{End, Outgoing},
     time::Timestamp,
     workflow::{
@@ -33,6 +34,9 @@ use crate::{
     schedule::Schedule,
     simulator::{self, Simulator},
 };
+
+const PARKED: &str = "the message is parked behind a failed workflow of its session, and runs once that is resubmitted or \
+                      cancelled";
 
 pub(super) struct Host<'a> {
     project: &'a dyn Project,
@@ -145,14 +149,26 @@ impl Messenger {
         }
         let workflows = self.client.read_workflows(&ENDPOINT.into()).await?;
         let own = runs.iter().rfind(|run| Some(&run.event_id) == delivered.as_ref());
+        let result = match (own, &delivered) {
+            (Some(run), _) => run.end.clone(),
+            (None, Some(id)) if self.is_parked(id).await? => {
+                End::Transient { text: PARKED.to_owned(), retry_after: None }
+            }
+            (None, _) => End::Done,
+        };
         Ok(Report {
-            result: own.map(|run| run.end.clone().into()).unwrap_or_default(),
+            result: result.into(),
             failure: runs.iter().find(|run| is_failure(run, &workflows)).map(|run| run.end.clone().into()),
             has_run: !runs.is_empty(),
             workflows: self.client.describe(&workflows),
             dead_signals: runs.iter().filter_map(|run| self.to_dead_signal(run)).collect(),
             ..report
         })
+    }
+
+    async fn is_parked(&self, id: &EventId) -> Result<bool, Problem> {
+        let rows = self.client.engine()?.find_events(id.as_str()).await.map_err(Problem::error)?;
+        Ok(rows.iter().any(|row| row.outcome.outcome == Outcome::Deferred))
     }
 
     /// The engine's ids are the server's own, so that a test can deliver one message id twice.

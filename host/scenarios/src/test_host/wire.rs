@@ -62,6 +62,8 @@ pub(super) struct Options {
     /// `None` allows all.
     pub destinations: Option<Vec<String>>,
     pub crash_steps: bool,
+    /// `limits.body`
+    pub body_limit: usize,
 }
 
 #[derive(Deserialize)]
