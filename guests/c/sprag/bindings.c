@@ -3136,7 +3136,7 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 4ca38c519b3a08aac231a084e77f81d793aa6c54b72ef9d69f373b2f46796b49
+// The component's type, of the contract with the SHA-256 0033a4d2ba76c8e7a2c1116ea31c3a9c87f66a7596553083531f5f61850a8db1
 
 void __component_type_object_force_link_bindings(void) {}
 
