@@ -91,7 +91,8 @@ impl<'a> Server<'a> {
 
     fn run_scenario(&self, request: &Request, file: &Path, config: &Path) -> Result<Report, Problem> {
         let project = (self.load)(config).map_err(Problem::error)?;
-        let relay = Relay::new(Arc::new(Client::for_scenario(Arc::clone(&self.pipe))), &request.handler);
+        let client = Client::for_scenario(Arc::clone(&self.pipe), request.options.body_limit);
+        let relay = Relay::new(Arc::new(client), &request.handler);
         let result = Scenario::load(file).and_then(|scenario| {
             execution::execute(&*project, Arc::new(relay), &scenario, Schedule::Baseline, &mut Warnings::new())
         });

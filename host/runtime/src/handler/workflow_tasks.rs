@@ -130,7 +130,7 @@ impl WorkflowFunction for TaskFunction {
     async fn start(&mut self, moment: Moment, seed: [u8; 32]) -> Response {
         self.place = Place::Running;
         let clock = RunClock::start(self.handler.config().limits.time);
-        let protocol = Protocol::Tasks(TaskCall { task: Some(wit::Task::Start), ..TaskCall::default() });
+        let protocol = Protocol::Tasks(Box::new(TaskCall { task: Some(wit::Task::Start), ..TaskCall::default() }));
         let mut instance = self.handler.prepare_function(&moment, seed, Arc::clone(&clock), protocol)?;
         let (came, faults) =
             watch_faults(clock.drive(pin!(self.handler.call_function(&mut instance, &moment.input)))).await;

@@ -82,7 +82,7 @@ pub(crate) struct WorkflowState {
 /// How the guest gets its instructions, which its edition decides.
 pub(crate) enum Protocol {
     Suspended(Channels),
-    Tasks(TaskCall),
+    Tasks(Box<TaskCall>),
 }
 
 /// Connect a suspended call of `handle` with the code that polls it.

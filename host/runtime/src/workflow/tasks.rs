@@ -16,14 +16,14 @@ use crate::{
 impl RunState {
     pub(crate) fn set_task(&mut self, task: wit::Task) {
         if let Some(workflow) = &mut self.workflow {
-            workflow.protocol = Protocol::Tasks(TaskCall { task: Some(task), ..TaskCall::default() });
+            workflow.protocol = Protocol::Tasks(Box::new(TaskCall { task: Some(task), ..TaskCall::default() }));
         }
     }
 
     /// Takes the output of the call that has ended.
     pub(crate) fn finish_task(&mut self) -> TaskCall {
         match self.workflow.as_mut().map(|workflow| &mut workflow.protocol) {
-            Some(Protocol::Tasks(call)) => std::mem::take(call),
+            Some(Protocol::Tasks(call)) => std::mem::take(call.as_mut()),
             _ => TaskCall::default(),
         }
     }

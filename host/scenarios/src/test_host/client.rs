@@ -44,8 +44,9 @@ impl Client {
         Self { pipe, is_scenario: false, options: Mutex::default(), engine: Mutex::default(), starts: Mutex::default() }
     }
 
-    pub(super) fn for_scenario(pipe: Arc<Pipe>) -> Self {
-        Self { is_scenario: true, ..Self::new(pipe) }
+    pub(super) fn for_scenario(pipe: Arc<Pipe>, body_limit: usize) -> Self {
+        let options = Mutex::new(Options { body_limit, ..Options::default() });
+        Self { is_scenario: true, options, ..Self::new(pipe) }
     }
 
     pub(super) fn run(&self, run: &Run) -> Reply {
