@@ -8,14 +8,11 @@ import { Client, Pool } from "pg";
 import { pool } from "./driver-cases.mjs";
 import { failed, handler, publish } from "./sprag/index.js";
 import * as sql from "./sprag/sql.js";
-import { findEdition } from "./sprag/testing/edition.js";
 import { TestHost } from "./sprag/testing/index.js";
 import { workflow } from "./sprag/workflow.js";
 import { cases, db, notes } from "./suite.mjs";
 
 const database = process.env.DATABASE_URL;
-/** Only a project of edition 2026 has the drivers of both editions. */
-const has2026 = findEdition() === 2026;
 const store = sql.database("embedded");
 
 const deliver = (Job, options) =>
@@ -53,7 +50,7 @@ test("a transaction cannot span steps", async () => {
   assert.equal(run.kind, "needs-step");
 });
 
-test("in 2026, a rollback keeps the writes of the SDK's sql", { skip: !has2026 }, async () => {
+test("in 2026, a rollback keeps the writes of the SDK's sql", async () => {
   const transaction = async (tx) => {
     await note("undone", tx);
     store.execute("INSERT INTO notes VALUES ($1)", ["typed"]);
@@ -66,7 +63,7 @@ test("in 2026, a rollback keeps the writes of the SDK's sql", { skip: !has2026 }
   assert.deepEqual(await readNotes(), ["typed", "untyped"]);
 });
 
-test("in 2026, a transaction can await other connections", { skip: !has2026 }, async () => {
+test("in 2026, a transaction can await other connections", async () => {
   const job = async () => void (await cases.poolInsideTransaction());
   await succeed(job, { edition: 2026 });
   assert.deepEqual(await readNotes(), ["kept"]);
@@ -122,7 +119,6 @@ test("an open transaction fails the run, whether or not it has written", async (
   for (const text of ["INSERT INTO notes VALUES ('undone')", "TABLE notes", ""]) {
     assert.equal((await deliver(leak(text))).kind, "sql-aborted", text);
     assert.equal((await deliver(leak(text, failed("own")))).kind, "own", text);
-    if (!has2026) continue;
     const run = await succeed(leak(text), { edition: 2026 });
     assert.deepEqual(listPublished(run), ["sent"]);
     assert.match(run.logs[0].text, /still open/);
@@ -183,11 +179,7 @@ test("another address fails the run, unless it is an alias", async () => {
   const replica = new Pool({ host: "replica.invalid", database: "shop" });
   const job = () => replica.query("INSERT INTO notes VALUES ('replica')").then(() => {});
   assert.equal((await deliver(() => job().catch(() => {}))).kind, "sql-refused");
-  if (has2026)
-    assert.match(
-      (await deliver(job, { edition: 2026 })).text,
-      /replica.invalid:5432\/shop is not the endpoint's store/,
-    );
+  assert.match((await deliver(job, { edition: 2026 })).text, /replica.invalid:5432\/shop is not the endpoint's store/);
   assert.deepEqual(await readNotes(), []);
   await succeed(job, { sqlAliases: ["replica.invalid/shop"] });
   assert.deepEqual(await readNotes(), ["replica"]);
@@ -199,7 +191,7 @@ test("a refused statement or isolation level fails the run, even if it is caught
   assert.match((await deliver(connect)).text, /isolation level/);
   const commit = () => assert.throws(() => store.execute("COMMIT"), { kind: "sql-refused" });
   assert.equal((await deliver(commit)).kind, "sql-refused");
-  if (has2026) await succeed(commit, { edition: 2026 });
+  await succeed(commit, { edition: 2026 });
 });
 
 test("pg needs the database option", () =>

@@ -162,6 +162,12 @@ class Project:
         (self.directory / "sprag.toml").write_text(config)
         self.run(self.sprag, "build", *(["--update-sdk"] if self.edition == 2026 else []))
 
+    def add_edition_2026(self) -> None:
+        """Unit tests cover both editions, but the SDK of a new project has only the latest."""
+        language = self.settings["language"]
+        frozen = "sprag/_edition2026" if self.is_python else "sprag/edition2026"
+        shutil.copytree(HERE.parents[2] / "guests" / language / frozen, self.directory / frozen, dirs_exist_ok=True)
+
     @contextmanager
     def serve(self, url: str) -> Iterator[SuiteHost]:
         host = SuiteHost(self.sprag, self.directory, url)
