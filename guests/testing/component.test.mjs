@@ -298,7 +298,10 @@ function createMemoryCases(edition) {
   async function leftover(w) {
     const fail = () => void setImmediate(() => setImmediate(() => JSON.parse("{")));
     await w.step("timer", () => void setTimeout(fail, 2));
-    return w.step("immediate", fail, { maxAttempts: 1 }).catch((error) => error.message.includes("SyntaxError"));
+    return w.step("immediate", fail, { maxAttempts: 1 }).then(
+      () => false,
+      (error) => error.message.includes("SyntaxError"),
+    );
   }
   async function run(w) {
     const original = (await w.receive("A")).json();
@@ -314,7 +317,8 @@ function createMemoryCases(edition) {
   const cases = {
     text,
     list,
-    leftover: { events: [], result: true },
+    // Edition 2026 only warns about such a failure.
+    leftover: { events: [], result: edition === 2027 },
     random: { events: [], result: edition === 2026 },
     residue: { events: [], result: '"9007199254740993"' },
   };
