@@ -100,14 +100,17 @@ class Project:
         if result.returncode != 0:
             raise CheckFailed((result.stdout + result.stderr).decode(errors="replace"))
 
+    def declare_edition(self, edition: int) -> None:
+        manifest = self.directory / ("pyproject.toml" if self.is_python else "package.json")
+        manifest.write_text(re.sub(r'(edition"? ?[:=] ")\d+', rf"\g<1>{edition}", manifest.read_text()))
+
     def install(self) -> None:
         self.directory.parent.mkdir()
         # Without HTTP, these are the imports of samples/bank, whose interpreters are prepared already.
         imports = "state,sql,config,http" if self.settings.get("http") else "sql,config"
         options = ["--lang", self.settings["language"], "--with", imports]
         self.run(self.sprag, "new", "probe", *options, directory=self.directory.parent)
-        manifest = self.directory / ("pyproject.toml" if self.is_python else "package.json")
-        manifest.write_text(re.sub(r'(edition"? ?[:=] ")\d+', rf"\g<1>{self.edition}", manifest.read_text()))
+        self.declare_edition(self.edition)
         shutil.copytree(self.suite, self.directory, dirs_exist_ok=True)
         packages = self.settings["packages"]
         if self.is_python:
@@ -163,7 +166,8 @@ class Project:
         self.run(self.sprag, "build", *(["--update-sdk"] if self.edition == 2026 else []))
 
     def add_edition_2026(self) -> None:
-        """Unit tests cover both editions, but the SDK of a new project has only the latest."""
+        """Unit tests cover both editions, and only a project of 2026 has the code of both. This follows the build."""
+        self.declare_edition(2026)
         language = self.settings["language"]
         frozen = "sprag/_edition2026" if self.is_python else "sprag/edition2026"
         shutil.copytree(HERE.parents[2] / "guests" / language / frozen, self.directory / frozen, dirs_exist_ok=True)

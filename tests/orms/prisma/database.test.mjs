@@ -10,7 +10,8 @@ test("clients with a base64 and with an imported query compiler write to the tes
     await cases.write();
     await cases.legacyClient();
   }
-  const run = await new TestHost(handler({ Job }), { database: process.env.DATABASE_URL }).deliver("Job");
+  const host = new TestHost(handler({ Job }), { database: process.env.DATABASE_URL, edition: 2027 });
+  const run = await host.deliver("Job");
   assert.equal(run.result, "done", run.text);
   assert.equal((await cases.clientPerJob()).balance, 100 + 10 + 5 + 1);
 });

@@ -74,7 +74,7 @@ def test_each_step_commits_once(server: Any) -> None:
         await w.step("first", write)
         await w.step("second", write)
 
-    host = TestHost(sprag, database=URL, crash_in_steps=True)
+    host = TestHost(sprag, database=URL, edition=2027, crash_in_steps=True)
     host.deliver("Count", session_id="s")
     host.advance(timedelta(hours=1))
     assert host.workflow("Count", "s").phase == "completed"
