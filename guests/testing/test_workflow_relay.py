@@ -139,7 +139,7 @@ def test_results_and_progress_have_their_limits() -> None:
     host.deliver("Flow", json=1, session_id="a")
     assert "the workflow's result has 102 bytes" in host.workflow("Flow", "a").error.text
     host.deliver("Flow", json=65536, session_id="b")
-    assert "the step's progress has 65538 bytes" in host.workflow("Flow", "b").error.text
+    assert "progress has 65538 bytes" in host.workflow("Flow", "b").error.text
 
 
 def test_a_missing_sprag_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,8 +20,6 @@ from ._workflow_sources import repeatable_sources
 if TYPE_CHECKING:
     from . import TestHost
 
-_MAX_PROGRESS = 64 << 10
-
 #: Set while a handler of edition 2027 describes itself.
 declarations: ContextVar[dict[str, list[str]] | None] = ContextVar("declarations", default=None)
 
@@ -137,11 +135,7 @@ def get_progress(event_type: str) -> wit.Progress | None:
 
 
 def report_progress(value: wit.Document) -> None:
-    run = current()
-    if len(value.body) > _MAX_PROGRESS:
-        run.exceeded_limit = f"the step's progress has {len(value.body)} bytes; the limit is {_MAX_PROGRESS}"
-        raise RuntimeError(run.exceeded_limit)
-    run.turn.progress.append(from_document(value))
+    current().turn.progress.append(from_document(value))
 
 
 def get_step_progress(_event_type: str) -> list[wit.StepProgress]:

@@ -7,8 +7,6 @@ pub use super::edition2026::replay::{end_step, report};
 use super::run::{Run, TaskCall};
 use crate::bindings::sprag::handler::workflow::{Document, ErrorDetails, Progress, Request, StepProgress, Task};
 
-const MAX_PROGRESS: usize = 64 << 10;
-
 /// Does nothing, because the test host reads `Handler::WORKFLOWS`.
 pub fn declare(_event_type: &str, _receives: &[String]) {}
 
@@ -60,10 +58,6 @@ pub fn report_progress(value: &Document) {
     #[cfg(edition2026)]
     if is_edition_2026() {
         return edition2026::report_progress(value);
-    }
-    if value.body.len() > MAX_PROGRESS {
-        let text = format!("the step's progress has {} bytes; the limit is {MAX_PROGRESS}", value.body.len());
-        return Run::with(|run| run.exceeded_limit = Some(text));
     }
     with_call(|call| call.progress.push(value.clone()));
 }
