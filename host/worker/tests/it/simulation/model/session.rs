@@ -34,7 +34,8 @@ pub(super) struct Record {
     pub(super) is_forced: bool,
     /// The restored workflow may take another path, on which it does not intend these effects.
     pub(super) effects_before_restore: BTreeSet<Id>,
-    pub(super) sent_before_backup: usize,
+    sent_before_backup: usize,
+    was_forced_before_backup: bool,
     pub(super) fatal_requests: u32,
 }
 
@@ -49,13 +50,18 @@ pub(super) struct Provider {
 }
 
 impl Record {
+    pub(super) fn note_backup(&mut self) {
+        self.sent_before_backup = self.timing.messages.len();
+        self.was_forced_before_backup = self.is_forced;
+    }
+
     /// Forgets the messages that the backup lacks. Returns how many had been sent in all.
     pub(super) fn note_restore(&mut self) -> usize {
         let sent = self.timing.messages.len();
         self.timing.messages.truncate(self.sent_before_backup);
         self.effects_before_restore = self.provider.effects();
         self.facts = Facts::default();
-        self.is_forced = false;
+        self.is_forced = self.was_forced_before_backup;
         sent
     }
 }

@@ -37,8 +37,7 @@ pub(super) async fn run(scenario: &Model, cluster: &Cluster) {
                 let file = cluster.read(async |storage| storage.broker.copy(Vec::new()).await.expect(READABLE)).await;
                 backup = Some(file);
                 for session in &scenario.plan.sessions {
-                    let mut record = session.record.lock();
-                    record.sent_before_backup = record.timing.messages.len();
+                    session.record.lock().note_backup();
                 }
             }
             Action::Restore => restore(scenario, cluster, backup.take().expect("the plan has a backup first")).await,
