@@ -270,4 +270,26 @@ export function workflows(world) {
       await close(reader);
     });
   });
+
+  test("the timeline shows each cancellation and the scope that it ended", async (t) => {
+    const handlers = { script: "guests/out/workflows-rust-2027.wasm", conformance: "guests/out/conformance-rust.wasm" };
+    const host = new Host(CONFIG, handlers);
+    t.after(() => host.stop());
+    await host.start();
+    const deadline = { try: { scope: { sleep: HOUR }, timeout: 100 }, only: "timed-out", catch: { receive: ["Go"] } };
+    await host.send("work", script("scoped", deadline));
+    await reached(host, { waiting_for: "Go" }, 1);
+    await host.send("work", script("scoped", { reason: MARKUP }, "sprag.CancelWorkflow"));
+    await reached(host, { status: "cancelled" }, 1);
+
+    const page = await tab(world.browser, host);
+    await go(page, host, "workflows/scoped");
+    const operations = page.getByRole("list", { name: "Operations" }).locator("> li");
+    assert.deepEqual(await operations.locator(".badge").allInnerTexts(), ["timed-out", "cancelled", "cancelled"]);
+    assert.match(await operations.nth(1).innerText(), /in scope #1/);
+    const cancellations = page.getByRole("region", { name: "Cancellations", exact: true });
+    assert.deepEqual(await column(cancellations, "Cancelled"), ["Scope #1", "The workflow"]);
+    assert.ok((await column(cancellations, "Reason"))[1].includes(MARKUP));
+    assert.equal(await page.locator("main img").count(), 0);
+  });
 }
