@@ -33,7 +33,10 @@ use crate::{
     refusals::Refusals,
     run_clock::RunClock,
     shared::Shared,
-    snapshot::{handles::HandleRange, memory::GuestMemory},
+    snapshot::{
+        handles::{HandleList, HandleRange},
+        memory::GuestMemory,
+    },
     sql_address::SqlAddress,
     workflow::section::WorkflowState,
 };
@@ -90,6 +93,14 @@ pub(crate) struct SnapshotInstance {
     pub(crate) memory: Arc<GuestMemory>,
     pub(crate) reset: TypedFunc<(HandleRange,), (HandleRange,)>,
     pub(crate) start: Option<TypedFunc<(), ()>>,
+    /// Looked up for the instance's first checkpoint.
+    pub(crate) globals: Option<GlobalsFunctions>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct GlobalsFunctions {
+    pub(crate) save: TypedFunc<(), ()>,
+    pub(crate) load: TypedFunc<(HandleRange,), (HandleList,)>,
 }
 
 /// What went wrong in a host call. It decides the run's end whatever the guest makes of it.

@@ -52,7 +52,7 @@ impl Handler {
         let start = image.has_start.then(|| instance.get_typed_func(&mut *store, START)).transpose()?;
         let interpreter = |source_lines| Interpreter { memory: memory.clone(), source_lines };
         store.data_mut().limiter.interpreter = self.shared.source_lines.clone().map(interpreter);
-        store.data_mut().snapshot = Some(SnapshotInstance { instance, memory, reset, start });
+        store.data_mut().snapshot = Some(SnapshotInstance { instance, memory, reset, start, globals: None });
         Everything::new(store, &instance)
     }
 

@@ -9,7 +9,7 @@ use wasmtime::{
 
 use super::restore::{MAX_RESOURCES, suspend_deadline};
 use crate::{
-    run_state::{MAX_HANDLES, RunState},
+    run_state::{GlobalsFunctions, MAX_HANDLES, RunState},
     snapshot::{
         LOAD_GLOBALS, SAVE_GLOBALS,
         handles::{HandleList, HandleRange, RemovedPlaceholders},
@@ -21,6 +21,7 @@ use crate::{
 /// The state of a function that waits. Its memory and its instance hold the saved pages and globals.
 pub(super) struct Checkpoint {
     instance: Instance,
+    globals: GlobalsFunctions,
     memory: Arc<GuestMemory>,
     handles: HandleList,
 }
@@ -29,10 +30,12 @@ impl Checkpoint {
     /// `None` if a step's changes to this instance cannot be undone.
     pub(super) async fn save(store: &mut Store<RunState>) -> Result<Option<Self>> {
         let Some(snapshot) = &store.data().snapshot else { return Ok(None) };
-        let mut checkpoint =
-            Self { instance: snapshot.instance, memory: Arc::clone(&snapshot.memory), handles: HandleList::default() };
+        let instance = snapshot.instance;
+        let memory = Arc::clone(&snapshot.memory);
+        let globals = snapshot.globals.map_or_else(|| find_globals_functions(store, instance), Ok)?;
+        let mut checkpoint = Self { instance, globals, memory, handles: HandleList::default() };
         suspend_deadline(store);
-        checkpoint.instance.get_typed_func::<(), ()>(&mut *store, SAVE_GLOBALS)?.call_async(&mut *store, ()).await?;
+        globals.save.call_async(&mut *store, ()).await?;
         if !checkpoint.save_handles(store).await? {
             return Ok(None);
         }
@@ -91,6 +94,10 @@ impl Checkpoint {
         Ok(true)
     }
 
+    pub(super) fn saved_bytes(&self) -> usize {
+        self.memory.checkpoint_bytes()
+    }
+
     /// Precedes the function's next section, which may drop its own resources.
     pub(super) fn release(self, store: &mut Store<RunState>) {
         if let Some(wasi) = &mut store.data_mut().wasi {
@@ -100,8 +107,7 @@ impl Checkpoint {
     }
 
     async fn load_globals_and_remove_handles(&self, store: &mut Store<RunState>, peak: u32) -> Result<HandleList> {
-        let load = self.instance.get_typed_func::<(HandleRange,), (HandleList,)>(&mut *store, LOAD_GLOBALS)?;
-        Ok(load.call_async(store, (HandleRange::for_resources(peak),)).await?.0)
+        Ok(self.globals.load.call_async(store, (HandleRange::for_resources(peak),)).await?.0)
     }
 
     async fn insert_handles(&self, store: &mut Store<RunState>) -> Result<()> {
@@ -112,4 +118,13 @@ impl Checkpoint {
         load.call_async(store, (&self.handles,)).await?;
         Ok(())
     }
+}
+
+/// The instance remembers the result, because a lookup costs more than the call.
+fn find_globals_functions(store: &mut Store<RunState>, instance: Instance) -> Result<GlobalsFunctions> {
+    let save = instance.get_typed_func(&mut *store, SAVE_GLOBALS)?;
+    let load = instance.get_typed_func(&mut *store, LOAD_GLOBALS)?;
+    let functions = GlobalsFunctions { save, load };
+    store.data_mut().snapshot.as_mut().expect("the instance has a snapshot").globals = Some(functions);
+    Ok(functions)
 }

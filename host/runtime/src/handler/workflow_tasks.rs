@@ -8,7 +8,7 @@ use std::{pin::pin, sync::Arc};
 use bytes::Bytes;
 use sprag_core::{
     time::Timestamp,
-    workflow::{self, OperationId, Resolution, kind},
+    workflow::{self, Command, Operation, OperationId, Resolution, kind},
 };
 use sprag_macros::async_trait;
 
@@ -33,7 +33,7 @@ pub(super) struct TaskFunction {
     handler: Arc<Handler>,
     /// `None` before the start, after a failure of the function, and after a try that could not be undone.
     instance: Option<WorkflowInstance>,
-    /// Saved before the first try after a response, so a replay has none.
+    /// Saved after a new response that opens a step, or else before the first try.
     checkpoint: Option<Checkpoint>,
     place: Place,
     keepable_size: Option<usize>,
@@ -54,7 +54,7 @@ impl TaskFunction {
         }
     }
 
-    async fn respond(&mut self, mut instance: WorkflowInstance, came: Came) -> Response {
+    async fn respond(&mut self, mut instance: WorkflowInstance, came: Came, is_replay: bool) -> Response {
         let state = instance.store.data_mut();
         let is_done = matches!(came, Came::Answered(Ok(types::Success::Done)));
         let Some(commands) = state.finish_task().commands.filter(|_| is_done) else {
@@ -62,6 +62,11 @@ impl TaskFunction {
         };
         state.sink.end();
         self.keepable_size = state.limiter.keepable_size();
+        // The try usually waits for a commit, by which time the memory has left the processor's cache.
+        if !is_replay && commands.iter().any(|command| matches!(command, Command::Open(_, Operation::Step { .. }))) {
+            let saved = Checkpoint::save(&mut instance.store).await;
+            self.checkpoint = saved.map_err(|error| host_error(kind::INVALID, describe_failed_save(&error)))?;
+        }
         self.instance = Some(instance);
         Ok(commands)
     }
@@ -88,6 +93,10 @@ impl TaskFunction {
             checkpoint.release(&mut instance.store);
         }
     }
+}
+
+fn describe_failed_save(error: &wasmtime::Error) -> String {
+    format!("the function's state cannot be saved before the step: {error:#}")
 }
 
 /// Calls `handle` for a task after the start, with a message that has only the workflow's type.
@@ -135,7 +144,7 @@ impl WorkflowFunction for TaskFunction {
         let (came, faults) =
             watch_faults(clock.drive(pin!(self.handler.call_function(&mut instance, &moment.input)))).await;
         note_faults(&instance, faults);
-        self.respond(instance, came.unwrap_or(Came::TimedOut)).await
+        self.respond(instance, came.unwrap_or(Came::TimedOut), moment.is_replay).await
     }
 
     async fn resume(&mut self, moment: Moment, id: OperationId, resolution: Resolution<Signal>) -> Response {
@@ -143,9 +152,10 @@ impl WorkflowFunction for TaskFunction {
         self.release_checkpoint();
         let mut instance = self.instance.take().ok_or_else(|| host_error(kind::INVALID, ENDED))?;
         let clock = RunClock::start(self.handler.config().limits.time);
+        let is_replay = moment.is_replay;
         let resumption = instance.store.data_mut().begin_resumption(moment, id, resolution, clock);
         let came = call_task(&mut instance, wit::Task::Resume(resumption)).await;
-        self.respond(instance, came).await
+        self.respond(instance, came, is_replay).await
     }
 
     async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult {
@@ -158,10 +168,7 @@ impl WorkflowFunction for TaskFunction {
             Some(checkpoint) => Some(checkpoint),
             None => match Checkpoint::save(&mut instance.store).await {
                 Ok(checkpoint) => checkpoint,
-                Err(error) => {
-                    let text = format!("the function's state cannot be saved before the step: {error:#}");
-                    return StepResult::Error { text, retry_after: None };
-                }
+                Err(error) => return StepResult::Error { text: describe_failed_save(&error), retry_after: None },
             },
         };
         let timeout = input.step.as_ref().and_then(|step| step.timeout);
@@ -213,8 +220,8 @@ impl WorkflowFunction for TaskFunction {
     }
 
     fn park(&mut self) -> bool {
-        self.release_checkpoint();
-        self.place.park(&self.handler, self.keepable_size)
+        let saved = self.checkpoint.as_ref().map_or(0, Checkpoint::saved_bytes);
+        self.place.park(&self.handler, self.keepable_size.map(|size| size + saved))
     }
 
     async fn close(mut self: Box<Self>) {

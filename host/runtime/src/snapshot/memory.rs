@@ -345,7 +345,12 @@ impl GuestMemory {
     pub(crate) unsafe fn save_checkpoint(&self) {
         // SAFETY: the caller rules out writes.
         let contents = unsafe { self.contents() };
-        *self.checkpoint.lock() = Some(Checkpoint::new(contents, self.find_modified(contents)));
+        let modified = self.find_modified(contents);
+        *self.checkpoint.lock() = Some(Checkpoint::new(contents, modified, self.image.contents()));
+    }
+
+    pub(crate) fn checkpoint_bytes(&self) -> usize {
+        self.checkpoint.lock().as_ref().map_or(0, Checkpoint::saved_bytes)
     }
 
     pub(crate) fn discard_checkpoint(&self) {
