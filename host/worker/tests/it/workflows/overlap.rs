@@ -21,6 +21,7 @@ use crate::{
 
 simulated! {
     each_step_commits_when_it_ends
+    a_wake_begins_the_same_steps_whatever_the_host_has_learnt
     steps_take_turns_for_state
     steps_begin_at_the_endpoints_rate
     steps_of_an_earlier_sdk_run_one_at_a_time
@@ -70,6 +71,27 @@ async fn each_step_commits_when_it_ends() {
     assert_eq!(fixture.until_ended("o").await, completed("a b c"));
     assert_eq!((fixture.tries().len(), fixture.distinct_keys()), (3, 3));
     assert_eq!(fixture.count_events("o").await, 4, "waiting needs no turn");
+    fixture.world.end().await;
+}
+
+/// Otherwise a redelivered wake could leave out a step whose request its lost turn has sent, and then cancel it.
+async fn a_wake_begins_the_same_steps_whatever_the_host_has_learnt() {
+    // The open receive keeps the steps out of the start's turn.
+    let fixture = Fixture::start_overlapping(Setup::default(), |context| async move {
+        let steps = try_join(context.step("note"), context.step("charge"));
+        try_join(steps, context.receive(None)).await.map(|_| returned("done"))
+    })
+    .await;
+    fixture.set_local_steps(&["note"]);
+    for (index, session) in ["unknown", "known"].into_iter().enumerate() {
+        fixture.hold_step("note");
+        fixture.hold_step("charge");
+        fixture.send(session, session, ORDER, "").await;
+        until("both steps run", async || fixture.held_tries() == 2).await;
+        fixture.release_step("note");
+        fixture.release_step("charge");
+        until("both steps commit", async || fixture.published().await.len() == 2 * (index + 1)).await;
+    }
     fixture.world.end().await;
 }
 
