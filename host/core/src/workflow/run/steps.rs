@@ -24,15 +24,17 @@ impl TurnRun {
     /// after a crash then has the same step, with the same key.
     pub(super) fn try_step(&mut self, due: Due, context: &dyn TurnContext) -> Next {
         let workflow = &self.turn.workflow;
-        let is_local = context.may_share_commit(&workflow.operations[&due.id].name);
+        let is_local = |id: OperationId| context.may_share_commit(&workflow.operations[&id].name);
         let is_ahead = self.progress != Progress::None;
-        if is_ahead && (workflow.next_step_ahead().is_none() || !is_local) {
+        if is_ahead && (workflow.next_step_ahead().is_none() || !is_local(due.id)) {
             return Next::Enter(Stage::Close);
         }
         let has_others = workflow.operations.values().filter(|it| it.scope().is_none()).nth(1).is_some();
         // With scopes, a try sees the variables as they were after the step's opening, which takes another instance.
         let has_moved_on = workflow.has_scopes() && !self.history.has_just_opened(due.id);
-        if has_moved_on || (!is_local && has_others && self.may_overlap(context)) {
+        // A lost turn of this wake may have begun them all, before the host had learnt that the first one is local.
+        let are_all_local = || is_local(due.id) && (is_ahead || self.steps_to_begin(context).into_iter().all(is_local));
+        if has_moved_on || (has_others && self.may_overlap(context) && !are_all_local()) {
             return Next::Enter(self.await_steps(Some(due.id), context));
         }
         Next::Act(Action::TryStep(StepTicket { is_ahead, ..self.ticket(due) }))
