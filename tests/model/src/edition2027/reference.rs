@@ -13,7 +13,7 @@ use serde_json::json;
 use super::{
     facts::Facts,
     function::{Ending, Error, Function, Join},
-    protocol::{Reply, Request, WORKFLOW},
+    protocol::{Reply, Request},
     workflow::{Member, Phase, Workflow},
 };
 use crate::{
@@ -406,7 +406,7 @@ impl<'a> World<'a> {
         let workflow = &mut execution.workflow;
         workflow.clock = workflow.clock.max(time.earliest);
         match event {
-            Event::Cancel => workflow.scope_mut(WORKFLOW).is_interrupted = true,
+            Event::Cancel => workflow.cancel(),
             Event::Timeout(id) => workflow.scope_mut(id).is_interrupted = true,
             Event::Retry(index) => workflow.members[index].phase = Phase::Idle,
             Event::Signal { member, message } => {
@@ -486,6 +486,7 @@ impl<'a> World<'a> {
         let error = workflow.error(&workflow.members[index]).unwrap_or(Reply::Cancelled);
         if let Reply::Failed(kind) = &error
             && self.leaves_function(execution, index, &error)
+            && !(workflow.has_cancelled_callee() && self.choices.either())
         {
             self.suspend(execution, index, kind);
             return Ok(());

@@ -102,6 +102,22 @@ impl Workflow {
         self.scopes[&WORKFLOW].is_interrupted
     }
 
+    /// A suspended workflow continues, so a shielded step that it has failed on is tried again.
+    pub(super) fn cancel(&mut self) {
+        self.scope_mut(WORKFLOW).is_interrupted = true;
+        for index in 0..self.members.len() {
+            let member = &self.members[index];
+            if member.phase == Phase::Suspended && member.is_step() && !self.is_doomed(member) {
+                self.members[index].phase = Phase::Idle;
+            }
+        }
+    }
+
+    /// Whether a callee may still be ending after its cancellation. A failure is final then.
+    pub(super) fn has_cancelled_callee(&self) -> bool {
+        self.members.iter().any(|member| member.forwarded_at.is_some() && matches!(member.phase, Phase::Running(_)))
+    }
+
     pub(super) fn apply(&mut self, request: Request) {
         match request {
             Request::Open(operation, membership) => {
