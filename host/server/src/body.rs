@@ -1,14 +1,21 @@
 //! Reads a request body into one buffer, so that it is in memory only once.
 
-use std::{fmt::Display, time::Duration};
+use std::{
+    fmt::Display,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use axum::{
-    body::{Body, BodyDataStream, HttpBody as _, to_bytes},
+    body::{Body, BodyDataStream, HttpBody, to_bytes},
+    extract::Request,
     http::{HeaderMap, header},
     response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use hyper::body::{Frame, SizeHint};
 
 use crate::{
     listener::READ_TIMEOUT,
@@ -32,16 +39,10 @@ pub async fn read(headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes
 pub async fn read_message(
     headers: &HeaderMap,
     body: Body,
-    limit: Result<Option<u64>, sprag_api::Error>,
+    limit: Option<u64>,
     owner: impl Display,
 ) -> Result<Bytes, Problem> {
-    let limit = match limit {
-        Ok(limit) => limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(MAX_REQUEST),
-        Err(error) => {
-            discard(headers, body);
-            return Err(error.into());
-        }
-    };
+    let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(MAX_REQUEST);
     if limit >= MAX_REQUEST || body.size_hint().lower() > MAX_REQUEST as u64 {
         return read(headers, body, MAX_REQUEST).await;
     }
@@ -94,10 +95,42 @@ pub async fn read_metered(
     Err(Problem::new(TOO_LARGE, format!("the request exceeds the limit of {limit}")))
 }
 
-/// Disposes of the unread body of a refused request, so that its client gets the response and not a broken pipe.
-pub fn discard(headers: &HeaderMap, body: Body) {
-    if !body.is_end_stream() && !headers.contains_key(header::EXPECT) {
-        drain(body.into_data_stream());
+/// Discards whatever a refusal leaves unread of the body. Hyper would otherwise close the connection without notice,
+/// which breaks the client's upload or its next request.
+pub(crate) fn drain_on_drop(request: Request) -> Request {
+    if request.body().is_end_stream() || request.headers().contains_key(header::EXPECT) {
+        return request;
+    }
+    request.map(|body| Body::new(DrainOnDrop(body)))
+}
+
+struct DrainOnDrop(Body);
+
+impl HttpBody for DrainOnDrop {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        Pin::new(&mut self.0).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.size_hint()
+    }
+}
+
+impl Drop for DrainOnDrop {
+    fn drop(&mut self) {
+        if !self.0.is_end_stream() {
+            drain(std::mem::take(&mut self.0).into_data_stream());
+        }
     }
 }
 

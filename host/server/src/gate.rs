@@ -77,7 +77,8 @@ impl Gate {
         Self { checks_host: false, ..self }
     }
 
-    async fn respond(self, mut request: Request, state: Arc<GateState>) -> Response {
+    async fn respond(self, request: Request, state: Arc<GateState>) -> Response {
+        let mut request = body::drain_on_drop(request);
         let Self { handler, rules, checks_host } = self;
         if checks_host && !state.hosts.accepts(request.headers(), request.uri()) {
             return state.hosts.refusal().into_response();
@@ -89,8 +90,6 @@ impl Gate {
         if let Some(role) = rules.role
             && let Err(problem) = access.require_either_role(role, rules.alternative_role)
         {
-            let (parts, content) = request.into_parts();
-            body::discard(&parts.headers, content);
             return problem.into_response();
         }
         let is_application = access.role == Role::App && rules.role.is_some();

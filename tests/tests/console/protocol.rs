@@ -70,6 +70,28 @@ fn a_bad_request_gets_a_problem_that_names_the_cause() {
 }
 
 #[test]
+fn a_connection_survives_a_refusal_that_precedes_the_body() {
+    let fixture = Fixture::empty();
+    let address = fixture.owner.address.trim_start_matches("http://");
+    let token = fixture.owner.headers["authorization"].to_str().unwrap();
+    for (path, token, status) in [("send", "Bearer wrong", 401), ("call/orders?nonsense=1", token, 400)] {
+        let mut socket = TcpStream::connect(address).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        let headers = format!("host: {address}\r\nauthorization: {token}\r\ncontent-length: 2\r\n");
+        socket.write_all(format!("POST /api/{path} HTTP/1.1\r\n{headers}\r\n").as_bytes()).unwrap();
+        let mut status_line = [0; 12];
+        socket.read_exact(&mut status_line).unwrap();
+        assert_eq!(String::from_utf8_lossy(&status_line), format!("HTTP/1.1 {status}"));
+
+        let next = format!("{{}}GET /healthz HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
+        socket.write_all(next.as_bytes()).unwrap();
+        let mut rest = String::new();
+        socket.read_to_string(&mut rest).unwrap();
+        assert!(rest.contains("HTTP/1.1 200"), "{path}: {rest}");
+    }
+}
+
+#[test]
 fn responses_have_security_and_cache_headers() {
     let fixture = Fixture::empty();
     let (owner, anonymous) = (&fixture.owner, fixture.owner.anonymous());

@@ -84,7 +84,7 @@ async fn call(
 ) -> Result<Response, Problem> {
     let entity = state.aliases.resolve_call(&access, entity).await?;
     let endpoint = state.authorize(&access, &entity, request.endpoint.take())?;
-    let limit = state.calls.max_message_size(&entity).await;
+    let limit = state.calls.max_message_size(&entity).await?;
     let content = body::read_message(&headers, content, limit, format!("{entity} (`max_message_size`)")).await?;
     let deadline = deadline(request.timeout.as_deref())?;
     request.id = request.id.or_else(|| caller.idempotency_key.clone());

@@ -64,8 +64,8 @@ async fn query(
 ) -> Result<Response, Problem> {
     access.authorize_endpoint(&state.queries.directory, &endpoint)?;
     let (parts, content) = request.into_parts();
-    let limit = state.queries.max_body(&endpoint).map(|limit| Some(limit as u64));
-    let content = body::read_message(&parts.headers, content, limit, format!("endpoint {endpoint}")).await?;
+    let limit = state.queries.max_body(&endpoint)? as u64;
+    let content = body::read_message(&parts.headers, content, Some(limit), format!("endpoint {endpoint}")).await?;
     let wait = read_wait(wait.as_deref(), session.is_some())?;
     let parameters = CallRequest { event_type, session, headers, ..CallRequest::default() };
     let message = answer::read_message(parameters, &parts.headers, content)?;

@@ -154,15 +154,8 @@ fn admit(context: &Context, upload: &Request) -> Result<(Layout, usize, Deploy),
 }
 
 async fn deploy(context: Context, upload: Request) -> JsonResult<Released> {
-    let admitted = admit(&context, &upload);
+    let (layout, limit, request) = admit(&context, &upload)?;
     let (parts, content) = upload.into_parts();
-    let (layout, limit, request) = match admitted {
-        Ok(admitted) => admitted,
-        Err(problem) => {
-            body::discard(&parts.headers, content);
-            return Err(problem);
-        }
-    };
     let mut bytes = body::read(&parts.headers, content, limit).await?;
     layout.check(Some(bytes.len()))?;
     let sizes = layout.sizes.unwrap_or_else(|| vec![bytes.len()]);
