@@ -41,7 +41,7 @@ fn python_workflows_pass_between_releases() {
 #[test]
 #[ignore = "needs the binary of release 0.5.0"]
 fn workflows_pass_to_and_from_release_0_5() {
-    share_workflows(Release::V0_5, Release::V0_5, "rust");
+    // Only the recordings of 0.4.0 have their components as files.
     for language in ["rust", "javascript", "python"] {
         share_workflows(Release::V0_5, Release::V0_4, language);
     }
