@@ -24,17 +24,17 @@ impl TurnRun {
     /// after a crash then has the same step, with the same key.
     pub(super) fn try_step(&mut self, due: Due, context: &dyn TurnContext) -> Next {
         let workflow = &self.turn.workflow;
-        let is_local = |id: OperationId| context.may_share_commit(&workflow.operations[&id].name);
+        let is_local = context.may_share_commit(&workflow.operations[&due.id].name);
         let is_ahead = self.progress != Progress::None;
-        if is_ahead && (workflow.next_step_ahead().is_none() || !is_local(due.id)) {
+        if is_ahead && (workflow.next_step_ahead().is_none() || !is_local) {
             return Next::Enter(Stage::Close);
         }
         let has_others = workflow.operations.values().filter(|it| it.scope().is_none()).nth(1).is_some();
         // With scopes, a try sees the variables as they were after the step's opening, which takes another instance.
         let has_moved_on = workflow.has_scopes() && !self.history.has_just_opened(due.id);
-        // A lost turn of this wake may have begun them all, before the host had learnt that the first one is local.
-        let are_all_local = || is_local(due.id) && (is_ahead || self.steps_to_begin(context).into_iter().all(is_local));
-        if has_moved_on || (has_others && self.may_overlap(context) && !are_all_local()) {
+        // Every host begins the same steps in a wake, because a lost turn on another one may have sent their requests.
+        let runs_in_turn = || is_ahead || (is_local && self.steps_to_begin(context).iter().all(|id| *id == due.id));
+        if has_moved_on || (has_others && self.may_overlap(context) && !runs_in_turn()) {
             return Next::Enter(self.await_steps(Some(due.id), context));
         }
         Next::Act(Action::TryStep(StepTicket { is_ahead, ..self.ticket(due) }))
@@ -160,8 +160,7 @@ impl TurnRun {
         self.is_suspended() || self.turn.workflow.kept_results().next().is_some()
     }
 
-    /// In edition 2027: the steps that were opened together with one that has run alone, because it was expected to take
-    /// no time. They count as begun with it.
+    /// In edition 2027: the steps that were opened together with one that has run ahead. They count as begun with it.
     fn steps_beside(&self, id: OperationId, context: &dyn TurnContext) -> Vec<OperationId> {
         let mut steps = self.steps_to_begin(context);
         steps.retain(|other| *other != id && self.history.has_just_opened(*other));
@@ -196,7 +195,7 @@ impl TurnRun {
     }
 
     fn step_failed(&mut self, due: Due, problem: Problem, context: &dyn TurnContext) -> Stage {
-        // The steps beside it have not begun if it was expected to take no time.
+        // The steps beside it have not begun if it has run within the turn.
         let has_scopes = self.turn.workflow.has_scopes();
         let beside = if has_scopes { self.steps_beside(due.id, context) } else { self.steps_to_begin(context) };
         for id in beside.into_iter().filter(|id| *id != due.id) {

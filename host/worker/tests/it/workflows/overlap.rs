@@ -82,7 +82,7 @@ async fn a_wake_begins_the_same_steps_whatever_the_host_has_learnt() {
         try_join(steps, context.receive(None)).await.map(|_| returned("done"))
     })
     .await;
-    fixture.set_local_steps(&["note"]);
+    fixture.set_local_steps(&["note", "charge"]);
     for (index, session) in ["unknown", "known"].into_iter().enumerate() {
         fixture.hold_step("note");
         fixture.hold_step("charge");
