@@ -111,7 +111,11 @@ fn check_session(scenario: &Model, session: &Session, evidence: &Evidence) -> [C
     }
     record.facts.is_repaired = record.provider.is_repaired;
     let outcome = match session.join {
-        Some(join) => check_scoped_outcome(session, join, &record, &actual),
+        Some(join) => check_scoped_outcome(session, join, &record, &actual).or_else(|_| {
+            // The last failure is the workflow's end, unless a repair has followed it.
+            record.timing.edits.extend(record.edits_at_failure.values().flatten());
+            check_scoped_outcome(session, join, &record, &actual)
+        }),
         None => check_outcome(session, &record, &actual),
     };
     [outcome, check_signals(session, &actual, &dead_letters, kept)]

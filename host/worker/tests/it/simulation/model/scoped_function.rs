@@ -68,7 +68,10 @@ pub(super) async fn run(scenario: &Model, context: &Context, join: Join) -> Resu
             Ok(Ending::Restarted(Some(document(&input.to_string()))))
         }
         (Err(Error::Cancelled), _) => Err(Raised::Cancelled),
-        (Err(error), _) => Err(Raised::Failed(Failure::new(error.kind(), "the function has not caught it"))),
+        (Err(error), _) => {
+            session.record.lock().edits_at_failure.insert(input.program, observations.lock().edits.clone());
+            Err(Raised::Failed(Failure::new(error.kind(), "the function has not caught it")))
+        }
     }
 }
 

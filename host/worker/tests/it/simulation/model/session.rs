@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use sprag_model::{
-    case::{Call, Case, Id},
+    case::{Call, Case, Id, ProgramId},
     edition2027::{facts::Facts, function::Join},
     timing::Timing,
 };
@@ -30,6 +30,8 @@ pub(super) struct Record {
     pub(super) provider: Provider,
     pub(super) timing: Timing,
     pub(super) facts: Facts,
+    /// The edits in the last instance of each program that has failed. Its status lacks those on its error's way out.
+    pub(super) edits_at_failure: BTreeMap<ProgramId, BTreeSet<Id>>,
     /// The operator has tried to cancel the main workflow with `force`.
     pub(super) is_forced: bool,
     /// The restored workflow may take another path, on which it does not intend these effects.
