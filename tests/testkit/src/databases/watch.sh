@@ -22,7 +22,8 @@ while flock --exclusive users true; do
         tries=$((tries + 1))
       done
     fi
-    cd / && rm -rf "$1"
+    # A test that arrived during the removal would create a new lock, and a server whose files are then deleted.
+    cd / && mv "$1" "$1.ended-$$" && rm -rf "$1.ended-$$"
     exit 0
   fi
   exec 9<&-
