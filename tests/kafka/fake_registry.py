@@ -7,13 +7,15 @@ import uuid
 from collections import defaultdict
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from urllib.parse import unquote, urlsplit
+from urllib.parse import parse_qs, unquote, urlsplit
 
 
 class FakeRegistry:
     def __init__(self):
         self.schemas = []
         self.subjects = defaultdict(list)
+        # The schemas of other contexts, by subject and id.
+        self.contexts = {}
         # A status with which every request fails.
         self.failure = None
         self.authorization = None
@@ -31,6 +33,7 @@ class FakeRegistry:
     def respond(self, path, authorization, body):
         if self.failure or authorization != self.authorization:
             return self.failure or 401, {"error_code": self.failure or 401, "message": f"refused {authorization}"}
+        context = self.contexts.get(parse_qs(urlsplit(path).query).get("subject", [None])[0], {})
         match [unquote(part) for part in urlsplit(path).path.split("/")[1:]]:
             case ["subjects", subject, *_] if body:
                 return 200, self.register(subject, json.loads(body))
@@ -40,6 +43,8 @@ class FakeRegistry:
                 return 200, ["AVRO", "JSON", "PROTOBUF"]
             case ["schemas", "guids", guid]:
                 return 200, self.schemas[uuid.UUID(guid).int - 1]
+            case ["schemas", "ids", number] if int(number) in context:
+                return 200, context[int(number)]
             case ["schemas", "ids", number] if int(number) <= len(self.schemas):
                 return 200, self.schemas[int(number) - 1]
             case ["schemas", "ids", _]:

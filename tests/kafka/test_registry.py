@@ -87,6 +87,38 @@ class Registry(KafkaTestCase):
         for letter, reason in zip(letters, bad, strict=True):
             self.assertIn(reason, json.dumps(letter))
 
+    def test_schemas_keep_their_meaning(self):
+        def avro(name, *fields, kind="record"):
+            return {"type": kind, "name": name, "fields": [{"name": field, "type": it} for field, it in fields]}
+
+        state = {"type": "enum", "name": "État", "symbols": ["in-progress"]}
+        loose = avro("shop-eu.2024.Value$1", ("size-cm", "int"), ("state", state), ("cause", avro("E", kind="error")))
+        branches = [avro(name, ("cents", "long")) for name in ["Deposited", "Withdrawn"]]
+        event = json.dumps(avro("shop.Event", ("payload", branches), ("last", ["null", "Deposited"])))
+        cases = [
+            {
+                "record": self.framed("\x02\0", json.dumps(loose)),
+                "type": "shop-eu.2024.Value$1",
+                "json": {"size-cm": 1, "state": "in-progress", "cause": {}},
+            }
+        ]
+        for index, name in [("\0", "shop.Deposited"), ("\x02", "shop.Withdrawn")]:
+            expected = {"payload": {"$type": name, "cents": 5}, "last": {"cents": 1}}
+            cases.append({"record": self.framed(index + "\x0a\x02\x02", event), "type": "shop.Event", "json": expected})
+
+        # The default context has an unrelated schema with the same id, which also fits the bytes.
+        self.registry.register(":.eu:order", {"schema": 'syntax = "proto3"; message Order { int32 id = 1; }'})
+        unrelated = self.framed("\0\x08\x07", 'syntax = "proto3"; message Other { int32 age = 1; }', "PROTOBUF")
+        own = {
+            "schema": 'syntax = "proto3"; import public "order.proto";',
+            "schemaType": "PROTOBUF",
+            "subject": f":.eu:{self.name}-value",
+            "references": [{"name": "order.proto", "subject": "order", "version": 1}],
+        }
+        self.registry.contexts[f"{self.name}-value"] = {len(self.registry.schemas): own}
+        cases.append({"record": unrelated, "type": "Order", "json": {"id": 7}})
+        self.check_cases(self.enterContext(self.registry.serve()), cases)
+
     def secure_host(self):
         url = self.enterContext(self.registry.serve(DIRECTORY / "keystore.pem"))
         self.registry.authorization = "Basic " + base64.b64encode(b"billing:hunter2").decode()

@@ -13,8 +13,9 @@ pub type ClientError = Box<dyn Error + Send + Sync>;
 
 #[async_trait]
 pub trait SchemaRegistry: fmt::Debug + Send + Sync {
-    /// Makes no request for a schema that it has returned recently.
-    async fn schema(&self, id: SchemaId) -> Result<Arc<dyn Schema>, SchemaError>;
+    /// Makes no request for a schema that it has returned recently. An id is unique only within a context of the
+    /// registry, which the subject selects.
+    async fn schema(&self, id: SchemaId, subject: &str) -> Result<Arc<dyn Schema>, SchemaError>;
 
     /// Checks the address and the login.
     async fn probe(&self) -> Result<(), ClientError>;
@@ -45,10 +46,20 @@ impl fmt::Display for SchemaId {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordPart {
     Key,
     Value,
+}
+
+impl RecordPart {
+    /// The subject under which serializers register this part's schemas by default.
+    pub(crate) fn subject(self, topic: &str) -> String {
+        match self {
+            Self::Key => format!("{topic}-key"),
+            Self::Value => format!("{topic}-value"),
+        }
+    }
 }
 
 /// A decoded key or value.

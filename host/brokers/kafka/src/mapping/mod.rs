@@ -16,6 +16,7 @@ mod registry_tests;
 mod schemas;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unavailable;
 mod value;
 
 pub(crate) use id_scope::scope_id;

@@ -234,3 +234,30 @@ async fn a_growing_long_key_is_not_taken_for_a_schema_id() {
         assert_eq!(result.unwrap(), (format!("hex:{number:016x}"), true));
     }
 }
+
+#[test]
+fn the_placeholder_for_an_unchanged_value_is_not_data() {
+    const TEXT: &str = "__debezium_unavailable_value";
+    let forms = [
+        json!(TEXT),
+        json!("X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ=="),
+        json!([TEXT]),
+        json!(["X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ=="]),
+        json!(TEXT.as_bytes()),
+        json!({ TEXT: TEXT }),
+        json!(format!(r#"{{"{TEXT}":"{TEXT}"}}"#)),
+    ];
+    let kept = format!(r#""id":9007199254740993,"note":"about {TEXT}""#);
+    for (form, format) in forms.iter().flat_map(|form| [(form, Format::Debezium), (form, Format::KafkaConnect)]) {
+        let row = format!(r#"{{"body":{form},{kept}}}"#);
+        let change = |row: &str| format!(r#"{{"before":{row},"after":{row},"op":"u"}}"#);
+        let clean = format!("{{{kept}}}");
+        for (value, expected) in [(enveloped(&change(&row)), change(&clean)), (row, clean.clone())] {
+            let message = accepted(keyed("1", Some(&value)), &with_format(format));
+            assert_eq!(message.body, Body::Data(expected.into()));
+            assert_eq!(message.text_property("kafka.unchanged_columns"), Some(r#"["body"]"#));
+        }
+    }
+    let whole = inbound(keyed("1", Some(&json!(TEXT).to_string())), 0, &with_format(Format::Debezium));
+    assert!(whole.rejection.is_some());
+}

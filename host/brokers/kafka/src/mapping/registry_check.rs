@@ -17,7 +17,7 @@ use crate::{
     registry::{RecordPart, STACK_BYTES, SchemaError, SchemaId, SchemaRegistry},
 };
 
-/// How long a single record waits for a registry that may be at fault.
+/// How long a single record waits for a registry that may lag.
 const GRACE: Duration = Duration::from_secs(300);
 /// So many records with one id come from a producer's schema, and not from stray bytes.
 const MANY_RECORDS: usize = 10;
@@ -81,23 +81,23 @@ impl RegistryCheck {
             let mut suspect = match self.suspects.remove(&id) {
                 Some(suspect) => suspect,
                 None => {
-                    let may_lag = schemas.is_unknown(id) && may_lag(registry, id).await;
+                    let may_lag = schemas.is_unknown(id) && may_lag(registry, id, &options.topic).await;
                     Suspect { since: Instant::now(), may_lag, records: BTreeSet::new() }
                 }
             };
             if suspect.records.len() < MANY_RECORDS {
                 suspect.records.extend(failure.records.into_iter().take(MANY_RECORDS));
             }
-            let is_stray = if is_trusted && !(suspect.may_lag && schemas.is_unknown(id)) {
-                suspect.records.len() < MANY_RECORDS
-            } else {
+            let is_stray = if suspect.may_lag && schemas.is_unknown(id) {
                 suspect.records.len() == 1 && suspect.since.elapsed() >= GRACE
+            } else {
+                suspect.records.len() < MANY_RECORDS
             };
             if self.suspects.len() == MAX_SUSPECTS {
                 self.suspects.pop_last();
             }
             self.suspects.insert(id, suspect);
-            if !is_stray && result.is_ok() {
+            if !(is_trusted && is_stray) && result.is_ok() {
                 result = Err(Error::Registry(format!(
                     "records of {:?} cannot be decoded ({}). Check that {} is the registry of their producers, and is \
                      up to date. If the records are at fault, set `dead_letter_unknown = true` in `schema_registry`",
@@ -135,7 +135,7 @@ impl RegistryCheck {
 }
 
 /// Whether an unknown id could be one that has not reached this registry yet.
-async fn may_lag(registry: &dyn SchemaRegistry, id: SchemaId) -> bool {
+async fn may_lag(registry: &dyn SchemaRegistry, id: SchemaId, topic: &str) -> bool {
     // Only a serializer writes the header with a GUID.
     let SchemaId::Number(number) = id else { return true };
     if number > MAX_LIKELY_ID {
@@ -143,7 +143,8 @@ async fn may_lag(registry: &dyn SchemaRegistry, id: SchemaId) -> bool {
     }
     for earlier in ((number - MAX_LAG).max(1)..number).rev() {
         // A refusal can mean that the schema exists in a subject that this login may not read.
-        if !matches!(registry.schema(SchemaId::Number(earlier)).await, Err(SchemaError::Unknown(_))) {
+        let found = registry.schema(SchemaId::Number(earlier), &RecordPart::Value.subject(topic)).await;
+        if !matches!(found, Err(SchemaError::Unknown(_))) {
             return true;
         }
     }

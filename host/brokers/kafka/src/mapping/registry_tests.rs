@@ -24,7 +24,7 @@ struct FakeRegistry;
 
 #[async_trait]
 impl SchemaRegistry for FakeRegistry {
-    async fn schema(&self, id: SchemaId) -> Result<Arc<dyn Schema>, SchemaError> {
+    async fn schema(&self, id: SchemaId, _subject: &str) -> Result<Arc<dyn Schema>, SchemaError> {
         if id == SchemaId::Number(0x20) { Ok(Arc::new(Self)) } else { Err(SchemaError::Unknown("unknown".into())) }
     }
 
@@ -80,13 +80,22 @@ async fn stray_records_do_not_pause_a_topic_with_readable_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_or_lagging_registry_costs_at_most_one_record_after_five_minutes() {
-    for (verified, value) in [(None, FAR_ID), (None, CORRUPT), (Some("http://other"), FAR_ID), (Some(URL), NEXT_ID)] {
+async fn a_wrong_registry_costs_no_record() {
+    for (verified, value) in [(None, FAR_ID), (None, NEXT_ID), (None, CORRUPT), (Some("http://other"), FAR_ID)] {
         let mut fixture = Fixture { verified: verified.map(str::to_owned), ..Fixture::default() };
-        for (seconds, expected) in [(0, true), (299, true), (1, false), (0, true), (86_400, true)] {
+        for seconds in [0, 300, 86_400] {
             tokio::time::advance(Duration::from_secs(seconds)).await;
-            assert_eq!(fixture.pauses(&[value]).await, expected, "{verified:?} {value:?} {seconds}");
+            assert!(fixture.pauses(&[value]).await, "{verified:?} {value:?} {seconds}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lagging_registry_costs_at_most_one_record_after_five_minutes() {
+    let mut fixture = Fixture { verified: Some(URL.to_owned()), ..Fixture::default() };
+    for (seconds, expected) in [(0, true), (299, true), (1, false), (0, true), (86_400, true)] {
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        assert_eq!(fixture.pauses(&[NEXT_ID]).await, expected, "{seconds}");
     }
 }
 
@@ -100,8 +109,9 @@ async fn the_tenth_record_with_an_unknown_id_pauses_a_verified_registry() {
 
 #[tokio::test(start_paused = true)]
 async fn the_stray_records_of_a_batch_wait_together() {
-    let mut fixture = Fixture::default();
-    assert!(fixture.pauses(&[FAR_ID, NEXT_ID]).await);
+    const ANOTHER_NEXT_ID: &[u8] = b"\0\0\0\0\x23{}";
+    let mut fixture = Fixture { verified: Some(URL.to_owned()), ..Fixture::default() };
+    assert!(fixture.pauses(&[ANOTHER_NEXT_ID, NEXT_ID]).await);
     tokio::time::advance(Duration::from_secs(300)).await;
-    assert!(!fixture.pauses(&[FAR_ID, NEXT_ID]).await);
+    assert!(!fixture.pauses(&[ANOTHER_NEXT_ID, NEXT_ID]).await);
 }

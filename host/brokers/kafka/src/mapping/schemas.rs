@@ -48,7 +48,7 @@ pub(super) fn split_id(bytes: &[u8]) -> Option<(i32, &[u8])> {
 }
 
 pub(crate) struct Schemas {
-    by_id: BTreeMap<SchemaId, Result<Arc<dyn Schema>, SchemaError>>,
+    by_id: BTreeMap<(SchemaId, RecordPart), Result<Arc<dyn Schema>, SchemaError>>,
     parts: Vec<RecordPart>,
 }
 
@@ -58,14 +58,14 @@ impl Schemas {
         let Some(registry) = &options.registry else { return Ok(schemas) };
         let mut ids = BTreeSet::new();
         for part in parts {
-            ids.extend(records.iter().filter_map(|record| Some(Frame::of(record, *part)?.id)));
+            ids.extend(records.iter().filter_map(|record| Some((Frame::of(record, *part)?.id, *part))));
         }
-        for id in ids {
-            let schema = registry.schema(id).await;
+        for (id, part) in ids {
+            let schema = registry.schema(id, &part.subject(&options.topic)).await;
             if let Err(SchemaError::Unavailable(reason)) = schema {
                 return Err(Error::Registry(reason.to_string()));
             }
-            schemas.by_id.insert(id, schema);
+            schemas.by_id.insert((id, part), schema);
         }
         Ok(schemas)
     }
@@ -78,13 +78,13 @@ impl Schemas {
     }
 
     pub(super) fn is_unknown(&self, id: SchemaId) -> bool {
-        matches!(self.by_id.get(&id), Some(Err(SchemaError::Unknown(_))))
+        self.parts.iter().any(|part| matches!(self.by_id.get(&(id, *part)), Some(Err(SchemaError::Unknown(_)))))
     }
 
     /// `None` if the source has no registry. The error is the description of a dead letter.
     pub(super) fn decode(&self, frame: &Frame<'_>) -> Result<Option<Document>, String> {
         let describe = |error: &dyn std::error::Error| format!("Schema Registry's schema {}: {error}", frame.id);
-        match self.by_id.get(&frame.id) {
+        match self.by_id.get(&(frame.id, frame.part)) {
             Some(Ok(schema)) => schema.decode(&frame.payload, frame.part).map(Some).map_err(|error| describe(&*error)),
             Some(Err(error)) => Err(describe(error)),
             None => Ok(None),

@@ -9,6 +9,7 @@ use sprag_core::{
 use super::{
     TOMBSTONE, connect,
     schemas::{Frame, Schemas, VALUE_HEADER, split_id},
+    unavailable,
 };
 use crate::{
     client::Record,
@@ -21,6 +22,8 @@ use crate::{
 /// The type of a tombstone that has no other.
 const TOMBSTONE_TYPE: &str = "Tombstone";
 const SCHEMA_ID: &str = "kafka.schema_id";
+/// A JSON array of the columns that a change has not modified and does not contain.
+const UNCHANGED_COLUMNS: &str = "kafka.unchanged_columns";
 const SPRING_TYPE: &str = "__TypeId__";
 
 struct RecordType {
@@ -84,6 +87,9 @@ pub(super) fn read(
     if options.formats.format == Some(Format::Debezium) {
         return read_change(message, &value, options);
     }
+    if options.is_from_kafka_connect() {
+        drop_placeholders(message, &Members::parse(&value).unwrap_or_default(), options)?;
+    }
     let class = message.text_property(SPRING_TYPE).filter(|name| !name.trim().is_empty());
     let derived = class.map(RecordType::qualified).or(schema_type.filter(|_| !options.is_from_kafka_connect()));
     let is_typed_by_topic = options.formats.format.is_some_and(Format::needs_kafka)
@@ -127,13 +133,37 @@ fn unwrap_connect(value: Bytes) -> Result<Bytes, String> {
     Ok(text.filter(|text| json::is_document(text.as_bytes())).map_or(payload, Bytes::from))
 }
 
+fn source_of<'a>(event: &Members<'a>) -> Members<'a> {
+    event.get("source").and_then(|source| Members::parse(source.as_bytes())).unwrap_or_default()
+}
+
+fn is_envelope(event: &Members<'_>) -> bool {
+    event.get("op").is_some() && event.get("after").or_else(|| source_of(event).get("connector")).is_some()
+}
+
+fn drop_placeholders(message: &mut Message, event: &Members<'_>, options: &SourceOptions) -> Result<(), String> {
+    if let Body::Data(whole) = &message.body
+        && str::from_utf8(whole).is_ok_and(unavailable::is_placeholder)
+    {
+        return Err("its value is Debezium's placeholder; set the table's REPLICA IDENTITY to FULL".to_owned());
+    }
+    let Some(cleaned) = unavailable::remove_placeholders(event, is_envelope(event))? else { return Ok(()) };
+    message.body = Body::Data(cleaned.json.into());
+    if !cleaned.columns.is_empty() {
+        let table = source_of(event).text("table").unwrap_or_default();
+        unavailable::warn_once(&options.topic, &table, &cleaned.columns);
+        message.set_property(UNCHANGED_COLUMNS, Value::string(serde_json::Value::from(cleaned.columns).to_string()));
+    }
+    Ok(())
+}
+
 /// Reads a change event, a flattened row, or an event of the outbox router.
 fn read_change(message: &mut Message, value: &[u8], options: &SourceOptions) -> Result<(), String> {
     let members = Members::parse(value).unwrap_or_default();
+    drop_placeholders(message, &members, options)?;
     let added_field = |name| members.text(name).or_else(|| message.text_property(name).map(str::to_owned));
-    let source = members.get("source").and_then(|source| Members::parse(source.as_bytes())).unwrap_or_default();
-    let is_envelope = members.get("op").is_some() && members.get("after").or(source.get("connector")).is_some();
-    let (table, operation) = if is_envelope {
+    let source = source_of(&members);
+    let (table, operation) = if is_envelope(&members) {
         (source.text("table").or_else(|| source.text("collection")), members.text("op"))
     } else if members.text("__deleted").as_deref() == Some("true") {
         (added_field("__table"), Some("d".to_owned()))

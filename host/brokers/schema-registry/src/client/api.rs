@@ -24,7 +24,19 @@ const MAX_REFERENCES: usize = 1_000;
 pub(super) struct RegisteredSchema {
     pub(super) schema: String,
     pub(super) schema_type: Option<String>,
+    /// Outside the default context, it has the form `:.CONTEXT:NAME`.
+    subject: Option<String>,
     references: Option<Vec<Reference>>,
+}
+
+impl RegisteredSchema {
+    /// A reference without a context is in that of this schema.
+    fn qualify(&self, subject: &str) -> String {
+        match self.subject.as_deref().and_then(|own| own.strip_prefix(":.")?.split_once(':')) {
+            Some((context, _)) if !subject.starts_with(":.") => format!(":.{context}:{subject}"),
+            _ => subject.to_owned(),
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -90,9 +102,20 @@ impl Api {
         Err(response.refusal())
     }
 
-    pub(super) fn schema(&self, id: SchemaId) -> Result<RegisteredSchema, SchemaError> {
-        let collection = if matches!(id, SchemaId::Guid(_)) { "guids" } else { "ids" };
-        let response = self.get(&format!("schemas/{collection}/{id}"))?;
+    pub(super) fn schema(&self, id: SchemaId, subject: &str) -> Result<RegisteredSchema, SchemaError> {
+        let response = match id {
+            SchemaId::Guid(_) => self.get(&format!("schemas/guids/{id}"))?,
+            SchemaId::Number(_) => {
+                let response =
+                    self.get(&format!("schemas/ids/{id}?subject={}", utf8_percent_encode(subject, ESCAPED)))?;
+                // A producer may name its subjects after its records, and some registries then find nothing.
+                if response.status == StatusCode::NOT_FOUND {
+                    self.get(&format!("schemas/ids/{id}"))?
+                } else {
+                    response
+                }
+            }
+        };
         if response.body["error_code"] == SCHEMA_NOT_FOUND {
             return Err(SchemaError::Unknown(format!("{} has no such schema", self.url)));
         }
@@ -118,8 +141,9 @@ impl Api {
             if seen.len() > MAX_REFERENCES {
                 return Err(SchemaError::Unusable(format!("it has more than {MAX_REFERENCES} references").into()));
             }
+            let subject = schema.qualify(subject);
             // Old records still need a version that has been soft-deleted.
-            let path = format!("subjects/{}/versions/{version}?deleted=true", utf8_percent_encode(subject, ESCAPED));
+            let path = format!("subjects/{}/versions/{version}?deleted=true", utf8_percent_encode(&subject, ESCAPED));
             let referenced = self.get(&path)?.into_schema()?;
             self.add_references(&referenced, seen, references)?;
             references.push((name.clone(), referenced.schema));

@@ -15,11 +15,13 @@ use sprag_kafka::{
     registry::{ClientError, Document, RecordPart, Schema},
 };
 
-use super::api::References;
+use super::{api::References, avro_names::accept_any_name};
 
 /// Each record, array, map, union and reference is a level.
 const MAX_DEPTH: usize = 100;
 const VARIABLE_SCALE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";
+/// Names a record in a union of several named types. No valid field has such a name.
+const TYPE_MEMBER: &str = "$type";
 
 pub(super) struct AvroSchema {
     /// A record with a field for each referenced schema and for the root, so that it defines every name.
@@ -29,6 +31,7 @@ pub(super) struct AvroSchema {
 
 impl AvroSchema {
     pub(super) fn compile(root: &str, references: &References) -> Result<Self, ClientError> {
+        accept_any_name();
         util::max_allocation_bytes(json::MAX_DECODED_BYTES);
         util::max_decode_recursion_depth(MAX_DEPTH);
         // A schema can also repeat the definitions that it refers to.
@@ -58,8 +61,14 @@ fn remove_annotations(schema: &mut JsonValue) {
         JsonValue::Array(items) => items.iter_mut().for_each(remove_annotations),
         JsonValue::Object(members) => {
             members.retain(|name, _| !["default", "aliases", "doc", "order"].contains(&name.as_str()));
-            if members.get("type").is_some_and(|name| name != "bytes" && name != "fixed") {
+            if members.get("type").is_some_and(|name| name != "bytes" && name != "fixed")
+                || members.get("logicalType").is_some_and(|name| !name.is_string())
+            {
                 members.remove("logicalType");
+            }
+            // An error of a protocol is encoded as a record.
+            if members.contains_key("fields") && members.get("type").is_some_and(|name| name == "error") {
+                members.insert("type".to_owned(), "record".into());
             }
             members.values_mut().for_each(remove_annotations);
         }
@@ -68,7 +77,7 @@ fn remove_annotations(schema: &mut JsonValue) {
 }
 
 impl Schema for AvroSchema {
-    fn decode(&self, mut payload: &[u8], _: RecordPart) -> Result<Document, ClientError> {
+    fn decode(&self, mut payload: &[u8], part: RecordPart) -> Result<Document, ClientError> {
         // Confluent's serializers write this one schema without a length.
         if matches!(self.root, Type::Bytes) {
             return Ok(Document { json: json::bytes(payload), session_json: None, type_name: None });
@@ -80,11 +89,13 @@ impl Schema for AvroSchema {
         if !payload.is_empty() {
             return Err(format!("{} bytes follow the end of the value", payload.len()).into());
         }
-        let type_name = match resolve(&value, &self.root, &names)? {
-            (_, Type::Record(record)) => Some(record.name.fullname(None)),
+        // The record of a union at the root gives the message its type, and so needs no member for that.
+        let (value, root) = resolve(&value, &self.root, &names)?;
+        let type_name = match root {
+            Type::Record(record) => Some(record.name.fullname(None)),
             _ => None,
         };
-        Ok(Document { json: to_json(&value, &self.root, &names)?, session_json: None, type_name })
+        Ok(Document { json: to_json(value, root, &names, part)?, session_json: None, type_name })
     }
 }
 
@@ -106,7 +117,11 @@ fn resolve<'a>(value: &'a Value, schema: &'a Type, names: &NamesRef<'a>) -> Resu
     }
 }
 
-fn to_json(value: &Value, schema: &Type, names: &NamesRef<'_>) -> Json<ClientError> {
+fn has_several_named_types(schema: &Type) -> bool {
+    matches!(schema, Type::Union(union) if union.variants().iter().filter(|it| it.name().is_some()).count() > 1)
+}
+
+fn to_json(value: &Value, schema: &Type, names: &NamesRef<'_>, part: RecordPart) -> Json<ClientError> {
     match resolve(value, schema, names)? {
         (Value::Record(values), Type::Record(record)) => {
             if let [(_, Value::Int(scale)), (_, Value::Bytes(unscaled))] = &values[..]
@@ -115,14 +130,19 @@ fn to_json(value: &Value, schema: &Type, names: &NamesRef<'_>) -> Json<ClientErr
                 return Ok(json::decimal(unscaled, (*scale).into())?);
             }
             let fields = values.iter().zip(&record.fields);
-            json::object(fields.map(|((name, value), field)| (name, to_json(value, &field.schema, names))))
+            let fields =
+                fields.map(|((name, value), field)| (name.as_str(), to_json(value, &field.schema, names, part)));
+            // A key names its session, which a further member would change.
+            let needs_name = part == RecordPart::Value && has_several_named_types(schema);
+            let name = needs_name.then(|| (TYPE_MEMBER, Ok(json::string(&record.name.fullname(None)))));
+            json::object(name.into_iter().chain(fields))
         }
         (Value::Array(items), Type::Array(array)) => {
-            json::array(items.iter().map(|item| to_json(item, &array.items, names)))
+            json::array(items.iter().map(|item| to_json(item, &array.items, names, part)))
         }
         (Value::Map(entries), Type::Map(map)) => {
             let sorted = BTreeMap::from_iter(entries);
-            json::object(sorted.into_iter().map(|(key, value)| (key, to_json(value, &map.types, names))))
+            json::object(sorted.into_iter().map(|(key, value)| (key, to_json(value, &map.types, names, part))))
         }
         (Value::Decimal(number), Type::Decimal(decimal)) => {
             let unscaled = Vec::<u8>::try_from(number)?;

@@ -2,6 +2,7 @@
 
 mod api;
 mod avro;
+mod avro_names;
 mod error;
 mod json_schema;
 mod proto_files;
@@ -17,12 +18,15 @@ use self::{api::Api, avro::AvroSchema, error::RequestError, json_schema::JsonSch
 use crate::options::RegistryOptions;
 
 /// Beyond this, the schema with the lowest id is evicted, and is fetched again if a record needs it.
-const CACHE_SIZE: usize = 256;
+const CACHE_SIZE: usize = 1_024;
+
+/// An id with its subject.
+type CacheKey = (SchemaId, String);
 
 pub(crate) struct Client {
     options: Arc<RegistryOptions>,
     /// An id never changes its meaning, so entries do not expire.
-    cache: Mutex<BTreeMap<SchemaId, Arc<dyn Schema>>>,
+    cache: Mutex<BTreeMap<CacheKey, Arc<dyn Schema>>>,
 }
 
 impl Client {
@@ -51,16 +55,18 @@ impl fmt::Debug for Client {
 
 #[async_trait]
 impl SchemaRegistry for Client {
-    async fn schema(&self, id: SchemaId) -> Result<Arc<dyn Schema>, SchemaError> {
-        if let Some(schema) = self.cache.lock().await.get(&id) {
+    async fn schema(&self, id: SchemaId, subject: &str) -> Result<Arc<dyn Schema>, SchemaError> {
+        let key = (id, subject.to_owned());
+        if let Some(schema) = self.cache.lock().await.get(&key) {
             return Ok(Arc::clone(schema));
         }
-        let schema = self.request(move |api| load(&api, id)).await??;
+        let subject = subject.to_owned();
+        let schema = self.request(move |api| load(&api, id, &subject)).await??;
         let mut cache = self.cache.lock().await;
         if cache.len() == CACHE_SIZE {
             cache.pop_first();
         }
-        cache.insert(id, Arc::clone(&schema));
+        cache.insert(key, Arc::clone(&schema));
         Ok(schema)
     }
 
@@ -85,8 +91,8 @@ fn invalid(cause: impl Into<ClientError>) -> SchemaError {
     SchemaError::Unusable(CompileError(cause.into()).into())
 }
 
-fn load(api: &Api, id: SchemaId) -> Result<Arc<dyn Schema>, SchemaError> {
-    let root = api.schema(id)?;
+fn load(api: &Api, id: SchemaId, subject: &str) -> Result<Arc<dyn Schema>, SchemaError> {
+    let root = api.schema(id, subject)?;
     Ok(match root.schema_type.as_deref().unwrap_or("AVRO") {
         "AVRO" => Arc::new(AvroSchema::compile(&root.schema, &api.references(&root)?).map_err(invalid)?),
         "PROTOBUF" => Arc::new(ProtobufSchema::compile(&root.schema, api.references(&root)?).map_err(invalid)?),

@@ -22,7 +22,14 @@ impl ProtobufSchema {
         let files = references.into_iter().chain([(ROOT.to_owned(), root.to_owned())]);
         let mut compiler = protox::Compiler::with_file_resolver(ProtoFiles(files.collect()));
         compiler.open_file(ROOT)?;
-        Ok(Self(compiler.descriptor_pool().get_file_by_name(ROOT).expect("the file was compiled")))
+        let mut file = compiler.descriptor_pool().get_file_by_name(ROOT).expect("the file was compiled");
+        // Confluent's indexes pass through a file that has nothing but one public import.
+        while file.messages().len() == 0
+            && let Ok([imported]) = <[_; 1]>::try_from(Vec::from_iter(file.public_dependencies()))
+        {
+            file = imported;
+        }
+        Ok(Self(file))
     }
 
     /// Reads the path to a message in the file: a count and that many indexes. An empty path is the first message.
