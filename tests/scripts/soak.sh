@@ -10,6 +10,7 @@ cluster       several hosts under hundreds of faults, on PostgreSQL, RabbitMQ an
 workflows     the workflow suite in each language, with duplicates and a crash at every point
 signals       workflows that are sent more signals than they may keep
 retention     steady traffic through twelve retention periods, on both engines
+backlogs      large runs, stalled downloads and a slow provider, on a host with 1 GiB
 upgrade       rolling upgrades, rollbacks and killed backfills, with builds of releases 0.4.0 and 0.5.0
 back-ends     scenarios and conformance suites that CI runs on another back end
 variants      process tests that CI runs on another engine or in another language
@@ -108,6 +109,12 @@ soak_signals() {
 soak_retention() {
   prepare_needs postgresql handlers samples
   nextest soak --test process --run-ignored only --success-output final -E "$(in_module workflows::retention)" "$@"
+}
+
+soak_backlogs() {
+  install_tools compilers
+  compile_sprag
+  tests/backlogs/run "$sprag"
 }
 
 # A shallow clone lacks these commits.

@@ -53,6 +53,10 @@ impl Gate {
         until("requests wait at the gate", PATIENCE, || (self.is_open.receiver_count() >= count).then_some(()));
     }
 
+    pub fn held_requests(&self) -> usize {
+        self.is_open.receiver_count()
+    }
+
     pub fn open(&self) {
         self.is_open.send_replace(true);
     }

@@ -19,6 +19,7 @@ mod inboxes;
 mod ingress;
 mod limits;
 mod masked_errors;
+mod memory;
 mod migrations;
 mod pause;
 mod query;

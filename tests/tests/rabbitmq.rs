@@ -494,6 +494,27 @@ mod stress {
     use super::*;
 
     #[test]
+    fn a_tenants_backlog_does_not_hold_up_another_with_the_default_limit() {
+        let server = RabbitMq::start(Setup::default());
+        for (queue, limit, session) in
+            [("sessions", "rate = '2/s'", "'big'"), ("keys", "per_key = { from = 'tenant', rate = '2/s' }", "f's{n}'")]
+        {
+            let place = project(EMBEDDED, &server.url(), "", &[queue]);
+            let path = place.path().join("sprag.toml");
+            let config = fs::read_to_string(&path).unwrap().replace(&format!("max_backlog = {MAX_BACKLOG}, "), "");
+            fs::write(path, format!("{config}{limit}\n").replace(&format!("prefetch = {PREFETCH}"), "")).unwrap();
+            apply_topology(&server, &place);
+            server.pika(&format!(
+                "def send(id, key, tenant): channel.basic_publish('', '{queue}', 'ok', pika.BasicProperties(\
+                 message_id=id, type='probe', headers={{'key': key, 'tenant': tenant}}))\n\
+                 for n in range(20_000): send(str(n), {session}, 'big')\n\
+                 send('small', 'small', 'small')"
+            ));
+            place.run().outcome("small", "completed");
+        }
+    }
+
+    #[test]
     fn order_survives_a_frozen_connector_on_postgresql() {
         const QUEUES: &[&str] = &["work", "quorum-single", "classic", "classic-single"];
         let server = RabbitMq::start(Setup::default());

@@ -16,6 +16,7 @@ use self::{
     stages::{EndpointStores, Foundation, LoadedHandlers, Observers},
 };
 use crate::{
+    connector_tasks::EndpointView,
     failure::Failure,
     inventory::Inventory,
     kafka::connectors::KafkaConnectors,
@@ -56,15 +57,17 @@ pub(crate) async fn assemble(
     let handlers = LoadedHandlers::load(plan, persistent, &foundation).await?;
     let config = &plan.config;
     let router = handlers.releases.versions.router();
-    let mut kafka = KafkaConnectors::new(config, &foundation.engine, &router)?;
+    let endpoints = EndpointView { handlers: Arc::clone(&router), counters: Arc::default() };
+    let mut kafka = KafkaConnectors::new(config, &foundation.engine, &endpoints)?;
     kafka.load_naming().await?;
     resources::refuse_unsafe_topology(config).await?;
     let stores =
         EndpointStores::open(plan, persistent, &foundation, kafka.monitors.clone(), lifecycle.stop_signal()).await?;
     kafka.attach(&stores.endpoints).await?;
-    let observers = Observers::subscribe(plan, &stores, &handlers, kafka.monitors.clone())?;
-    let service_bus = ServiceBusConnectors::new(config, &stores.resources, &router);
-    let connectors = Connectors::new(config, foundation.engine.ingress(), &router)?;
+    let observers =
+        Observers::subscribe(plan, &stores, &handlers, Arc::clone(&endpoints.counters), kafka.monitors.clone())?;
+    let service_bus = ServiceBusConnectors::new(config, &stores.resources, &endpoints);
+    let connectors = Connectors::new(config, foundation.engine.ingress(), &endpoints)?;
     foundation.engine.set_external(sprag_config::DestinationNames::new(config).outside_engine());
     // As late as possible: a new forwarding rule moves messages at once, which a failed start cannot undo.
     foundation.engine.declare(config).await?;

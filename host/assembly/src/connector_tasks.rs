@@ -6,25 +6,36 @@ use futures_util::future::BoxFuture;
 use sprag_api::view::HealthCheck;
 use sprag_config::Endpoint;
 use sprag_connector::{ConnectorOptions, ConnectorStatus};
-use sprag_worker::{Stop, handlers::Handlers};
+use sprag_worker::{Stop, handlers::Handlers, signal::CountersByEndpoint};
 use tokio::{sync::watch, task::JoinSet};
 use tracing::warn;
 
 use crate::lifecycle::{StopPhase, StopStep};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_BACKLOG: u64 = 10_000;
 
 type Task = BoxFuture<'static, ()>;
 
-pub(crate) fn connector_options(
-    endpoint: &Endpoint,
-    max_backlog: u64,
-    handlers: &Arc<dyn Handlers>,
-) -> ConnectorOptions {
-    let name = endpoint.name.clone();
-    let handlers = Arc::clone(handlers);
-    let has_workflows = Box::new(move || handlers.stored_workflows(&name).is_some());
-    ConnectorOptions { target: endpoint.source.clone(), max_backlog, has_workflows }
+/// What the connectors know about their endpoints.
+pub(crate) struct EndpointView {
+    pub(crate) handlers: Arc<dyn Handlers>,
+    pub(crate) counters: Arc<CountersByEndpoint>,
+}
+
+impl EndpointView {
+    pub(crate) fn connector_options(&self, endpoint: &Endpoint, max_backlog: Option<u64>) -> ConnectorOptions {
+        let name = endpoint.name.clone();
+        let handlers = Arc::clone(&self.handlers);
+        let load = Arc::clone(&self.counters.of(&name).load);
+        let has_tenants = endpoint.limits.per_key.is_some();
+        ConnectorOptions {
+            target: endpoint.source.clone(),
+            max_backlog: max_backlog.unwrap_or(DEFAULT_BACKLOG),
+            needs_more: Box::new(move || max_backlog.is_none() && (has_tenants || load.lacks_work())),
+            has_workflows: Box::new(move || handlers.stored_workflows(&name).is_some()),
+        }
+    }
 }
 
 /// Readiness does not depend on it: without the broker a host still processes stored messages and serves operators.

@@ -61,6 +61,7 @@ impl Persistent {
 
     /// The WebAssembly runtime, which the first start creates.
     pub(crate) async fn wasm(&mut self, config: &Config) -> Result<Runtime, Failure> {
+        sprag_runtime::set_memory_size(config.host.memory);
         match &self.wasm {
             Some(wasm) => Ok(wasm.clone()),
             None => Ok(self.wasm.insert(resources::runtime(config).await?).clone()),

@@ -12,10 +12,10 @@ use sprag_rabbitmq::{
     Broker, BrokerOptions, Destination, DestinationOptions, Publisher, QueueSource, SourceOptions, Url, UrlSource,
     run_connector,
 };
-use sprag_worker::{Sink, Sinks, Stop, handlers::Handlers};
+use sprag_worker::{Sink, Sinks, Stop};
 
 use crate::{
-    connector_tasks::{ConnectorTasks, connector_options, health_check},
+    connector_tasks::{ConnectorTasks, EndpointView, health_check},
     failure::{Exit, Failure},
     lifecycle::{HealthProbe, Part, StopStep},
 };
@@ -78,11 +78,7 @@ pub(crate) struct Connectors {
 
 impl Connectors {
     /// Does not connect yet.
-    pub(crate) fn new(
-        config: &Config,
-        ingress: Arc<dyn Ingress>,
-        handlers: &Arc<dyn Handlers>,
-    ) -> Result<Self, Failure> {
+    pub(crate) fn new(config: &Config, ingress: Arc<dyn Ingress>, endpoints: &EndpointView) -> Result<Self, Failure> {
         let mut this = Self {
             sources: Vec::new(),
             publishers: Vec::new(),
@@ -103,7 +99,7 @@ impl Connectors {
                     formats: endpoint.formats.clone(),
                 };
                 let queue = QueueSource::new(broker.clone(), options);
-                let options = connector_options(endpoint, source.max_backlog, handlers);
+                let options = endpoints.connector_options(endpoint, source.max_backlog);
                 let status = this.health.add(&format!("connector {}", endpoint.name));
                 this.sources.push(Connector::new(queue, options, status));
             }

@@ -28,8 +28,8 @@ use sprag_store::{
 };
 use sprag_transport::{EntitySettings, ReceivingTransport, Transport};
 use sprag_worker::{
-    Broker, Brokers, EndpointConfig, InboxConfig, Intake, Named, NimbusConfig, outbox::HostOutbox,
-    session_changes::SessionChanges,
+    Broker, Brokers, EndpointConfig, InboxConfig, Intake, Named, NimbusConfig, admission::capacity::Growth,
+    outbox::HostOutbox, session_changes::SessionChanges,
 };
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -178,7 +178,8 @@ impl Resources {
             inbox_at,
             max_batch: endpoint.max_batch as usize,
             concurrency: endpoint.base_concurrency() as usize,
-            growth: endpoint.concurrency.is_none().then_some(sprag_worker::admission::capacity::Growth {
+            growth: (!matches!(endpoint.concurrency, Some(config::Concurrency::Fixed(_)))).then_some(Growth {
+                includes_handlers: endpoint.concurrency == Some(config::Concurrency::Auto),
                 max: if endpoint.remote.is_some() { MAX_REMOTE_LOCKS } else { usize::MAX },
                 headroom: sprag_runtime::Headroom::measure,
             }),
@@ -422,6 +423,7 @@ pub fn executor() -> Result<tokio::runtime::Runtime, Failure> {
 }
 
 pub async fn runtime(config: &Config) -> Result<Runtime, Failure> {
+    sprag_runtime::set_memory_size(config.host.memory);
     let folder = cache_folder(config);
     let make = move || Runtime::new(RuntimeConfig { cache_dir: Some(folder), ..RuntimeConfig::default() });
     let made = tokio::task::spawn_blocking(make)

@@ -12,10 +12,10 @@ use sprag_connector::{Connector, ConnectorStatus};
 use sprag_core::ids::EndpointName;
 use sprag_engine::Ingress;
 use sprag_servicebus::connector::{QueueSource, SourceAlerts, SourceOptions, SourceQueue, run_connector};
-use sprag_worker::{Stop, handlers::Handlers};
+use sprag_worker::Stop;
 
 use crate::{
-    connector_tasks::{ConnectorTasks, connector_options, health_check},
+    connector_tasks::{ConnectorTasks, EndpointView, health_check},
     failure::Failure,
     lifecycle::{HealthProbe, Part, StopStep},
     resources::Resources,
@@ -47,7 +47,7 @@ impl WatchedSource {
 
 impl ServiceBusConnectors {
     /// Does not connect yet.
-    pub(crate) fn new(config: &Config, resources: &Resources, handlers: &Arc<dyn Handlers>) -> Self {
+    pub(crate) fn new(config: &Config, resources: &Resources, endpoints: &EndpointView) -> Self {
         let mut this = Self { connectors: Vec::new(), sources: Vec::new(), ingress: resources.engine.ingress() };
         for endpoint in &config.endpoints {
             let Some(source) = &endpoint.servicebus else { continue };
@@ -58,15 +58,15 @@ impl ServiceBusConnectors {
                 status: ConnectorStatus::new(&format!("connector {}", endpoint.name), BROKER),
                 alerts: SourceAlerts::default(),
             };
+            let options = endpoints.connector_options(endpoint, source.max_backlog);
             let queue = QueueSource::new(SourceOptions {
                 queue: watched.queue.clone(),
                 store: resources.engine.store(),
                 target: endpoint.source.clone(),
-                max_backlog: source.max_backlog,
+                max_backlog: options.max_backlog,
                 max_message_size: config.servicebus[namespace].max_message_size,
                 alerts: watched.alerts.clone(),
             });
-            let options = connector_options(endpoint, source.max_backlog, handlers);
             this.connectors.push(Connector::new(queue, options, watched.status.clone()));
             this.sources.push(watched);
         }

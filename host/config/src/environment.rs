@@ -210,6 +210,7 @@ impl<'i> Override<'i> {
             }
             Kind::Table | Kind::Map => self.parse_toml("a TOML inline table")?,
             Kind::TextOrTable if text.starts_with('{') => self.parse_toml("a TOML inline table")?,
+            Kind::Integer if key.accepts_auto() && text == "auto" => DeValue::String(text.into()),
             Kind::Integer | Kind::Ratio => match DeValue::parse(text).map(Spanned::into_inner) {
                 Ok(DeValue::Array(_) | DeValue::Table(_)) | Err(_) => return Err(self.invalid(key)),
                 Ok(value) => value,

@@ -43,7 +43,7 @@ pub use sample::sample;
 pub use secrets::{SecretError, SecretFile, read_reference};
 pub use sections::{entities::default_queue, sql_addresses::override_variables};
 pub use settings::{
-    endpoint::{Endpoint, Mode},
+    endpoint::{Concurrency, Endpoint, Mode},
     entities::{Queue, Topic},
     host::{Embedded, Listen, SharedKey},
     kafka::{Kafka, KafkaPassword, KafkaSasl, KafkaSource, KafkaStore},

@@ -99,6 +99,13 @@ pub(crate) fn table_or_bool(schema: &mut Schema) {
     schema.insert("x-kind".into(), json!("table-or-bool"));
 }
 
+/// Lets an optional integer also be `"auto"`.
+pub(crate) fn integer_or_auto(schema: &mut Schema) {
+    schema.insert("type".into(), json!(["integer", "string", "null"]));
+    schema.insert("pattern".into(), json!("^auto$"));
+    schema.insert("x-kind".into(), json!("integer-or-auto"));
+}
+
 pub(crate) fn duration(min: &'static str, max: &'static str) -> impl FnMut(&mut Schema) {
     move |schema| string_with(schema, &[("x-kind", json!("duration")), ("x-range", json!([min, max]))])
 }
@@ -183,7 +190,7 @@ impl SchemaKey {
             Some("address") => Kind::Address,
             Some("address-or-off") => Kind::AddressOrOff,
             Some("boolean") => Kind::Bool,
-            Some("integer") => Kind::Integer,
+            Some("integer" | "integer-or-auto") => Kind::Integer,
             Some("number") => Kind::Ratio,
             Some("array" | "one-or-more") => Kind::List,
             Some("object" | "table-or-bool") if has("properties") => Kind::Table,
@@ -201,6 +208,11 @@ impl SchemaKey {
     /// Whether `true` or `false` may stand for this table.
     pub(crate) fn accepts_bool(self) -> bool {
         self.schema["x-kind"] == "table-or-bool"
+    }
+
+    /// Whether `"auto"` may stand for this integer.
+    pub(crate) fn accepts_auto(self) -> bool {
+        self.schema["x-kind"] == "integer-or-auto"
     }
 
     /// The keys of a table, in declaration order.

@@ -146,6 +146,8 @@ fn convert(node: &Node<'_>, value: &DeValue<'_>, key: SchemaKey) -> Result<Value
             let is_valid = (min.parse().ok()..=max.parse().ok()).contains(&number);
             is_valid.then(|| json!(number)).ok_or_else(|| out_of_range(digits.to_string()))
         }
+        (Kind::Integer, DeValue::String(text)) if key.accepts_auto() && text == "auto" => Ok(json!(text)),
+        (Kind::Integer, _) if key.accepts_auto() => Err(format!("expected a whole number or \"auto\", not {found}")),
         (Kind::Integer, _) => Err(format!("expected a whole number, not {found}")),
         (Kind::Ratio, DeValue::Integer(digits)) => ratio(digits.as_str()),
         (Kind::Ratio, DeValue::Float(digits)) => ratio(digits.as_str()),

@@ -3,6 +3,8 @@
 //! Compiled code is native code: whoever can write here can run anything in the host's name. So the folder must belong to the host's
 //! user and be closed to all others, and that is looked at through the open folder itself, not through its name.
 
+mod prune;
+
 use std::{
     fs::File,
     hash::{Hash as _, Hasher as _},
@@ -89,7 +91,10 @@ impl Cache {
         // version and settings, which are part of the name as well. Somebody who acts as this user can replace the host anyway.
         let loaded = unsafe { Component::deserialize_file(engine, &path) };
         match loaded {
-            Ok(component) => Some(component),
+            Ok(component) => {
+                self.note_use(&file);
+                Some(component)
+            }
             Err(error) => self.distrust(&name, &format!("{error:#}")),
         }
     }
@@ -108,6 +113,20 @@ impl Cache {
         };
         if let Err(error) = write() {
             tracing::warn!("compiled code was not cached in {}: {error}", self.path.display());
+        }
+        if let Err(error) = prune::remove_unused(&self.path, sprag_clock::real::system_time()) {
+            tracing::warn!("old compiled code was not removed from {}: {error}", self.path.display());
+        }
+    }
+
+    pub(crate) fn contains(&self, engine: &Engine, digest: Digest) -> bool {
+        self.open_file(&entry_name(engine, digest)).is_ok()
+    }
+
+    /// The modification time tells which entries to keep. A read-only cache is never pruned, so it needs none.
+    fn note_use(&self, file: &File) {
+        if let Err(error) = file.set_modified(sprag_clock::real::system_time()) {
+            tracing::debug!("cannot record the use of compiled code in {}: {error}", self.path.display());
         }
     }
 

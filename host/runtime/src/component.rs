@@ -12,7 +12,7 @@ use wit_component::ComponentEncoder;
 use crate::{
     config::HandlerConfig,
     edition::{self, Edition, UnknownEdition},
-    snapshot::binary::{custom_section, sections},
+    snapshot::binary::{custom_section, find_nested},
 };
 
 /// The contract's versions that this host speaks.
@@ -27,6 +27,8 @@ pub enum LoadError {
     Truncated(String),
     #[error("this WebAssembly file is not valid: {0}")]
     Invalid(String),
+    #[error("this component uses a feature that Sprag does not support (docs/handlers/components.md): {0}")]
+    Unsupported(String),
     #[error(
         "this is a plain core module without component type information; build it against the `handler` world of {CONTRACT} (`sprag build` does)"
     )]
@@ -58,11 +60,22 @@ pub enum LoadError {
     #[error("`describe` names no event type")]
     NoEventTypes,
     #[error(
-        "event type `{event_type}` at endpoint `{endpoint}` is already handled by `{other}`; two endpoints can share it:\n\n{fix}"
+        "{handler}.wasm and {other}.wasm both handle the event type `{event_type}` at endpoint `{endpoint}`; remove one \
+         of the files. If both should run for each message, give them an endpoint each:\n\n{fix}"
     )]
-    Claimed { event_type: String, endpoint: String, other: String, fix: String },
+    Claimed { event_type: String, endpoint: String, handler: String, other: String, fix: String },
     #[error("the file cannot be read: {0}")]
     Read(String),
+}
+
+impl LoadError {
+    /// The advice for a conflict changes with the other handlers, which is no reason to report it again.
+    pub(crate) fn has_same_cause(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Claimed { other: first, .. }, Self::Claimed { other: second, .. }) => first == second,
+            _ => self == other,
+        }
+    }
 }
 
 /// What the outside of a component says.
@@ -268,9 +281,8 @@ fn compatible(version: &str) -> bool {
 
 impl Edition {
     pub(crate) fn of(component: &[u8]) -> Result<Self, LoadError> {
-        let sections = sections(component).map_err(|error| LoadError::Invalid(error.to_string()))?;
-        let Some(year) = sections.into_iter().find_map(|(id, section)| custom_section(edition::SECTION, id, section))
-        else {
+        let found = find_nested(component, |id, section| custom_section(edition::SECTION, id, section));
+        let Some(year) = found.map_err(|error| LoadError::Invalid(error.to_string()))? else {
             return Ok(Self::default());
         };
         String::from_utf8_lossy(year).parse().map_err(LoadError::Edition)

@@ -11,12 +11,15 @@ use std::{
 use parking_lot::Mutex;
 use sprag_core::ids::HandlerName;
 use tokio::sync::Semaphore;
-use wasmtime::{Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig};
+use wasmtime::{
+    Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, WasmFeatures, component::Component,
+};
 
 use crate::{
+    budget::BUDGET,
     cache::{self, Cache},
-    config::{PoolMode, RuntimeConfig},
-    instances::RestoredQueue,
+    config::{Limits, PoolMode, RuntimeConfig},
+    instances::{IdleHolder, RestoredQueue},
     snapshot::memory::{self, ImageMemories},
 };
 
@@ -28,7 +31,10 @@ const HOST_STACK: usize = 1 << 20;
 const CORE_INSTANCES: u32 = 20;
 const MEMORIES: u32 = 4;
 const TABLES: u32 = 10;
-const TABLE_ELEMENTS: usize = 60_000;
+const TABLE_ELEMENTS: usize = 100_000;
+/// What the pool has for each of its instances. A larger one counts as several.
+const MEMORIES_PER_SLOT: u32 = 2;
+const TABLES_PER_SLOT: u32 = 4;
 const INSTANCE_SIZE: usize = 4 << 20;
 /// Address space one memory takes, so that the guest's code needs no bounds checks.
 const MEMORY_SLOT: usize = 4 << 30;
@@ -38,6 +44,10 @@ const KEEP_RESIDENT: usize = 1 << 20;
 const SPARE_SLOTS: u32 = 32;
 /// Stack sizes (`limits.stack`) one host may use at a time: each has an engine and a pool of its own.
 const MAX_ENGINES: usize = 8;
+
+/// These need memories that the pool and the snapshots do not account for.
+const GENERAL_FEATURES: WasmFeatures =
+    WasmFeatures::GC_TYPES.union(WasmFeatures::EXCEPTIONS).union(WasmFeatures::THREADS);
 
 /// Why there is no engine.
 #[derive(Debug, thiserror::Error)]
@@ -90,12 +100,15 @@ pub(crate) struct Inner {
     snapshot_engines: Mutex<BTreeMap<usize, Engine>>,
     /// Engines that run the pool's code in memory that is allocated on demand, by stack size.
     overflow_engines: Mutex<BTreeMap<usize, Engine>>,
+    /// Engines for the components that no other accepts, by stack size.
+    general_engines: Mutex<BTreeMap<usize, Engine>>,
     pub(crate) pool_slots: Arc<Semaphore>,
     /// Limits queries, which no endpoint admits, to a quarter of the pool's size.
     pub(crate) query_turns: Semaphore,
     /// A place for each instance that is kept.
     pub(crate) kept: Arc<Semaphore>,
     pub(crate) restored: RestoredQueue,
+    pub(crate) idle_holders: Mutex<Vec<Weak<dyn IdleHolder>>>,
     /// Threads of runs that were abandoned while blocked in file I/O.
     pub(crate) stuck_threads: Mutex<Vec<(HandlerName, JoinHandle<()>)>>,
     /// Dropping it stops the ticker.
@@ -120,7 +133,9 @@ impl Runtime {
             engines: Mutex::new(BTreeMap::from([(stack, engine)])),
             snapshot_engines: Mutex::default(),
             overflow_engines: Mutex::default(),
+            general_engines: Mutex::default(),
             restored: RestoredQueue::default(),
+            idle_holders: Mutex::default(),
             config,
             mode,
             cache,
@@ -174,6 +189,19 @@ impl Runtime {
         Ok(engines.entry(stack).or_insert(Engine::new(&config)?).clone())
     }
 
+    /// The engine with Wasmtime's default features and no pool, for a stack size that [`Self::engine`] accepts.
+    pub(crate) fn general_engine(&self, stack: usize) -> wasmtime::Result<Engine> {
+        let mut engines = self.inner.general_engines.lock();
+        if let Some(engine) = engines.get(&stack) {
+            return Ok(engine.clone());
+        }
+        let has_address_space = matches!(self.mode(), Mode::Pool { .. });
+        let mut config = engine_config(stack, has_address_space.then(PoolingAllocationConfig::new));
+        config.allocation_strategy(InstanceAllocationStrategy::OnDemand);
+        config.wasm_features(GENERAL_FEATURES, true);
+        Ok(engines.entry(stack).or_insert(Engine::new(&config)?).clone())
+    }
+
     /// The engine for components that were separated from their data, for a stack size that [`Self::engine`] accepts.
     pub(crate) fn snapshot_engine(&self, stack: usize) -> wasmtime::Result<Engine> {
         let mut engines = self.inner.snapshot_engines.lock();
@@ -193,11 +221,26 @@ impl Runtime {
     }
 }
 
+/// Whether a run with these limits can reach them in a slot of the pool.
+pub(crate) fn fits_pool(limits: &Limits) -> bool {
+    limits.tables <= TABLE_ELEMENTS && limits.memory <= MEMORY_SLOT
+}
+
+/// How many of the pool's slots an instance takes.
+pub(crate) fn count_slots(component: &Component) -> u32 {
+    let Some(needs) = component.resources_required() else { return MEMORIES };
+    needs.num_memories.div_ceil(MEMORIES_PER_SLOT).max(needs.num_tables.div_ceil(TABLES_PER_SLOT)).max(1)
+}
+
 fn tick(stopped: &mpsc::Receiver<()>, inner: &Weak<Inner>) {
     while let Err(mpsc::RecvTimeoutError::Timeout) = stopped.recv_timeout(TICK) {
         let Some(inner) = inner.upgrade() else { return };
-        for engines in [&inner.engines, &inner.snapshot_engines, &inner.overflow_engines] {
+        for engines in [&inner.engines, &inner.snapshot_engines, &inner.overflow_engines, &inner.general_engines] {
             engines.lock().values().for_each(Engine::increment_epoch);
+        }
+        if BUDGET.is_short() {
+            let holders = Vec::from_iter(inner.idle_holders.lock().iter().filter_map(Weak::upgrade));
+            holders.iter().for_each(|holder| holder.release_idle());
         }
     }
 }
@@ -209,7 +252,7 @@ fn make_engine(config: &RuntimeConfig, stack: usize) -> Result<(Engine, Mode), E
         (PoolMode::Required, Err(error)) => return Err(Error::Pool(error.to_string())),
         (PoolMode::Auto | PoolMode::Required, Ok(())) => {
             let instances = config.max_instances.saturating_add(SPARE_SLOTS);
-            let memories = instances.saturating_mul(2);
+            let memories = instances.saturating_mul(MEMORIES_PER_SLOT);
             let address_space = u64::from(memories) * MEMORY_SLOT as u64;
             match Engine::new(&engine_config(stack, Some(pool(instances, memories)))) {
                 Ok(engine) => return Ok((engine, Mode::Pool { instances, address_space })),
@@ -244,6 +287,7 @@ fn allowed_address_space() -> String {
 fn engine_config(stack: usize, pool: Option<PoolingAllocationConfig>) -> Config {
     let mut config = Config::new();
     config.wasm_component_model(true);
+    config.wasm_features(GENERAL_FEATURES, false);
     config.epoch_interruption(true);
     // What only WASI 0.3 needs, and taxes every call (reference/wasmtime.md).
     config.concurrency_support(false);
@@ -267,9 +311,9 @@ fn engine_config(stack: usize, pool: Option<PoolingAllocationConfig>) -> Config 
 fn pool(instances: u32, memories: u32) -> PoolingAllocationConfig {
     let mut pool = PoolingAllocationConfig::new();
     pool.total_component_instances(instances)
-        .total_core_instances(instances.saturating_mul(6))
+        .total_core_instances(instances.saturating_mul(CORE_INSTANCES))
         .total_memories(memories)
-        .total_tables(instances.saturating_mul(4))
+        .total_tables(instances.saturating_mul(TABLES_PER_SLOT))
         .total_stacks(instances)
         .max_component_instance_size(INSTANCE_SIZE)
         .max_core_instance_size(INSTANCE_SIZE)

@@ -37,11 +37,12 @@ use wasmtime_wasi::{
 
 use self::{
     compile::{Compiled, SnapshotNeed},
-    initialize::{Uninitialized, read_mark},
+    initialize::{Uninitialized, lacks_initialization, read_mark},
     overflow::Overflow,
 };
 use crate::{
     bindings::{EverythingPre, sprag::handler as wit},
+    budget::RunKind,
     component::{self, LoadError, Outside},
     config::{Folder, HandlerConfig, Isolation},
     convert::{Parts, properties, to_guest},
@@ -50,7 +51,7 @@ use crate::{
     engine::Runtime,
     http::{Http, Outbound},
     input::{RunInput, RunOutput, nothing},
-    instances::{Kept, Key, Live, Restored},
+    instances::{IdleHolder, Kept, Key, Live, Restored},
     log::{Pipe, Sink, Stdio},
     random::HashKeys,
     recording::{Redactor, SecretMask},
@@ -173,6 +174,11 @@ impl Runtime {
         let http = outside.imports_http().then(|| Outbound::of(&config)).transpose()?;
         let redactor = Redactor::for_handler(&config);
         let mark = read_mark(&whole).map_err(|error| invalid(&error))?;
+        if mark.is_none() && lacks_initialization(&whole, !config.env.is_empty()).map_err(|error| invalid(&error))? {
+            let text =
+                "environment variables in a composed JavaScript or Python handler; use `config` instead of `env`";
+            return Err(LoadError::Unsupported(text.to_owned()));
+        }
         let shared = Arc::new(Shared {
             name,
             edition: Edition::of(&whole)?,
@@ -203,7 +209,8 @@ impl Runtime {
             (false, true) => SnapshotNeed::Preferred,
             (false, false) => SnapshotNeed::IfFaster,
         };
-        let Compiled { component, image, cached } = self.compile(&whole, &shared.config, snapshot_need, progress)?;
+        let Compiled { component, image, cached, pool_slots } =
+            self.compile(&whole, &shared.config, snapshot_need, progress)?;
         progress(Compile::Ready { took: started.elapsed(), cached });
 
         Ok(Handler {
@@ -219,7 +226,7 @@ impl Runtime {
             reads_envelopes: outside.reads_envelopes(),
             rust_hash_keys,
             pre: link(component.engine(), &component, &outside)?,
-            overflow: Overflow::new(outside),
+            overflow: Overflow::new(outside, pool_slots),
             uninitialized: mark.zip(image.clone()).map(|(mark, image)| Arc::new(Uninitialized { mark, image })),
             max_snapshot: if bytes.len() >= MIN_DATA { MAX_SNAPSHOT } else { 0 },
             image,
@@ -312,9 +319,22 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
     })
 }
 
+impl IdleHolder for Handler {
+    fn release_idle(&self) {
+        self.kept.clear();
+        self.restored.clear();
+        self.image.iter().for_each(|image| image.release_idle());
+    }
+}
+
 impl Handler {
     fn into_arc(self) -> Arc<Self> {
-        Arc::new_cyclic(|this| Self { this: this.clone(), ..self })
+        let handler = Arc::new_cyclic(|this| Self { this: this.clone(), ..self });
+        let mut holders = handler.runtime.inner.idle_holders.lock();
+        holders.retain(|holder| holder.strong_count() > 0);
+        holders.push(Weak::clone(&handler.this) as _);
+        drop(holders);
+        handler
     }
 
     pub fn name(&self) -> &HandlerName {
@@ -406,6 +426,7 @@ impl Handler {
 
     async fn execute(&self, input: Arc<RunInput>, clock: Arc<RunClock>) -> RunOutput {
         let started = sprag_clock::real::instant();
+        let kind = RunKind::Repeatable { seed: input.id_seed.as_deref() };
         let key = Key::of(self.shared.config.isolation, &input);
         let idle = match &key {
             Some(key) => self.kept.take(key),
@@ -425,7 +446,7 @@ impl Handler {
                     }
                     live.exports.call_handle(&mut live.store, message).await
                 });
-                let call = clock.drive(call);
+                let call = clock.drive_in_budget(&input.endpoint, kind, call);
                 if key.is_none() { watch_faults(call).await } else { (call.await, PageFaults::Possible) }
             };
             let came = match called {
@@ -451,7 +472,7 @@ impl Handler {
             let answer = exports.call_handle(&mut store, message).await?;
             wasmtime::Result::Ok((exports, answer))
         };
-        let called = clock.drive(pin!(call)).await;
+        let called = clock.drive_in_budget(&input.endpoint, kind, pin!(call)).await;
         match called {
             Some(Ok((exports, answer))) => {
                 self.finish(Came::Answered(answer), Live::new(store, exports), key, PageFaults::Possible, started).await
@@ -491,6 +512,9 @@ impl Handler {
             state.note_timeout();
         }
         let mut end = ends::name(came, state);
+        if state.clock.memory.excuse(&end) {
+            return RunOutput::without_memory(started.elapsed(), state.external);
+        }
         let store_failed = state.faults.store_failed();
         let needs_recording = state.needs_recording(&end);
         if needs_recording {
@@ -510,7 +534,7 @@ impl Handler {
             failure.explain(&mut end);
         }
         let external = state.external || !self.config().folders.is_empty();
-        RunOutput { end, unit, took: started.elapsed(), store_failed, log_dropped, external }
+        RunOutput { end, unit, took: started.elapsed(), store_failed, lacks_memory: false, log_dropped, external }
     }
 
     fn store(&self, input: Arc<RunInput>, clock: Arc<RunClock>) -> Result<Store<RunState>, Stop> {
@@ -520,7 +544,7 @@ impl Handler {
         let (engine, pool_slot) = self.allocate();
         let mut store = Store::new(engine, RunState::new(self.shared.clone(), input, clock, wasi, sink, refusals));
         store.data_mut().pool_slot = pool_slot;
-        store.limiter(|state| &mut state.limiter);
+        store.limiter_async(|state| state);
         store.set_hostcall_fuel(self.shared.hostcall_bytes());
         store.set_max_component_handles(MAX_HANDLES);
         store.set_epoch_deadline(1);

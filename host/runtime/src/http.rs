@@ -19,6 +19,7 @@ mod grant;
 mod import;
 mod length;
 mod linker;
+mod metered;
 mod outbound;
 mod pending;
 mod pool;
@@ -56,6 +57,7 @@ use self::{
     convert::MAX_FIELDS,
     exchanges::Exchanges,
     grant::{Access, Refusal, Wanted},
+    metered::{Metered, max_kept_responses},
     pending::{Answered, PendingResponse, Worker},
     pool::{Lease, Origin},
     refusal::Refuser,
@@ -133,7 +135,7 @@ impl Http {
             stub: input.environment.clone().filter(|environment| !environment.uses_network()),
             exchanges: Exchanges::default(),
             upload: Upload::new(limits.memory),
-            memo: memos.map(|memos| memos.begin((input.id_seed.clone(), input.attempt), limits.memory)),
+            memo: memos.map(|memos| memos.begin((input.id_seed.clone(), input.attempt), max_kept_responses(limits))),
         });
         let is_recorded = limits.recording > 0 || input.environment.is_some();
         self.calls.traffic = is_recorded.then(|| Traffic::new(Budget::new(limits, input), limits.http_bytes));
@@ -328,7 +330,11 @@ impl Call {
         };
         let response = response.map(|body| {
             let timer = Timer::new(&self.clock, options.between_bytes_timeout);
-            Answer { body, lease, left: self.shared.config.limits.http_bytes, timer, call: self }.boxed_unsync()
+            let clock = Arc::clone(&self.clock);
+            let limits = &self.shared.config.limits;
+            let max_kept = max_kept_responses(limits);
+            Metered::new(Answer { body, lease, left: limits.http_bytes, timer, call: self }, clock, max_kept)
+                .boxed_unsync()
         });
         Ok((response, Box::new(worker)))
     }

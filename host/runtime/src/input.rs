@@ -163,6 +163,8 @@ pub(crate) fn nothing() -> RunInput {
     }
 }
 
+pub(crate) const NO_MEMORY: &str = "the host is short of memory, so the run has to be repeated";
+
 /// What a run leaves behind. Nothing of it has taken effect.
 #[derive(Debug, Clone)]
 pub struct RunOutput {
@@ -172,6 +174,8 @@ pub struct RunOutput {
     pub took: Duration,
     /// The end is transient because the store did not answer in the middle of the run: nothing is known of the handler (P6, P22).
     pub store_failed: bool,
+    /// The end is transient because the host had no memory for the run, which says nothing about the message.
+    pub lacks_memory: bool,
     /// Log lines that were over the limit.
     pub log_dropped: u64,
     /// The run used HTTP or SQL, or had access to files. If it was speculative, it was aborted first and must be repeated.
@@ -181,7 +185,19 @@ pub struct RunOutput {
 impl RunOutput {
     /// The output of a run that the host cut short.
     pub(crate) fn empty(end: End, took: Duration, external: bool) -> Self {
-        Self { end, unit: UnitOfWork::default(), took, store_failed: false, log_dropped: 0, external }
+        Self {
+            end,
+            unit: UnitOfWork::default(),
+            took,
+            store_failed: false,
+            lacks_memory: false,
+            log_dropped: 0,
+            external,
+        }
+    }
+
+    pub fn without_memory(took: Duration, external: bool) -> Self {
+        Self { lacks_memory: true, ..Self::empty(End::transient(NO_MEMORY), took, external) }
     }
 
     pub(crate) fn aborted(took: Duration) -> Self {

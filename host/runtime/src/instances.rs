@@ -16,14 +16,18 @@ use sprag_core::ids::{EndpointName, SessionId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wasmtime::Store;
 
-use crate::{bindings::Everything, config::Isolation, headroom, input::RunInput, run_state::RunState};
+use crate::{bindings::Everything, config::Isolation, input::RunInput, run_state::RunState};
 
 /// Runs after which an instance is retired: a store frees some of what a run took only when it is dropped.
 const MAX_RUNS: u32 = 10_000;
 /// Idle restored instances of all handlers together. They use no pool slots, so they have a bound of their own.
 const MAX_RESTORED: usize = 256;
-/// The same while memory is exhausted.
-const MIN_RESTORED: usize = 16;
+
+/// Keeps instances or their memory for later runs.
+pub(crate) trait IdleHolder: Send + Sync {
+    /// Drops them, because the host is short of memory.
+    fn release_idle(&self);
+}
 
 /// An instance that can be called.
 pub(crate) struct Live {
@@ -85,6 +89,12 @@ impl Kept {
         }
         idle.by_age.remove(&age);
         Some(live)
+    }
+
+    pub(crate) fn clear(&self) {
+        // The lock is released before the instances are dropped.
+        let idle = std::mem::take(&mut *self.idle.lock());
+        drop(idle);
     }
 
     /// Keeps a healthy instance, if there is a place for it.
@@ -149,6 +159,10 @@ impl Restored {
         queue.remove(position).map(|(_, live)| live)
     }
 
+    pub(crate) fn clear(&self) {
+        while self.take().is_some() {}
+    }
+
     pub(crate) fn put(&self, mut live: Live) {
         live.runs += 1;
         if live.runs >= MAX_RUNS {
@@ -156,8 +170,7 @@ impl Restored {
         }
         let mut queue = self.queue.lock();
         queue.push_back((self.id, live));
-        let is_short = queue.len() > MIN_RESTORED && headroom::is_memory_exhausted();
-        let surplus = queue.len().saturating_sub(if is_short { MIN_RESTORED } else { MAX_RESTORED });
+        let surplus = queue.len().saturating_sub(MAX_RESTORED);
         let evicted: Vec<_> = queue.drain(..surplus).collect();
         // Dropping an instance makes system calls, which other runs should not wait for.
         drop(queue);
@@ -167,6 +180,6 @@ impl Restored {
 
 impl Drop for Restored {
     fn drop(&mut self) {
-        while self.take().is_some() {}
+        self.clear();
     }
 }

@@ -11,6 +11,7 @@
 //! [`Destinations`]; nothing a guest does takes effect here.
 
 mod bindings;
+mod budget;
 mod cache;
 mod clock;
 mod component;
@@ -22,6 +23,7 @@ mod engine;
 mod environment;
 mod error_classes;
 pub mod execution_gate;
+mod gauge;
 mod handler;
 mod headroom;
 mod host;
@@ -31,6 +33,7 @@ mod input;
 mod instances;
 mod javascript_stack;
 mod keyvalue;
+mod limiter;
 mod log;
 mod marks;
 mod memo;
@@ -54,6 +57,7 @@ pub mod watch;
 pub mod workflow;
 
 pub use self::{
+    budget::{MemorySize, memory_size, set_memory_size},
     cache::default_cache_dir,
     component::LoadError,
     config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig},

@@ -22,6 +22,7 @@ const ANY: &str = "*";
 /// Handlers that should be loaded, with their event types. An empty list means that the types are unknown.
 pub(crate) type Expected = BTreeMap<HandlerName, Vec<EventType>>;
 
+type RefusedHandler = (HandlerName, Box<LoadError>);
 type Handlers = BTreeMap<HandlerName, Arc<Handler>>;
 
 /// What an endpoint says about its handlers.
@@ -210,14 +211,43 @@ impl Registry {
 
     /// Puts a handler in, in place of the version before, which is the answer. Refused if it claims a type that another has (P28).
     pub fn insert(&self, handler: Arc<Handler>) -> Result<Option<Arc<Handler>>, LoadError> {
+        Ok(self.insert_all(vec![handler]).map_err(|(_, error)| *error)?.pop().flatten())
+    }
+
+    /// Inserts all or none, so that a type can move between them. Returns the previous version of each.
+    pub(crate) fn insert_all(&self, handlers: Vec<Arc<Handler>>) -> Result<Vec<Option<Arc<Handler>>>, RefusedHandler> {
         let _one = self.change.lock();
         let table = self.table.load();
-        if !table.deployed.contains_key(handler.name()) {
-            table.check_claims(&handler, &table.handlers)?;
+        let mut files = table.files.clone();
+        let replaced = handlers.iter().map(|it| files.insert(it.name().clone(), Arc::clone(it))).collect();
+        let all = serving(&files, &table.deployed);
+        for handler in handlers.iter().filter(|handler| !table.deployed.contains_key(handler.name())) {
+            table.check_claims(handler, &all).map_err(|error| (handler.name().clone(), Box::new(error)))?;
         }
-        let before = table.files.get(handler.name()).cloned();
-        self.publish(|table| _ = table.files.insert(handler.name().clone(), handler));
-        Ok(before)
+        self.publish(|table| table.files = files);
+        Ok(replaced)
+    }
+
+    /// Removes the files that do not serve because a deployed version of another handler has one of their types.
+    pub(crate) fn remove_displaced(&self) -> Vec<Arc<Handler>> {
+        let _one = self.change.lock();
+        let table = self.table.load();
+        let is_displaced =
+            |name: &HandlerName| !table.handlers.contains_key(name) && !table.deployed.contains_key(name);
+        let displaced = Vec::from_iter(table.files.values().filter(|file| is_displaced(file.name())).cloned());
+        if !displaced.is_empty() {
+            self.publish(|table| table.files.retain(|name, _| !is_displaced(name)));
+        }
+        displaced
+    }
+
+    pub(crate) fn share_endpoint(&self, handler: &HandlerName, other: &HandlerName) -> bool {
+        self.table.load().shared_endpoint(handler, other).is_some()
+    }
+
+    /// The error for two handlers with this type, if an endpoint takes both.
+    pub(crate) fn conflict(&self, handler: &HandlerName, other: &HandlerName, shared: &EventType) -> Option<LoadError> {
+        self.table.load().conflict(handler, other, shared)
     }
 
     pub fn remove(&self, name: &HandlerName) -> Option<Arc<Handler>> {
@@ -258,12 +288,12 @@ impl Registry {
         versions.iter().try_for_each(|version| table.check_claims(version, &handlers))
     }
 
-    /// Replaces all deployed versions at once. Returns those that count as not loaded because they claim another
-    /// handler's type.
+    /// Replaces all deployed versions at once. Returns those that count as not loaded because they claim the type
+    /// of another deployed version. A file with such a type stops serving.
     pub fn set_deployed(&self, mut deployed: BTreeMap<HandlerName, Deployment>) -> Vec<(HandlerName, LoadError)> {
         let _one = self.change.lock();
         let table = self.table.load();
-        let (handlers, mut conflicts) = (serving(&table.files, &deployed), Vec::new());
+        let (handlers, mut conflicts) = (serving(&Handlers::new(), &deployed), Vec::new());
         for (name, version) in &mut deployed {
             if let Some(Err(error)) = version.handler().map(|version| table.check_claims(version, &handlers)) {
                 conflicts.push((name.clone(), error));
@@ -333,28 +363,34 @@ fn serving(files: &Handlers, deployed: &BTreeMap<HandlerName, Deployment>) -> Ha
 
 impl Table {
     fn check_claims(&self, handler: &Handler, handlers: &Handlers) -> Result<(), LoadError> {
-        for endpoint in self.endpoints.iter().filter(|endpoint| endpoint.takes(handler.name())) {
-            let others =
-                handlers.values().filter(|other| other.name() != handler.name() && endpoint.takes(other.name()));
-            for other in others {
-                let shared =
-                    handler.info().event_types.iter().find(|event_type| other.info().event_types.contains(event_type));
-                if let Some(event_type) = shared {
-                    return Err(LoadError::Claimed {
-                        event_type: event_type.to_string(),
-                        endpoint: endpoint.endpoint.to_string(),
-                        other: other.name().to_string(),
-                        fix: two_endpoints(endpoint, other.name(), handler.name(), self),
-                    });
-                }
-            }
-        }
-        Ok(())
+        let mut others = handlers.values().filter(|other| other.name() != handler.name());
+        let conflict = others.find_map(|other| {
+            let shared = handler.info().event_types.iter().find(|it| other.info().event_types.contains(it))?;
+            self.conflict(handler.name(), other.name(), shared)
+        });
+        conflict.map_or(Ok(()), Err)
+    }
+
+    fn shared_endpoint(&self, handler: &HandlerName, other: &HandlerName) -> Option<&EndpointHandlers> {
+        self.endpoints.iter().find(|endpoint| endpoint.takes(handler) && endpoint.takes(other))
+    }
+
+    fn conflict(&self, handler: &HandlerName, other: &HandlerName, shared: &EventType) -> Option<LoadError> {
+        let endpoint = self.shared_endpoint(handler, other)?;
+        Some(LoadError::Claimed {
+            event_type: shared.to_string(),
+            endpoint: endpoint.endpoint.to_string(),
+            handler: handler.to_string(),
+            other: other.to_string(),
+            fix: two_endpoints(endpoint, other, handler, self),
+        })
     }
 
     fn with_routes(self) -> Self {
+        let versions = serving(&Handlers::new(), &self.deployed);
+        let mut handlers = serving(&self.files, &self.deployed);
+        handlers.retain(|name, handler| versions.contains_key(name) || self.check_claims(handler, &versions).is_ok());
         let Self { endpoints, files, deployed, loading, expected, .. } = self;
-        let handlers = serving(&files, &deployed);
         let mut routes: HashMap<EndpointName, Route> = HashMap::new();
         for endpoint in &endpoints {
             let route = routes.entry(endpoint.endpoint.clone()).or_default();
@@ -415,8 +451,9 @@ fn two_endpoints(endpoint: &EndpointHandlers, first: &HandlerName, second: &Hand
         Some(names) => names.iter().filter(|name| *name != second).map(|name| format!("\"{name}\"")).collect(),
         None => table.handlers.keys().filter(|name| *name != second).map(|name| format!("\"{name}\"")).collect(),
     };
-    if stay.is_empty() {
-        stay.push(format!("\"{first}\""));
+    let first = format!("\"{first}\"");
+    if !stay.contains(&first) {
+        stay.push(first);
     }
     let mut text = String::new();
     write!(

@@ -20,6 +20,9 @@ use std::{
 
 use parking_lot::Mutex;
 use sprag_clock::{Pause, Stopwatch};
+use sprag_core::ids::EndpointName;
+
+use crate::budget::{RunKind, RunMemory};
 
 const DEFAULT_STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// The shortest timer while the clock is stopped.
@@ -31,6 +34,7 @@ const PROTECTED_SLICES: u32 = 6;
 /// Points in time are readings of `stopwatch`.
 pub(crate) struct RunClock {
     pub(crate) stopwatch: Stopwatch,
+    pub(crate) memory: RunMemory,
     /// `limits.time`.
     limit: Duration,
     kind: Kind,
@@ -85,7 +89,8 @@ impl RunClock {
     fn new(limit: Duration, kind: Kind) -> Arc<Self> {
         let activity =
             Mutex::new(Activity { work_deadline: limit, protected_slices: PROTECTED_SLICES, ..Activity::default() });
-        Arc::new(Self { stopwatch: Stopwatch::start(), limit, kind, activity })
+        let stopwatch = Stopwatch::start();
+        Arc::new(Self { memory: RunMemory::new(stopwatch.clone()), stopwatch, limit, kind, activity })
     }
 
     fn total(&self) -> Duration {
@@ -142,6 +147,25 @@ impl RunClock {
                 return;
             }
             tokio::time::sleep(left).await;
+        }
+    }
+
+    /// Drives a call of the guest within the host's memory budget. `None` if its time runs out, or it is evicted.
+    pub(crate) async fn drive_in_budget<F: Future>(
+        self: &Arc<Self>,
+        endpoint: &EndpointName,
+        kind: RunKind<'_>,
+        call: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        let _active = self.memory.begin(endpoint, kind);
+        let driven = async {
+            self.memory.prepay().await;
+            self.drive(call).await
+        };
+        tokio::select! {
+            biased;
+            () = self.memory.until_evicted() => None,
+            output = driven => output,
         }
     }
 

@@ -14,17 +14,16 @@ use sprag_core::{
 };
 use tokio::sync::OwnedSemaphorePermit;
 use wasmtime::{
-    ResourceLimiter,
+    ResourceLimiterAsync,
     component::{Instance, ResourceTable, TypedFunc},
 };
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 
 use crate::{
-    config::{Limits, size},
-    headroom::{INSTANCES, Usage},
+    gauge::{INSTANCES, Usage},
     http::Http,
     input::{ProgressReporter, RunInput},
-    javascript_stack::{Interpreter, Place},
+    limiter::{Limiter, charge_guest},
     log::Sink,
     marks::{Marks, StagedWrite},
     memo::Memo,
@@ -251,6 +250,7 @@ impl RunState {
     /// Precedes each external call. Traps a speculative run, so that the handler cannot catch the abort.
     pub(crate) fn begin_external_call(&mut self) -> wasmtime::Result<()> {
         self.external = true;
+        self.clock.memory.note_effects();
         wasmtime::ensure!(!self.input.speculative, "a speculative run cannot make external calls");
         Ok(())
     }
@@ -283,103 +283,27 @@ impl WasiView for RunState {
     }
 }
 
-/// Counts what the instance takes, and remembers what it was denied: a guest that runs out of memory usually goes on to fail in
-/// some other way, and the operator must see the cause (A66).
-#[derive(Debug)]
-pub(crate) struct Limiter {
-    memory: usize,
-    /// The part of `memory` that the instance started with.
-    snapshot: usize,
-    max_memory: usize,
-    elements: usize,
-    max_elements: usize,
-    pub(crate) denied: Option<String>,
-    /// Set in a JavaScript instance.
-    pub(crate) interpreter: Option<Interpreter>,
-    /// The code that was first denied memory. The engine unwinds its stack before the run ends.
-    pub(crate) denied_at: Option<Place>,
-}
-
-impl Limiter {
-    fn new(limits: &Limits) -> Self {
-        Self {
-            memory: 0,
-            snapshot: 0,
-            max_memory: limits.memory,
-            elements: 0,
-            max_elements: limits.tables,
-            denied: None,
-            interpreter: None,
-            denied_at: None,
-        }
-    }
-
-    /// Counts only the growth beyond this size from now on, so that a handler's libraries take no room from its runs.
-    pub(crate) fn exclude_snapshot(&mut self, size: usize) {
-        self.snapshot = size;
-    }
-
-    /// Lowers the excluded size to that of the instance, which has just been created.
-    pub(crate) fn fit_snapshot(&mut self) {
-        self.snapshot = self.snapshot.min(self.memory);
-    }
-
-    /// Forgets the growth of an instance that was restored to this size.
-    pub(crate) fn set_memory(&mut self, size: usize) {
-        self.memory = size;
-    }
-
-    /// The size of the instance's memory, if it [has room](Self::has_room).
-    pub(crate) fn keepable_size(&self) -> Option<usize> {
-        self.has_room().then_some(self.memory)
-    }
-
-    /// Whether another run has a fair chance with what is left: an instance that has grown close to its limit, or was denied more,
-    /// is not kept.
-    pub(crate) fn has_room(&self) -> bool {
-        self.denied.is_none() && self.memory.saturating_sub(self.snapshot) <= self.max_memory / 4 * 3
-    }
-}
-
-impl ResourceLimiter for Limiter {
-    fn memory_growing(&mut self, current: usize, desired: usize, _maximum: Option<usize>) -> wasmtime::Result<bool> {
-        let total = self.memory.saturating_add(desired.saturating_sub(current));
-        let counted = total.saturating_sub(self.snapshot);
-        if counted > self.max_memory {
-            if self.denied.is_none() {
-                self.denied_at = self.interpreter.as_ref().and_then(Interpreter::find_place);
-            }
-            self.denied = Some(format!(
-                "{} of memory were requested, {} are allowed (limits.memory)",
-                size(counted),
-                size(self.max_memory)
-            ));
-            return Ok(false);
-        }
-        self.memory = total;
+#[async_trait::async_trait]
+impl ResourceLimiterAsync for RunState {
+    async fn memory_growing(&mut self, current: usize, desired: usize, _: Option<usize>) -> wasmtime::Result<bool> {
+        let growth = desired.saturating_sub(current);
+        let Some(bytes) = self.limiter.check_growth(growth) else { return Ok(false) };
+        let charge = charge_guest(&self.clock, self.input.sql.as_deref(), bytes).await;
+        self.limiter.grow(growth, charge);
         Ok(true)
     }
 
     fn memory_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
-        self.denied = Some(format!("cannot allocate memory: {error}"));
+        self.limiter.denied = Some(format!("cannot allocate memory: {error}"));
         Ok(())
     }
 
-    fn table_growing(&mut self, current: usize, desired: usize, _maximum: Option<usize>) -> wasmtime::Result<bool> {
-        let total = self.elements.saturating_add(desired.saturating_sub(current));
-        if total > self.max_elements {
-            self.denied = Some(format!(
-                "{total} table elements were requested, {} are allowed (limits.tables)",
-                self.max_elements
-            ));
-            return Ok(false);
-        }
-        self.elements = total;
-        Ok(true)
+    async fn table_growing(&mut self, current: usize, desired: usize, _: Option<usize>) -> wasmtime::Result<bool> {
+        Ok(self.limiter.grow_tables(desired.saturating_sub(current)))
     }
 
     fn table_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
-        self.denied = Some(format!("cannot allocate table elements: {error}"));
+        self.limiter.denied = Some(format!("cannot allocate table elements: {error}"));
         Ok(())
     }
 }

@@ -176,6 +176,9 @@ impl RunState {
         match &answer {
             Ok(rows) => {
                 self.work.sql.has_written |= rows.is_write;
+                if rows.is_write {
+                    self.clock.memory.note_locks();
+                }
                 self.faults.awaits_rollback &= !is_rollback;
             }
             Err(error) => {

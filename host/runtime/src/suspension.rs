@@ -2,11 +2,8 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use sprag_clock::{Stopwatch, queued};
-use tokio::{
-    sync::Mutex,
-    time::{sleep, timeout},
-};
+use sprag_clock::queued;
+use tokio::time::timeout;
 use wasmtime::component::{Linker, Resource};
 use wasmtime_wasi::{
     WasiView as _,
@@ -16,19 +13,25 @@ use wasmtime_wasi::{
     },
 };
 
-use crate::{headroom, input::RunSql, run_state::RunState, snapshot::memory::GuestMemory, waiting};
+use crate::{
+    budget::BUDGET,
+    input::RunSql,
+    limiter::{PAGES_PER_MODIFIED, charge_guest},
+    run_clock::RunClock,
+    run_state::RunState,
+    snapshot::memory::GuestMemory,
+    waiting,
+};
 
 /// Compacting and expanding cost about as much as a short run, so only a long wait pays for them.
 const LONG_WAIT: Duration = Duration::from_secs(1);
 /// The same while memory is short.
 const SHORT_WAIT: Duration = Duration::from_millis(50);
-/// The time between two expansions while memory is overcommitted, in which earlier runs can finish or wait again.
-const EXPANSION_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Must not outlive the host call that created it, because the guest cannot run while its memory is compacted.
 pub(crate) struct Suspension {
     memory: Option<Arc<GuestMemory>>,
-    stopwatch: Stopwatch,
+    clock: Arc<RunClock>,
     /// Of a step, which can wait for minutes, and must not keep other runs from SQL meanwhile.
     sql: Option<Arc<dyn RunSql>>,
 }
@@ -37,7 +40,7 @@ impl Suspension {
     pub(crate) fn of(state: &RunState) -> Self {
         let memory = state.snapshot.as_ref().map(|snapshot| Arc::clone(&snapshot.memory));
         let sql = state.input.step.as_ref().and_then(|_| state.input.sql.clone());
-        Self { memory, stopwatch: state.clock.stopwatch.clone(), sql }
+        Self { memory, clock: Arc::clone(&state.clock), sql }
     }
 
     pub(crate) async fn until<F: Future>(self, event: F) -> F::Output {
@@ -53,36 +56,30 @@ impl Suspension {
         });
         let mut event = pin!(async {
             let output = waiting::outside(event).await;
-            self.stopwatch.scope(queued(waiting::resume())).await;
+            self.clock.stopwatch.scope(queued(waiting::resume())).await;
             output
         });
         let Some(memory) = self.memory else { return event.await };
-        let patience = if headroom::is_overcommitted() { EXPANSION_INTERVAL } else { SHORT_WAIT };
-        if let Ok(output) = timeout(patience, &mut event).await {
+        if let Ok(output) = timeout(SHORT_WAIT, &mut event).await {
             return output;
         }
-        if !headroom::is_memory_short()
-            && let Ok(output) = timeout(LONG_WAIT - patience, &mut event).await
+        if !BUDGET.is_short()
+            && let Ok(output) = timeout(LONG_WAIT - SHORT_WAIT, &mut event).await
         {
             return output;
         }
         #[expect(unsafe_code, reason = "replaces the contents of the guest's memory")]
         // SAFETY: the guest is suspended in this host call, whose arguments are copies.
-        let compacted = unsafe { memory.compact(headroom::is_memory_short()) };
+        let compacted = unsafe { memory.compact(BUDGET.is_short()) };
+        let Some(compacted) = compacted else { return event.await };
+        let saved = (compacted.image_size() / PAGES_PER_MODIFIED).saturating_sub(compacted.size());
+        let loan = self.clock.memory.lend(saved);
         let output = event.await;
-        if compacted.is_some() && headroom::is_overcommitted() {
-            let _pause = self.stopwatch.pause();
-            pace_expansion().await;
-        }
+        // The instance's own charge counts again from the end of the loan, so this one only takes its place in the queue.
+        let room = charge_guest(&self.clock, None, saved).await;
+        drop(loan);
+        drop(room);
         output
-    }
-}
-
-async fn pace_expansion() {
-    static QUEUE: Mutex<()> = Mutex::const_new(());
-    let _turn = QUEUE.lock().await;
-    if headroom::is_overcommitted() {
-        sleep(EXPANSION_INTERVAL).await;
     }
 }
 

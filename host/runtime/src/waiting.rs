@@ -4,7 +4,10 @@
 
 use std::{
     pin::pin,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -22,14 +25,25 @@ tokio::task_local! {
 
 /// The [tracked](Self::track) tasks that wait, less the [`additional`] ones that do not.
 #[derive(Debug, Clone, Default)]
-pub struct WaitCount(watch::Sender<isize>);
+pub struct WaitCount(watch::Sender<Waits>);
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Waits {
+    all: isize,
+    in_workflows: isize,
+}
 
 impl WaitCount {
     pub fn get(&self) -> usize {
-        usize::try_from(*self.0.borrow()).unwrap_or(0)
+        usize::try_from(self.0.borrow().all).unwrap_or(0)
     }
 
-    pub fn subscribe(&self) -> watch::Receiver<isize> {
+    /// Those that wait [in a workflow](set_in_workflow).
+    pub fn in_workflows(&self) -> usize {
+        usize::try_from(self.0.borrow().in_workflows).unwrap_or(0)
+    }
+
+    pub fn subscribe(&self) -> watch::Receiver<Waits> {
         self.0.subscribe()
     }
 
@@ -38,8 +52,11 @@ impl WaitCount {
         TASK.scope(Some(TrackedTask::new(self.clone(), None)), task)
     }
 
-    fn add(&self, change: isize) {
-        self.0.send_modify(|count| *count += change);
+    fn add(&self, change: isize, is_in_workflow: bool) {
+        self.0.send_modify(|waits| {
+            waits.all += change;
+            waits.in_workflows += if is_in_workflow { change } else { 0 };
+        });
     }
 }
 
@@ -51,6 +68,13 @@ pub fn additional<F: Future>(task: F) -> impl Future<Output = F::Output> {
         enter_gate().await;
         task.await
     })
+}
+
+/// Says whether the current task's next waits are those of a workflow. [`additional`] tasks inherit it.
+pub fn set_in_workflow(is_in_workflow: bool) {
+    if let Some(task) = current() {
+        task.is_in_workflow.store(is_in_workflow, Relaxed);
+    }
 }
 
 /// Chooses the gate that the current task and its [`additional`] ones enter from now on.
@@ -142,6 +166,7 @@ struct SharedGate {
 struct TrackedTask {
     count: WaitCount,
     is_additional: bool,
+    is_in_workflow: AtomicBool,
     /// Waits can be nested.
     depth: Mutex<usize>,
     permit: Mutex<Weak<SharedPermit>>,
@@ -154,12 +179,14 @@ impl TrackedTask {
     fn new(count: WaitCount, parent: Option<&Self>) -> Arc<Self> {
         let is_additional = parent.is_some();
         let gate = parent.map(|parent| Arc::clone(&parent.gate)).unwrap_or_default();
+        let is_in_workflow = parent.is_some_and(|parent| parent.is_in_workflow.load(Relaxed));
         if is_additional {
-            count.add(-1);
+            count.add(-1, is_in_workflow);
         }
         Arc::new(Self {
             count,
             is_additional,
+            is_in_workflow: is_in_workflow.into(),
             depth: Mutex::default(),
             permit: Mutex::default(),
             gate,
@@ -182,7 +209,7 @@ impl TrackedTask {
 impl Drop for TrackedTask {
     fn drop(&mut self) {
         if self.is_additional {
-            self.count.add(1);
+            self.count.add(1, *self.is_in_workflow.get_mut());
         }
     }
 }
@@ -195,7 +222,7 @@ impl Wait {
         let mut depth = task.depth.lock();
         *depth += 1;
         if *depth == 1 {
-            task.count.add(1);
+            task.count.add(1, task.is_in_workflow.load(Relaxed));
         }
         drop(depth);
         Self(task)
@@ -207,7 +234,7 @@ impl Drop for Wait {
         let mut depth = self.0.depth.lock();
         *depth -= 1;
         if *depth == 0 {
-            self.0.count.add(-1);
+            self.0.count.add(-1, self.0.is_in_workflow.load(Relaxed));
         }
     }
 }

@@ -5,6 +5,7 @@
 //! a build that writes hundreds of other files costs nothing (A71 to A74). A file is read once it has been quiet for a moment; what does not
 //! load is refused in one line, and the version before serves on.
 
+mod claims;
 mod control;
 mod expected;
 mod roster;
@@ -267,6 +268,8 @@ struct Seen {
     dealt_with: Option<Stamp>,
     gone_since: Option<Instant>,
     loading: bool,
+    /// Its content, if that has loaded but does not serve.
+    candidate: Option<Arc<Handler>>,
     refused: Option<Refusal>,
 }
 
@@ -417,6 +420,7 @@ impl Folder {
                 dealt_with: None,
                 gone_since: None,
                 loading: false,
+                candidate: None,
                 refused: None,
             });
             file.gone_since = None;
@@ -428,6 +432,7 @@ impl Folder {
         self.looked_before = true;
         self.forget_gone(&present, now);
         self.start_loading(now);
+        self.settle_claims();
         self.publish_unloaded(&on_disk);
         self.first_pass();
     }
@@ -456,9 +461,7 @@ impl Folder {
         }
         for name in gone {
             self.files.remove(&name);
-            if self.registry.remove(&name).is_some() {
-                self.claims_changed();
-            }
+            self.registry.remove(&name);
             self.tell(HandlerEvent::Removed { name });
         }
     }
@@ -514,6 +517,9 @@ impl Folder {
         if !matches!(result, Outcome::Moved) {
             file.dealt_with = Some(stamp);
         }
+        if !matches!(result, Outcome::Moved | Outcome::Known) {
+            file.candidate = None;
+        }
         // An operator may have retired or restored the handler while its file was being loaded.
         let is_retired = |digest| self.config.roster.is_retired(&name, digest);
         match result {
@@ -528,48 +534,25 @@ impl Folder {
                 file.refused = None;
                 self.tell(HandlerEvent::Unchanged { name });
             }
-            Outcome::Loaded(handler) => self.install(name, &handler),
+            Outcome::Loaded(handler) => file.candidate = Some(handler),
             Outcome::Refused(digest, error) => self.refuse(name, Refusal { digest, error, event_types: Vec::new() }),
         }
     }
 
     fn mark_retired(&mut self, name: HandlerName) {
         if let Some(file) = self.files.get_mut(&name) {
+            file.candidate = None;
             file.refused = None;
         }
         self.registry.remove(&name);
         self.tell(HandlerEvent::Retired { name });
     }
 
-    fn install(&mut self, name: HandlerName, handler: &Arc<Handler>) {
-        let (digest, took, cached) = (handler.digest(), handler.took(), handler.cached());
-        let event_types = handler.info().event_types.clone();
-        let serving = self.registry.file(&name);
-        if serving.is_some_and(|old| old.info().event_types.iter().any(|it| !event_types.contains(it))) {
-            self.hold_for_conflicts();
-        }
-        // Secrets may have been reloaded during compilation.
-        let configured = handler.reconfigure((self.config.configs)(&name));
-        match configured.and_then(|handler| self.registry.insert(handler)) {
-            Ok(before) => {
-                self.config.roster.entries.insert(name.clone(), roster::Entry::Active { event_types });
-                if let Some(file) = self.files.get_mut(&name) {
-                    file.refused = None;
-                }
-                self.tell(match before {
-                    Some(before) => HandlerEvent::Replaced { name, before: before.digest(), digest, took, cached },
-                    None => HandlerEvent::Loaded { name, digest, took, cached },
-                });
-                self.claims_changed();
-            }
-            Err(error) => self.refuse(name, Refusal { digest: Some(digest), error, event_types }),
-        }
-    }
-
     fn refuse(&mut self, name: HandlerName, refusal: Refusal) {
         let (digest, error) = (refusal.digest, refusal.error.clone());
         let Some(file) = self.files.get_mut(&name) else { return };
-        let said = file.refused.as_ref().is_some_and(|before| before.digest == digest && before.error == error);
+        let said =
+            file.refused.as_ref().is_some_and(|before| before.digest == digest && before.error.has_same_cause(&error));
         file.refused = Some(refusal);
         self.update_expected();
         if !said {
@@ -578,18 +561,10 @@ impl Folder {
         }
     }
 
-    /// What was refused because another handler had its event types may be welcome now.
-    fn claims_changed(&mut self) {
-        for file in self.files.values_mut() {
-            if file.refused.as_ref().is_some_and(|refusal| matches!(refusal.error, LoadError::Claimed { .. })) {
-                file.dealt_with = None;
-            }
-        }
-    }
-
     fn first_pass(&mut self) {
-        let busy =
-            self.files.values().any(|file| file.loading || (file.gone_since.is_none() && file.dealt_with.is_none()));
+        let is_undecided =
+            |file: &Seen| file.dealt_with.is_none() || (file.candidate.is_some() && file.refused.is_none());
+        let busy = self.files.values().any(|file| file.loading || (file.gone_since.is_none() && is_undecided(file)));
         // One that could not be read yet may be full of them.
         let has_finished = self.looked_before && !busy && !self.all_loaded;
         self.all_loaded |= has_finished;
@@ -657,7 +632,7 @@ impl Load {
             return Outcome::Same;
         }
         let known = self.refused.as_ref().filter(|refusal| refusal.digest == Some(digest));
-        if known.is_some_and(|refusal| !refusal.may_pass() && !matches!(refusal.error, LoadError::Claimed { .. })) {
+        if known.is_some_and(|refusal| !refusal.may_pass()) {
             return Outcome::Known;
         }
         self.config.name = Some(self.name.clone());

@@ -43,6 +43,7 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
                 pass = &mut admitted => pass,
                 () = ready(()) => {
                     *endpoint.capacity.load.constraint.lock() = None;
+                    endpoint.capacity.load.set_idle(false);
                     config.engine.suspend().await;
                     admitted.await
                 }
@@ -56,6 +57,7 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
             Offer::Any(free) => (config.engine.claim(free, CLAIM_WAIT), free),
             Offer::Callers(free) => (config.engine.claim_awaited(if pass.is_probe() { 1 } else { free }), 0),
         };
+        endpoint.capacity.load.set_idle(matches!(offer, Offer::Any(_)));
         let began = Instant::now();
         let claimed = tokio::select! {
             biased;
@@ -67,6 +69,7 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
             () = stop.wait() => break,
             _ = changes.changed() => continue,
         };
+        endpoint.capacity.load.set_idle(claimed.as_ref().is_ok_and(Vec::is_empty));
         match claimed {
             Ok(claims) => {
                 backoff.reset();

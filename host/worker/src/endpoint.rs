@@ -15,6 +15,7 @@ use sprag_core::{
     machine::{Arrival, Rules},
     time::Timestamp,
 };
+use sprag_engine::CommitError;
 use sprag_runtime::StateReader;
 use tokio::{
     sync::{Notify, Semaphore},
@@ -122,6 +123,16 @@ impl Endpoint {
             outcome: true,
         };
         self.config.store.check(probe).await.map(drop)
+    }
+
+    /// Logs a failed commit that no handler's run is waiting for, and blames the store only if it has failed.
+    pub(crate) fn report_uncommitted(&self, error: &CommitError) {
+        let endpoint = &self.config.name;
+        if matches!(error, CommitError::Unavailable(_)) {
+            self.gate.log(endpoint, error);
+        } else if let Some(suppressed) = self.commit_warnings.admit() {
+            tracing::warn!(%endpoint, %error, suppressed, "cannot finish a commit on the broker; retrying");
+        }
     }
 
     /// Reports a failure of the store and waits before the next try. False when the host stops meanwhile.

@@ -149,14 +149,8 @@ pub(crate) async fn handle(context: ClaimContext<'_>, request: Request, delivery
             Step::Settled
         }
         Err(CommitError::LockLost) => Step::LockLost,
-        Err(error @ (CommitError::Broker(_) | CommitError::Partial(_))) => {
-            if let Some(suppressed) = endpoint.commit_warnings.admit() {
-                tracing::warn!(endpoint = %config.name, %error, suppressed, "cannot settle a NimBus request on the broker; retrying");
-            }
-            Step::release(config.back_off)
-        }
         Err(error) => {
-            endpoint.gate.log(&config.name, &error);
+            endpoint.report_uncommitted(&error);
             Step::release(config.back_off)
         }
     }

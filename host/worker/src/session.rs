@@ -13,7 +13,7 @@ use sprag_core::{
     message::{Delivery, MessageType, Origin, property},
     session_state::SessionState,
 };
-use sprag_engine::{Claim, Error, Parked};
+use sprag_engine::{Claim, CommitError, Error, Parked, commit_error};
 use tokio::{
     sync::{OwnedSemaphorePermit, SemaphorePermit},
     time::{Instant, timeout},
@@ -28,7 +28,7 @@ use crate::{
         repair,
     },
     delivery::{self, Batch},
-    endpoint::{Endpoint, Fault},
+    endpoint::Endpoint,
     facts,
     fence::Fence,
     intake::Pass,
@@ -506,7 +506,7 @@ impl Holder<'_> {
                 if !matches!(paused, Ok(false)) {
                     self.put_back(&parked.delivery, false, None).await;
                     return paused.map(drop).map_err(|error| {
-                        endpoint.gate.log(&config.name, &error);
+                        endpoint.report_uncommitted(&error);
                         config.back_off
                     });
                 }
@@ -536,7 +536,7 @@ impl Holder<'_> {
     }
 
     /// A skip's control message is queued behind the delivery that started the drain, so the drain has to pause for it.
-    async fn pause_for_skip(&mut self, next: &Incoming) -> Result<bool, Fault> {
+    async fn pause_for_skip(&mut self, next: &Incoming) -> Result<bool, CommitError> {
         let ClaimContext { endpoint, claim, .. } = self.context;
         let Endpoint { config, rules, .. } = endpoint;
         let is_waiting = |action: &Action| {
@@ -546,7 +546,7 @@ impl Holder<'_> {
                 && endpoint.now().since(action.at) < SKIP_WAIT
         };
         let Some(session) = claim.session() else { return Ok(false) };
-        let open = config.store.open_actions(&config.name, session).await?;
+        let open = config.store.open_actions(&config.name, session).await.map_err(commit_error)?;
         if !open.iter().any(is_waiting) {
             return Ok(false);
         }

@@ -57,5 +57,13 @@ pub(crate) fn finish(SetTimer { key, version }: SetTimer, output: &mut RunOutput
 
 pub(crate) fn not_run(end: End) -> RunOutput {
     let unit = UnitOfWork::default();
-    RunOutput { end, unit, took: Duration::ZERO, store_failed: false, external: false, log_dropped: 0 }
+    RunOutput {
+        end,
+        unit,
+        took: Duration::ZERO,
+        store_failed: false,
+        lacks_memory: false,
+        external: false,
+        log_dropped: 0,
+    }
 }

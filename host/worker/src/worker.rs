@@ -147,6 +147,7 @@ impl Worker {
                     settings.requires_session,
                     Arc::clone(&handlers),
                     seal.clone(),
+                    Arc::clone(&load),
                     Arc::clone(&workflow_cache),
                 )),
                 recorder: Arc::clone(&recorder),

@@ -51,6 +51,13 @@ impl Guest for Http {
                 let answer = http::get(rest).send()?;
                 say(format!("{} {}", answer.status, String::from_utf8_lossy(&answer.body)))
             }
+            // Grows in steps, and keeps its memory during the request.
+            "hold" => {
+                let held = Vec::from_iter((0..first.parse().expect("a number")).map(|_: u32| vec![1_u8; 1 << 20]));
+                http::get(second).send()?.success()?;
+                std::hint::black_box(held);
+                Ok(Success::Done)
+            }
             "script" => script::run(rest),
             "success" => say(http::get(rest).send()?.success()?.json::<String>()?),
             // Shows the values of the named headers, and the body.

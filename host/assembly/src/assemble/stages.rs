@@ -183,12 +183,12 @@ impl Observers {
         plan: &Plan,
         stores: &EndpointStores,
         handlers: &LoadedHandlers,
+        counters: Arc<CountersByEndpoint>,
         kafka_monitors: Vec<Arc<Monitor>>,
     ) -> Result<Self, Failure> {
         let config = &plan.config;
         let signals = Signals::default();
         let message_log = say::follow(&signals, plan.show);
-        let counters = Arc::new(CountersByEndpoint::default());
         let rates = Arc::new(Rates::new(Arc::clone(&counters), sprag_clock::now()));
         let hooks = hooks::start(config, &stores.resources, &signals)?;
         handlers.releases.files.signal_reloads(&signals);

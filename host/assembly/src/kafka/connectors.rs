@@ -9,11 +9,11 @@ use sprag_core::message::Message;
 use sprag_engine::Ingress;
 use sprag_kafka::{Destination, Monitor, PublishedKeys, Publisher, TopicSource, run_connector};
 use sprag_macros::async_trait;
-use sprag_worker::{Sink, Sinks, Stop, config::EndpointConfig, handlers::Handlers};
+use sprag_worker::{Sink, Sinks, Stop, config::EndpointConfig};
 
 use super::{cluster, rollback::KafkaEndpoint, source_options, sources};
 use crate::{
-    connector_tasks::{ConnectorTasks, connector_options, health_check},
+    connector_tasks::{ConnectorTasks, EndpointView, health_check},
     engine::HostEngine,
     failure::{Exit, Failure},
     lifecycle::{HealthProbe, Part, StopStep},
@@ -58,7 +58,7 @@ pub(crate) struct KafkaConnectors {
 
 impl KafkaConnectors {
     /// Does not connect yet.
-    pub(crate) fn new(config: &Config, engine: &HostEngine, handlers: &Arc<dyn Handlers>) -> Result<Self, Failure> {
+    pub(crate) fn new(config: &Config, engine: &HostEngine, endpoints: &EndpointView) -> Result<Self, Failure> {
         let mut this = Self {
             monitors: Vec::new(),
             sinks: Sinks::new(),
@@ -81,7 +81,7 @@ impl KafkaConnectors {
                         engine.store(),
                     ));
                 }
-                let options = connector_options(endpoint, source.max_backlog, handlers);
+                let options = endpoints.connector_options(endpoint, source.max_backlog);
                 let status = this.add_status(&format!("connector {}", endpoint.name));
                 this.sources.push(Connector::new(TopicSource::new(monitors.clone()), options, status));
                 this.monitors.extend(monitors);

@@ -100,21 +100,30 @@ impl Fixture {
         pending.is_some_and(|pending| matches!(pending.watermark, Watermark::At(at) if at > time))
     }
 
-    fn start_on(&self, (client, network): (ServiceBus, Network), max_backlog: u64) -> RunningConnector {
+    fn start_on(&self, connection: (ServiceBus, Network), max_backlog: u64) -> RunningConnector {
+        Self::start_for(&self.engine, connection, max_backlog)
+    }
+
+    fn start_for(engine: &Engine, (client, network): (ServiceBus, Network), max_backlog: u64) -> RunningConnector {
         network.set_latency(LATENCY);
         let alerts = SourceAlerts::default();
         let status = ConnectorStatus::new("connector", "Service Bus");
         let source = QueueSource::new(SourceOptions {
             queue: SourceQueue { transport: Arc::new(client), name: QUEUE.into() },
-            store: Arc::new(self.engine.clone()),
+            store: Arc::new(engine.clone()),
             target: QUEUE.into(),
             max_backlog,
             max_message_size: 256 << 10,
             alerts: alerts.clone(),
         });
-        let options = ConnectorOptions { target: QUEUE.into(), max_backlog, has_workflows: Box::new(|| true) };
+        let options = ConnectorOptions {
+            target: QUEUE.into(),
+            max_backlog,
+            needs_more: Box::new(|| false),
+            has_workflows: Box::new(|| true),
+        };
         let connector = Connector::new(source, options, status.clone());
-        let task = tokio::spawn(run_connector(connector, Arc::new(self.engine.clone()), Box::pin(pending())));
+        let task = tokio::spawn(run_connector(connector, Arc::new(engine.clone()), Box::pin(pending())));
         RunningConnector { task, network, status, alerts }
     }
 
@@ -244,12 +253,39 @@ fn a_full_backlog_and_an_engine_that_refuses_writes_use_up_no_delivery() {
             for _ in 0..10 {
                 sleep(2 * LOCK).await;
                 assert!(active(&fixture.engine).await <= 50);
-                assert!(!has_sessions || fixture.broker.held_sessions(QUEUE).await == 0);
+                assert!(!has_sessions || fixture.broker.held_sessions(QUEUE).await == 1, "only the owner's is held");
                 taken.extend(fixture.take(10).await);
             }
             assert_each_once(&taken, 100, has_sessions);
         });
     }
+}
+
+#[test]
+fn a_second_engine_is_refused_until_the_first_has_died() {
+    simulate(async {
+        let fixture = Fixture::new(true, 10).await;
+        let other = Fixture::new(true, 10).await;
+        let first = fixture.start(UNLIMITED);
+        sleep(SECOND).await;
+        let second = Fixture::start_for(&other.engine, fixture.connect(10), UNLIMITED);
+        for number in 0..30 {
+            fixture.send([numbered(0, number)]).await;
+            sleep(3 * SECOND).await;
+            // A reconnection does not hand the queue over.
+            if number % 4 == 0 {
+                first.network.cut();
+            }
+        }
+        fixture.wait_until_drained().await;
+        assert_each_once(&fixture.stored().await, 30, true);
+        assert!(second.status.problem().unwrap().contains("another host reads orders"));
+
+        first.crash().await;
+        fixture.send([numbered(0, 30)]).await;
+        fixture.wait_until_drained().await;
+        assert_eq!((other.stored().await.len(), second.status.problem()), (1, None));
+    });
 }
 
 #[test]

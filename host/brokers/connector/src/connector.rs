@@ -21,6 +21,9 @@ pub struct ConnectorOptions {
     pub target: EntityName,
     /// Consuming pauses while `target` has this many active messages.
     pub max_backlog: u64,
+    /// Whether the stored messages may belong to a few tenants, who would hold up the others. Consuming then continues
+    /// beyond `max_backlog`, up to a million messages or 1 GiB.
+    pub needs_more: Box<dyn Fn() -> bool + Send + Sync>,
     /// Whether the endpoint has workflows at present. Only they need watermarks, so the broker is not probed otherwise.
     pub has_workflows: Box<dyn Fn() -> bool + Send + Sync>,
 }
@@ -74,7 +77,7 @@ impl<S: BrokerSource> Connector<S> {
                 return Ok(());
             }
         };
-        let target = TargetQueue { feed: &*feed, max_backlog: self.options.max_backlog, status: &self.status };
+        let target = TargetQueue::new(&*feed, self.options.max_backlog, &*self.options.needs_more, &self.status);
         let intake = SourceIntake {
             source_name: self.source.name(),
             target,

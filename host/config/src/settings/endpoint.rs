@@ -19,7 +19,7 @@ use super::{
     source::{Remote, ServiceBusSource},
     store::StoreRef,
 };
-use crate::schema::{duration, name, table_or_bool};
+use crate::schema::{duration, integer_or_auto, name, table_or_bool};
 
 /// Skipped fields are resolved from the other keys of `[[endpoint]]`.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
@@ -27,10 +27,11 @@ pub struct Endpoint {
     /// Endpoint name. Do not change it: deduplication records are stored under it.
     #[schemars(transform = name, example = &"billing")]
     pub name: EndpointName,
-    /// Maximum concurrent sessions on each host, or concurrent messages if the source has no sessions. Default: 64,
-    /// plus as many that wait for a response as the host's memory allows (docs/run/concurrency.md).
-    #[schemars(range(min = 1, max = 4_096), example = 64)]
-    pub concurrency: Option<u32>,
+    /// Maximum concurrent sessions on each host, or concurrent messages if the source has no sessions. `"auto"` starts
+    /// another whenever a run waits for a response. Default: 64, and up to 1,024 while workflows' steps wait
+    /// (docs/run/concurrency.md).
+    #[schemars(with = "Option<u32>", range(min = 1, max = 4_096), transform = integer_or_auto, example = 64)]
+    pub concurrency: Option<Concurrency>,
     /// Maximum messages of one session that are fetched and committed together. 1 turns batching off.
     #[schemars(range(min = 1, max = 1_000), extend("default" = 64))]
     pub max_batch: u32,
@@ -154,10 +155,21 @@ pub enum Mode {
     Lease,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Concurrency {
+    Auto,
+    #[serde(untagged)]
+    Fixed(u32),
+}
+
 impl Endpoint {
     /// The explicit `concurrency`, or else the default for sessions that are not waiting for a response.
     pub fn base_concurrency(&self) -> u32 {
-        self.concurrency.unwrap_or(64)
+        match self.concurrency {
+            Some(Concurrency::Fixed(number)) => number,
+            Some(Concurrency::Auto) | None => 64,
+        }
     }
 
     /// The inbox's store, if it differs from the endpoint's.

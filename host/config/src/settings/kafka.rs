@@ -202,6 +202,6 @@ pub struct KafkaSource {
     pub partitions: Option<PartitionSet>,
     pub key_format: Option<KeyFormat>,
     pub session_from: Option<Selector>,
-    pub max_backlog: u64,
+    pub max_backlog: Option<u64>,
     pub max_message_size: u64,
 }

@@ -83,8 +83,9 @@ pub struct RabbitSource {
     #[serde(skip)]
     pub session_from: Option<Selector>,
     /// RabbitMQ, Kafka and connector mode: stop consuming while this many stored messages wait to be processed.
-    #[schemars(range(min = 1, max = 1_000_000_000), extend("default" = 10_000))]
-    pub max_backlog: u64,
+    /// Default: 10,000, and more if one tenant could hold up the others (docs/run/concurrency.md).
+    #[schemars(range(min = 1, max = 1_000_000_000), example = 10_000)]
+    pub max_backlog: Option<u64>,
     /// RabbitMQ and Kafka: the limit for a message with its headers. A larger one moves to the RabbitMQ queue
     /// QUEUE.sprag-oversized, or becomes a dead letter on Kafka.
     #[schemars(transform = size("1KiB", "100MiB"), extend("default" = "16MiB"))]

@@ -50,7 +50,7 @@ pub struct ServiceBusSource {
     /// A queue, or `TOPIC/SUBSCRIPTION` without forwarding.
     pub queue: EntityName,
     pub remote: Remote,
-    pub max_backlog: u64,
+    pub max_backlog: Option<u64>,
 }
 
 /// Sprag gives an endpoint a queue and a second one for parked messages. NimBus gives it a topic with subscriptions.

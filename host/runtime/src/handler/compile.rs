@@ -1,23 +1,31 @@
 //! Obtains a component's native code, from the cache or from the compiler.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
-use sprag_core::ids::Digest;
+use sprag_clock::Stopwatch;
+use sprag_core::ids::{Digest, EndpointName};
+use wasmparser::{Validator, WasmFeatures};
 use wasmtime::{Engine, component::Component};
 
 use super::{Compile, invalid};
 use crate::{
+    budget::{BUDGET, RunKind, RunMemory},
     component::LoadError,
     config::{HandlerConfig, Isolation},
-    engine::{Mode, Runtime},
+    engine::{Mode, Runtime, count_slots, fits_pool},
     snapshot::{Split, memory::Image},
 };
+
+/// The compiler's peak memory, relative to its input. For the interpreters, it is 40 to 70 with 2 to 16 threads.
+const MEMORY_PER_CODE_BYTE: usize = 64;
 
 pub(super) struct Compiled {
     pub(super) component: Component,
     /// The initial memory, if the component was compiled without it.
     pub(super) image: Option<Arc<Image>>,
     pub(super) cached: bool,
+    /// Of one instance. `None` if it does not use the pool.
+    pub(super) pool_slots: Option<u32>,
 }
 
 /// Whether a component is compiled separately from its initial memory.
@@ -39,8 +47,9 @@ impl Runtime {
     ) -> Result<Compiled, LoadError> {
         let stack = config.limits.stack;
         let engine = self.engine(stack).map_err(|error| LoadError::Limits(error.to_string()))?;
+        let announcement = Once::new();
         let announce = || {
-            progress(Compile::Started { bytes: bytes.len() });
+            announcement.call_once(|| progress(Compile::Started { bytes: bytes.len() }));
             Ok(())
         };
         if need == SnapshotNeed::Required {
@@ -65,7 +74,22 @@ impl Runtime {
                 Err(reason) => tracing::debug!("the component is compiled together with its data: {reason:#}"),
             }
         }
-        self.compile_cached(&engine, Digest::of(bytes), bytes, announce).map_err(|error| invalid(&error))
+        let key = Digest::of(bytes);
+        let general = self.general_engine(stack).map_err(|error| invalid(&error))?;
+        // No ordinary component has this key. A cache hit saves a compilation that the pool would refuse again.
+        let general_key = Digest::of(format!("general {key}").as_bytes());
+        let was_refused = self.inner.cache.as_ref().is_some_and(|cache| cache.contains(&general, general_key));
+        if fits_pool(&config.limits) && !was_refused {
+            match self.compile_cached(&engine, key, bytes, announce) {
+                Ok(compiled) => {
+                    let has_pool = matches!(self.mode(), Mode::Pool { .. });
+                    return Ok(Compiled { pool_slots: has_pool.then(|| count_slots(&compiled.component)), ..compiled });
+                }
+                Err(reason) => tracing::debug!("{} runs outside the instance pool: {reason:#}", config.name()),
+            }
+        }
+        let key = if fits_pool(&config.limits) { general_key } else { key };
+        self.compile_cached(&general, key, bytes, announce).map_err(|error| explain_refusal(bytes, &error))
     }
 
     fn compile_snapshot(
@@ -91,14 +115,25 @@ impl Runtime {
     ) -> wasmtime::Result<Compiled> {
         let cache = self.inner.cache.as_ref();
         if let Some(component) = cache.and_then(|cache| cache.load(engine, key)) {
-            return Ok(Compiled { component, image: None, cached: true });
+            return Ok(Compiled { component, image: None, cached: true, pool_slots: None });
         }
         on_miss()?;
+        let memory = RunMemory::new(Stopwatch::start());
+        let _active = memory.begin(&EndpointName::from(""), RunKind::Uninterrupted);
+        let _charge = memory.charge_blocking((bytes.len() * MEMORY_PER_CODE_BYTE).min(BUDGET.max_run()));
         let component = Component::from_binary(engine, bytes)?;
         if let Some(cache) = cache {
             cache.store(engine, key, &component);
         }
-        Ok(Compiled { component, image: None, cached: false })
+        Ok(Compiled { component, image: None, cached: false, pool_slots: None })
+    }
+}
+
+/// A component that is valid with all proposals uses one that the engine lacks.
+fn explain_refusal(component: &[u8], error: &wasmtime::Error) -> LoadError {
+    match (invalid(error), Validator::new_with_features(WasmFeatures::all()).validate_all(component)) {
+        (LoadError::Invalid(text), Ok(_)) => LoadError::Unsupported(text),
+        (invalid, _) => invalid,
     }
 }
 

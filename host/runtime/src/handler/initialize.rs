@@ -28,7 +28,10 @@ use crate::{
     recording::{HttpError, HttpRequest, HttpResponse},
     run_clock::RunClock,
     run_state::{MAX_SNAPSHOT, RunState},
-    snapshot::{binary::sections, memory::Image},
+    snapshot::{
+        binary::{find_nested, sections},
+        memory::Image,
+    },
 };
 
 /// A large application takes minutes to import on a busy machine.
@@ -45,6 +48,12 @@ pub(super) struct Uninitialized {
 pub(super) fn read_mark(component: &[u8]) -> Result<Option<Mark>> {
     let json = sections(component)?.into_iter().find_map(|(id, section)| mark_in(id, section));
     Ok(json.map(serde_json::from_slice).transpose()?)
+}
+
+/// Whether a nested component lacks an initialisation, which only a component with its own snapshot can get.
+pub(super) fn lacks_initialization(component: &[u8], has_variables: bool) -> Result<bool> {
+    let mark: Option<Mark> = find_nested(component, mark_in)?.map(serde_json::from_slice).transpose()?;
+    Ok(mark.is_some_and(|mark| mark.has_deferred_code || has_variables))
 }
 
 /// The clocks, random data and log of one attempt.

@@ -6,27 +6,27 @@ use tokio::sync::OwnedSemaphorePermit;
 use wasmtime::{Engine, Result, component::Component};
 
 use super::{Handler, link};
-use crate::{bindings::EverythingPre, component::Outside, engine::Mode, run_state::RunState};
+use crate::{bindings::EverythingPre, component::Outside, run_state::RunState};
 
 /// A handler's code in an engine without a pool. It is loaded when it is first needed.
 pub(super) struct Overflow {
     outside: Outside,
+    /// Of one instance. `None` if the handler does not use the pool.
+    pool_slots: Option<u32>,
     pre: OnceLock<Option<EverythingPre<RunState>>>,
 }
 
 impl Overflow {
-    pub(super) fn new(outside: Outside) -> Arc<Self> {
-        Arc::new(Self { outside, pre: OnceLock::new() })
+    pub(super) fn new(outside: Outside, pool_slots: Option<u32>) -> Arc<Self> {
+        Arc::new(Self { outside, pool_slots, pre: OnceLock::new() })
     }
 }
 
 impl Handler {
     /// The engine for a new instance, and its slot if it is the pool's.
     pub(super) fn allocate(&self) -> (&Engine, Option<OwnedSemaphorePermit>) {
-        if self.image.is_some() || !matches!(self.runtime.mode(), Mode::Pool { .. }) {
-            return (&self.engine, None);
-        }
-        if let Ok(slot) = Arc::clone(&self.runtime.inner.pool_slots).try_acquire_owned() {
+        let Some(slots) = self.overflow.pool_slots else { return (&self.engine, None) };
+        if let Ok(slot) = Arc::clone(&self.runtime.inner.pool_slots).try_acquire_many_owned(slots) {
             return (&self.engine, Some(slot));
         }
         let warn = |error: &wasmtime::Error| {

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use wasmtime::{ResourceLimiter as _, Result, Store, bail, ensure};
+use wasmtime::{ResourceLimiterAsync as _, Result, Store, bail, ensure};
 
 use super::Handler;
 use crate::{
@@ -38,16 +38,17 @@ impl Handler {
         store.data_mut().limiter.exclude_snapshot(self.max_snapshot);
         let Some(image) = &self.image else {
             let exports = self.code_for(store.engine()).instantiate_async(&mut *store).await?;
-            store.data_mut().limiter.fit_snapshot();
+            store.data_mut().limiter.end_instantiation();
             return Ok(exports);
         };
         // Wasmtime reports only the declared size to the limiter.
-        let fits = store.data_mut().limiter.memory_growing(image.declared_size, image.size, None)?;
+        let fits = store.data_mut().memory_growing(image.declared_size, image.size, None).await?;
         ensure!(fits, "the snapshot exceeds limits.memory");
         let max_growth = matches!(self.runtime.mode(), Mode::OnDemand { .. }).then_some(self.config().limits.memory);
         let instantiation = self.pre.instance_pre().instantiate_async(&mut *store);
         let (instance, memory) = image.instantiate(max_growth, instantiation).await?;
         store.data_mut().limiter.exclude_snapshot(image.size);
+        store.data_mut().limiter.end_instantiation();
         let reset = instance.get_typed_func(&mut *store, RESET)?;
         let start = image.has_start.then(|| instance.get_typed_func(&mut *store, START)).transpose()?;
         let interpreter = |source_lines| Interpreter { memory: memory.clone(), source_lines };

@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use sprag_core::{
+    ids::EndpointName,
     time::Timestamp,
     workflow::{self, OperationId, Resolution, kind},
 };
@@ -19,6 +20,7 @@ use super::{
     workflow_tasks::TaskFunction,
 };
 use crate::{
+    budget::RunKind,
     edition::Edition,
     ends::Came,
     input::RunInput,
@@ -77,6 +79,7 @@ struct Guest {
     reports: mpsc::UnboundedReceiver<Report>,
     /// Of the first section, which no directive begins.
     first_clock: Arc<RunClock>,
+    endpoint: EndpointName,
     /// Ends the call, and keeps its store for the diagnosis.
     time_out: oneshot::Sender<()>,
 }
@@ -99,6 +102,9 @@ impl ComponentFunction {
             Some(_) => RunClock::start(limit),
             None => Arc::clone(&guest.first_clock),
         };
+        let step = if let Some(Directive::RunStep { input, .. }) = &directive { Some(Arc::clone(input)) } else { None };
+        let kind =
+            step.as_ref().map_or(RunKind::Uninterrupted, |it| RunKind::Repeatable { seed: it.id_seed.as_deref() });
         if let Some(directive) = directive {
             guest.directives.send((directive, Arc::clone(&clock))).map_err(|_| None)?;
         }
@@ -109,10 +115,13 @@ impl ComponentFunction {
                 Some(report) = guest.reports.recv() => Ok(report),
             }
         };
-        let report = clock.drive(pin!(section)).await.transpose()?;
+        let report = clock.drive_in_budget(&guest.endpoint, kind, pin!(section)).await.transpose()?;
         let Some(report) = report else {
             drop(guest.time_out);
-            return Err(Some(Box::new(guest.call.await)));
+            let mut returned = guest.call.await;
+            // An eviction can precede the guest's next poll, which would have set the clock.
+            returned.instance.store.data_mut().clock = clock;
+            return Err(Some(Box::new(returned)));
         };
         self.keepable_size = report.keepable_size;
         self.has_drawn_bulk = report.has_drawn_bulk;
@@ -146,6 +155,7 @@ impl WorkflowFunction for ComponentFunction {
         let handler = Arc::clone(&self.handler);
         let clock = RunClock::start(handler.config().limits.time);
         let first_clock = Arc::clone(&clock);
+        let endpoint = moment.input.endpoint.clone();
         let (report_sender, reports) = mpsc::unbounded_channel();
         let (directives, directive_receiver) = mpsc::unbounded_channel();
         let (time_out, timed_out) = oneshot::channel();
@@ -159,7 +169,7 @@ impl WorkflowFunction for ComponentFunction {
             };
             Returned { came, instance }
         });
-        self.guest = Some(Guest { call, directives, reports, first_clock, time_out });
+        self.guest = Some(Guest { call, directives, reports, first_clock, endpoint, time_out });
         self.run_function(None).await
     }
 
@@ -223,12 +233,12 @@ impl WorkflowFunction for ComponentFunction {
         self.guest.is_some() && !has_extra_poll && !(self.has_run_step && self.has_drawn_bulk)
     }
 
-    fn try_reserve(&mut self) -> bool {
-        self.place.try_reserve()
+    fn try_reserve(&mut self, endpoint: &EndpointName) -> bool {
+        self.place.try_reserve(endpoint)
     }
 
     fn park(&mut self) -> bool {
-        self.place.park(&self.handler, self.keepable_size)
+        self.place.park(self.keepable_size)
     }
 
     async fn close(mut self: Box<Self>) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sprag_core::{outcome::kind, run::End, workflow};
+use sprag_core::{ids::EndpointName, outcome::kind, run::End, workflow};
 use wasmtime::Store;
 
 use super::{Handler, restore};
@@ -10,7 +10,8 @@ use crate::{
     bindings::Everything,
     convert::{Parts, properties, to_guest},
     ends::{self, Came},
-    headroom::{self, Parked, Usage},
+    gauge::Usage,
+    headroom::{self, Parked},
     input::RunInput,
     instances::Live,
     random::{Generator, HashKeys},
@@ -22,11 +23,6 @@ use crate::{
         section::{Protocol, Section, WorkflowState},
     },
 };
-
-/// The host's memory for an instance, besides the guest's: its stack, tables and page tables.
-const INSTANCE_OVERHEAD: usize = 256 << 10;
-/// An interpreter modifies about one in so many pages of its snapshot, and shares the others.
-const PAGES_PER_MODIFIED: usize = 16;
 
 pub(super) const ENDED: &str = "the function's instance has ended";
 
@@ -44,19 +40,17 @@ pub(super) enum Place {
 }
 
 impl Place {
-    pub(super) fn try_reserve(&mut self) -> bool {
-        let Some(room) = headroom::try_reserve() else { return false };
+    pub(super) fn try_reserve(&mut self, endpoint: &EndpointName) -> bool {
+        let Some(room) = headroom::try_reserve(endpoint) else { return false };
         *self = Self::Reserved { _room: room };
         true
     }
 
-    pub(super) fn park(&mut self, handler: &Handler, keepable_size: Option<usize>) -> bool {
+    pub(super) fn park(&mut self, keepable_size: Option<usize>) -> bool {
         if matches!(self, Self::Parked { .. }) {
             return true;
         }
-        let Some(size) = keepable_size else { return false };
-        let shared = handler.image.as_ref().map_or(0, |image| image.size - image.size / PAGES_PER_MODIFIED);
-        let Some(room) = headroom::try_park(size.saturating_sub(shared) + INSTANCE_OVERHEAD) else { return false };
+        let Some(room) = keepable_size.and_then(headroom::try_park) else { return false };
         *self = Self::Parked { _room: room };
         true
     }

@@ -7,6 +7,7 @@ use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use sprag_core::{
+    ids::EndpointName,
     time::Timestamp,
     workflow::{self, Command, Operation, OperationId, Resolution, kind},
 };
@@ -19,6 +20,7 @@ use super::{
 };
 use crate::{
     bindings::sprag::handler::{types, workflow as wit},
+    budget::RunKind,
     ends::{Came, Stop},
     input::RunInput,
     run_clock::RunClock,
@@ -105,6 +107,7 @@ async fn call_task(instance: &mut WorkflowInstance, task: wit::Task) -> Came {
     let exports = exports.as_ref().expect("a function that has responded was instantiated");
     *runs = runs.saturating_add(1);
     store.set_epoch_deadline(1);
+    let is_step = matches!(task, wit::Task::RunStep(_));
     store.data_mut().set_task(task);
     let input = Arc::clone(&store.data().input);
     let clock = Arc::clone(&store.data().clock);
@@ -122,7 +125,10 @@ async fn call_task(instance: &mut WorkflowInstance, task: wit::Task) -> Came {
         body: &[],
         body_kind: types::BodyKindParam::None,
     };
-    let (called, faults) = watch_faults(clock.drive(pin!(exports.call_handle(&mut *store, message)))).await;
+    let kind = if is_step { RunKind::Repeatable { seed: input.id_seed.as_deref() } } else { RunKind::Uninterrupted };
+    let (called, faults) =
+        watch_faults(clock.drive_in_budget(&input.endpoint, kind, pin!(exports.call_handle(&mut *store, message))))
+            .await;
     note_faults(instance, faults);
     called.map_or(Came::TimedOut, |called| called.map_or_else(Came::Broke, Came::Answered))
 }
@@ -141,8 +147,10 @@ impl WorkflowFunction for TaskFunction {
         let clock = RunClock::start(self.handler.config().limits.time);
         let protocol = Protocol::Tasks(Box::new(TaskCall { task: Some(wit::Task::Start), ..TaskCall::default() }));
         let mut instance = self.handler.prepare_function(&moment, seed, Arc::clone(&clock), protocol)?;
-        let (came, faults) =
-            watch_faults(clock.drive(pin!(self.handler.call_function(&mut instance, &moment.input)))).await;
+        let (came, faults) = {
+            let call = pin!(self.handler.call_function(&mut instance, &moment.input));
+            watch_faults(clock.drive_in_budget(&moment.input.endpoint, RunKind::Uninterrupted, call)).await
+        };
         note_faults(&instance, faults);
         self.respond(instance, came.unwrap_or(Came::TimedOut), moment.is_replay).await
     }
@@ -215,13 +223,13 @@ impl WorkflowFunction for TaskFunction {
         self.instance.is_some()
     }
 
-    fn try_reserve(&mut self) -> bool {
-        self.place.try_reserve()
+    fn try_reserve(&mut self, endpoint: &EndpointName) -> bool {
+        self.place.try_reserve(endpoint)
     }
 
     fn park(&mut self) -> bool {
         let saved = self.checkpoint.as_ref().map_or(0, Checkpoint::saved_bytes);
-        self.place.park(&self.handler, self.keepable_size.map(|size| size + saved))
+        self.place.park(self.keepable_size.map(|size| size + saved))
     }
 
     async fn close(mut self: Box<Self>) {

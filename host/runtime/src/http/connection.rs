@@ -17,7 +17,7 @@ use sprag_http::connect::Wire;
 use tokio::time::Instant;
 use wasmtime_wasi_http::{WasiBody, io::TokioIo};
 
-use crate::headroom::{CONNECTIONS, Usage};
+use crate::gauge::{CONNECTIONS, Usage};
 
 /// The largest read buffer. A response's headers must fit.
 const READ_AHEAD: usize = 64 << 10;

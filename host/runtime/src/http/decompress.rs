@@ -17,7 +17,7 @@ use hyper::{
 };
 use wasmtime_wasi_http::{Error, WasiBody};
 
-use super::{Call, client::Client, coding};
+use super::{Call, client::Client, coding, metered::max_kept_responses};
 use crate::recording::HttpRefusal;
 
 impl Call {
@@ -43,8 +43,15 @@ impl Call {
                 return Ok((None, trailers));
             }
             let decode = move || coding::decode(&codings?, encoded, limit);
+            let memory = &self.clock.memory;
+            let max_kept = max_kept_responses(&self.shared.config.limits);
+            // The size is known only afterwards.
+            let room = memory.charge(limit.min(max_kept)).await;
             let cause = match tokio::task::spawn_blocking(decode).await {
-                Ok(Ok(data)) => return Ok(((!data.is_empty()).then(|| Frame::data(data.into())), trailers)),
+                Ok(Ok(data)) => {
+                    memory.keep_until_end(room, data.len());
+                    return Ok(((!data.is_empty()).then(|| Frame::data(data.into())), trailers));
+                }
                 Ok(Err(coding::CodingError::TooLarge(limit))) => {
                     let cause = HttpRefusal::TooLarge { limit, after_decompression: true, is_partly_read: false };
                     return Err(self.refuser.refuse(cause));

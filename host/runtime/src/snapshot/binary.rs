@@ -52,3 +52,17 @@ pub(crate) fn contains(mut bytes: &[u8], part: &[u8]) -> bool {
     }
     false
 }
+
+/// The first section that `select` accepts, also in nested components. A composed handler is one of those.
+pub(crate) fn find_nested(component: &[u8], select: fn(u8, &[u8]) -> Option<&[u8]>) -> Result<Option<&[u8]>> {
+    let mut components = vec![component];
+    while let Some(component) = components.pop() {
+        for (id, section) in sections(component)? {
+            if let Some(found) = select(id, section) {
+                return Ok(Some(found));
+            }
+            components.extend((id == wasm_encoder::ComponentSectionId::Component as u8).then_some(section));
+        }
+    }
+    Ok(None)
+}

@@ -27,7 +27,10 @@ use self::{
     lines::{BLOCK, LINE, apply_lines, encode_line},
 };
 use super::{Data, Split, binary::WASM_PAGE, faults::PageFaults};
-use crate::headroom::{self, COMPACTED_BYTES, Usage};
+use crate::{
+    budget::BUDGET,
+    gauge::{IMAGE_BYTES, Usage},
+};
 
 /// All that a 32-bit guest can address. With the guard after it, compiled code needs no bounds checks.
 pub(crate) const RESERVATION: usize = 4 << 30;
@@ -97,16 +100,26 @@ pub(crate) struct Image {
     private_blocks: Vec<usize>,
     /// Restored mappings, whose pages are already resident.
     idle: Mutex<Vec<(Mapping, SemaphorePermit<'static>)>>,
+    _usage: Usage,
 }
 
 impl Image {
     pub(crate) fn new(split: &Split<'_>) -> io::Result<Arc<Self>> {
         let size = split.data.size;
-        let file = write_file(&split.data, size)?;
+        let (file, _usage) = write_file(&split.data, size)?;
         let original = Mapping::new(&file, size, size, ProtFlags::READ)?;
         let Split { declared_size, has_start, .. } = *split;
         let private_blocks = Vec::new();
-        Ok(Arc::new(Self { size, declared_size, has_start, file, original, private_blocks, idle: Mutex::default() }))
+        Ok(Arc::new(Self {
+            size,
+            declared_size,
+            has_start,
+            file,
+            original,
+            private_blocks,
+            idle: Mutex::default(),
+            _usage,
+        }))
     }
 
     /// An image of an instance's memory. That may hold secrets, so its changes are never written to a file on a disk.
@@ -115,7 +128,7 @@ impl Image {
         let size = memory.len();
         let is_file_safe = sprag_platform::current().has_memory_files();
         let public = self.contents();
-        let file = write_file(&Data::from_memory(if is_file_safe { memory } else { public }), size)?;
+        let (file, _usage) = write_file(&Data::from_memory(if is_file_safe { memory } else { public }), size)?;
         let original = Mapping::new(&file, size, size, ProtFlags::READ | ProtFlags::WRITE)?;
         let mut private_blocks = Vec::new();
         if !is_file_safe {
@@ -130,7 +143,7 @@ impl Image {
         }
         // SAFETY: the range is that of the mapping, which is no longer borrowed.
         unsafe { mm::mprotect(original.at(0), size, MprotectFlags::READ)? };
-        Ok(Arc::new(Self { size, file, original, private_blocks, idle: Mutex::default(), ..*self }))
+        Ok(Arc::new(Self { size, file, original, private_blocks, idle: Mutex::default(), _usage, ..*self }))
     }
 
     fn contents(&self) -> &[u8] {
@@ -183,13 +196,13 @@ impl Image {
     }
 }
 
-fn write_file(data: &Data<'_>, size: usize) -> io::Result<File> {
+fn write_file(data: &Data<'_>, size: usize) -> io::Result<(File, Usage)> {
     let file = sprag_platform::current().anonymous_file()?;
     file.set_len(size as u64)?;
     for (offset, bytes) in &data.segments {
         file.write_all_at(bytes, *offset as u64)?;
     }
-    Ok(file)
+    Ok((file, IMAGE_BYTES.add(data.segments.iter().map(|(_, bytes)| bytes.len()).sum())))
 }
 
 /// The memory of one instance.
@@ -251,8 +264,7 @@ impl GuestMemory {
         if size_of_val(lines.as_slice()) > modified / 2 {
             return None;
         }
-        let compacted =
-            Compacted { memory: self, lines: lines.as_slice().into(), _usage: COMPACTED_BYTES.add(modified) };
+        let compacted = Compacted { memory: self, lines: lines.as_slice().into() };
         *self.modified.lock() = None;
         // SAFETY: the range is a private, writable mapping of the image, and is not in use.
         if let Err(error) = unsafe { platform.discard_writes(self.mapping().at(0), image.size, &image.file) } {
@@ -410,7 +422,7 @@ impl Drop for GuestMemory {
         // A mapping that cannot be restored is unmapped.
         // SAFETY: exclusive access shows that the instance is gone.
         if let (false, Ok(slot)) = (self.is_damaged.load(Relaxed), IDLE_SLOTS.try_acquire())
-            && !headroom::is_memory_exhausted()
+            && !BUDGET.is_short()
             && unsafe { self.restore(PageFaults::Possible) }.is_ok()
         {
             self.image.idle.lock().extend(self.mapping.take().map(|mapping| (mapping, slot)));
@@ -423,7 +435,16 @@ pub(crate) struct Compacted<'a> {
     memory: &'a GuestMemory,
     /// From [`encode_line`].
     lines: Box<[u32]>,
-    _usage: Usage,
+}
+
+impl Compacted<'_> {
+    pub(crate) fn image_size(&self) -> usize {
+        self.memory.image.size
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        size_of_val(&*self.lines)
+    }
 }
 
 impl Drop for Compacted<'_> {

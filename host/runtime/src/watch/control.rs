@@ -79,6 +79,7 @@ impl Folder {
             }
         };
         self.commit_entry(&name, digest.clone().map(|digest| Entry::Retired { digest }))?;
+        self.hold_for_conflicts();
         if digest.is_some() {
             self.mark_retired(name);
         } else {
@@ -86,8 +87,7 @@ impl Folder {
             self.registry.remove(&name);
             self.tell(HandlerEvent::Removed { name });
         }
-        self.hold_for_conflicts();
-        self.claims_changed();
+        self.settle_claims();
         self.update_expected();
         Ok(true)
     }
@@ -113,9 +113,8 @@ impl Folder {
         };
         match (self.registry.file(&name), self.files.get_mut(&name)) {
             (Some(handler), _) if roster.is_retired(&name, handler.digest()) => {
-                self.mark_retired(name);
                 self.hold_for_conflicts();
-                self.claims_changed();
+                self.mark_retired(name);
             }
             (None, Some(file)) => file.dealt_with = None,
             _ => {}

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use sprag_core::{
+    ids::EndpointName,
     run::UnitOfWork,
     time::Timestamp,
     workflow::{Command, Document, FunctionError, OperationId, Preview, Problem, Resolution, Settings},
@@ -39,6 +40,8 @@ pub enum StepResult {
     Error { text: String, retry_after: Option<Duration> },
     /// The store has failed or found a conflict, so this does not count as a try.
     Interrupted { text: String, store_failed: bool },
+    /// The host had no memory for it, so this does not count as a try.
+    LackedMemory,
 }
 
 impl StepResult {
@@ -47,6 +50,7 @@ impl StepResult {
         match self {
             Self::Failed(failure) => Some(format!("{}: {}", failure.kind, failure.text)),
             Self::Error { text, .. } | Self::Interrupted { text, .. } => Some(text.clone()),
+            Self::LackedMemory => Some(crate::input::NO_MEMORY.to_owned()),
             Self::Returned { .. } => None,
         }
     }
@@ -98,7 +102,7 @@ pub trait WorkflowFunction: Send {
     fn can_continue(&self) -> bool;
 
     /// Takes a place among the running instances for an additional step, if the host has room. Precedes [`Self::start`].
-    fn try_reserve(&mut self) -> bool {
+    fn try_reserve(&mut self, _endpoint: &EndpointName) -> bool {
         true
     }
 

@@ -11,7 +11,7 @@ use super::{function::StepResult, section::FinishedTry};
 use crate::{
     config::size,
     ends::{self, Came},
-    run_state::RunState,
+    run_state::{RunState, Work},
 };
 
 impl RunState {
@@ -35,6 +35,10 @@ impl RunState {
         let is_decided = matches!(came, Came::Answered(_)) || self.refusals.fails_run();
         let is_deliberate = is_decided && self.faults.transaction.is_none();
         let mut end = ends::name(came, self);
+        if self.clock.memory.excuse(&end) {
+            self.work = Work::default();
+            return FinishedTry { result: StepResult::LackedMemory, recording: None, is_local };
+        }
         if let Some(failure) = http_failure {
             failure.explain(&mut end);
         }

@@ -7,6 +7,7 @@ mod capabilities;
 mod editions;
 mod ends;
 mod fake_network;
+mod features;
 mod http;
 mod http_import;
 mod http_pool;

@@ -77,7 +77,7 @@ fn two_claims_are_refused_with_the_way_out() {
     let registry = Registry::new(vec![endpoint("billing", None)]);
     registry.insert(exact.clone()).unwrap();
     let Err(error) = registry.insert(second.clone()) else { panic!("it was accepted") };
-    let LoadError::Claimed { event_type, endpoint: at, other, fix } = &error else { panic!("{error}") };
+    let LoadError::Claimed { event_type, endpoint: at, other, fix, .. } = &error else { panic!("{error}") };
     assert_eq!((event_type.as_str(), at.as_str(), other.as_str()), ("probe", "billing", "exact"));
     assert_eq!(
         fix,
@@ -112,4 +112,15 @@ async fn a_run_keeps_its_version() {
     assert_eq!(registry.running(&"wasi".into()), [(second.digest(), 0)]);
     let Resolution::Handler(now) = registry.resolve(&"all".into(), &"wasi".into()) else { panic!("a handler") };
     assert_eq!(now.digest(), second.digest());
+}
+
+#[test]
+fn a_deployed_version_takes_a_type_from_a_file_that_has_loaded_earlier() {
+    let runtime = runtime();
+    let [file, deployed] = ["copy", "orders"].map(|name| load(&runtime, "noop", config(name)));
+    let registry = Registry::new(vec![EndpointHandlers { endpoint: "one".into(), handlers: None }]);
+    registry.insert(file).unwrap();
+    let version = sprag_runtime::registry::Deployment::Serving(deployed);
+    assert!(registry.set_deployed([("orders".into(), version)].into()).is_empty());
+    assert_eq!(resolved(&registry, "one", "something"), "orders");
 }

@@ -13,7 +13,7 @@ use sprag_core::ids::Digest;
 use sprag_runtime::{
     HandlerConfig, LoadError, Registry,
     registry::{EndpointHandlers, NotReady},
-    watch::{HandlerEvent, WatchConfig, Watcher, load_folder},
+    watch::{HandlerEvent, Roster, WatchConfig, Watcher, load_folder},
 };
 
 use crate::support::*;
@@ -363,6 +363,48 @@ fn a_claim_is_free_again_when_its_holder_goes() {
     fs::remove_file(watched.path("first.wasm")).unwrap();
     assert_eq!(watched.next(), HandlerEvent::Removed { name: "first".into() });
     loaded(&watched.next(), "second", &noop(2));
+}
+
+/// Starts without watching. Returns the handlers that serve, and the refusals.
+fn restart(folder: &Path, roster: &Path) -> (Vec<String>, Vec<String>) {
+    let registry = everything();
+    let (tell, events) = mpsc::channel();
+    let watch =
+        WatchConfig { roster: Roster::open(roster).unwrap(), ..WatchConfig::new(folder, Arc::new(|_| config(""))) };
+    load_folder(&runtime(), &registry, watch, Arc::new(move |event| _ = tell.send(event)));
+    let serving = Vec::from_iter(registry.handlers().iter().map(|handler| handler.name().to_string()));
+    assert_eq!(registry.ready(&"all".into()).is_ok(), !serving.is_empty());
+    let refusal = |event| if let HandlerEvent::Refused { error, .. } = event { Some(error.to_string()) } else { None };
+    (serving, events.try_iter().filter_map(refusal).collect())
+}
+
+#[test]
+fn a_restart_settles_a_conflict_as_before_whichever_file_loads_first() {
+    for (name, copy) in [("orders", "old-orders"), ("a", "b")] {
+        let folder = tempfile::tempdir().unwrap();
+        let file = |name: &str| folder.path().join(format!("{name}.wasm"));
+        let restart = || restart(folder.path(), &folder.path().join("roster.json"));
+        put(file(name), noop(1));
+        put(file(copy), noop(1));
+        let (serving, refusals) = restart();
+        assert_eq!((serving.len(), refusals.len()), (0, 2));
+        let names_both = |text: &String| [name, copy].iter().all(|it| text.contains(&format!("{it}.wasm")));
+        assert!(refusals.iter().all(names_both), "{refusals:?}");
+
+        fs::remove_file(file(copy)).unwrap();
+        assert_eq!(restart().0, [name]);
+        put(file(copy), noop(1));
+        // The copy is in the cache, while the correction has to be compiled.
+        put(file(name), noop(2));
+        assert_eq!(restart().0, [name]);
+        put(file(name), "broken");
+        assert_eq!(restart().0, [""; 0]);
+
+        fs::remove_file(file(name)).unwrap();
+        assert_eq!(restart().0, [copy]);
+        put(file(name), noop(2));
+        assert_eq!(restart().0, [copy]);
+    }
 }
 
 /// A refusal that the file cannot help is tried again by itself, and told once.

@@ -61,6 +61,7 @@ impl Handler for Probe {
             unit: UnitOfWork::default(),
             took: Duration::ZERO,
             store_failed: false,
+            lacks_memory: false,
             log_dropped: 0,
             external: false,
         }

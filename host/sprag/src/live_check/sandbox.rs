@@ -184,7 +184,7 @@ fn rename(model: &Endpoint, name: &str) -> Endpoint {
     let mut endpoint = Endpoint {
         name: name.into(),
         source: name.into(),
-        concurrency: Some(1),
+        concurrency: Some(sprag_config::Concurrency::Fixed(1)),
         circuit: None,
         limits: Default::default(),
         servicebus: None,

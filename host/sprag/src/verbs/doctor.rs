@@ -71,7 +71,7 @@ fn here(config: Option<&Path>, args: &HostArgs) -> Vec<Finding> {
         Err(wrong) => vec![finding("configuration", false, wrong.to_string())],
     };
     let storage = read.as_ref().ok().and_then(postgres_engine).unwrap_or_else(|| fsync(data));
-    [kernel(), pool(), processors(), disk(data), storage]
+    [kernel(), pool(), processors(), memory(read.as_ref().ok().and_then(|it| it.host.memory)), disk(data), storage]
         .into_iter()
         .chain(read.iter().flat_map(stores))
         .chain(read.iter().flat_map(kafka))
@@ -207,6 +207,20 @@ fn processors() -> Finding {
     match std::thread::available_parallelism() {
         Ok(count) => finding("processors", count.get() > 1, count.to_string()),
         Err(error) => finding("processors", false, error.to_string()),
+    }
+}
+
+fn memory(configured: Option<u64>) -> Finding {
+    let detected = sprag_platform::measure_memory().map(|memory| memory.total);
+    sprag_runtime::set_memory_size(configured);
+    let Some(size) = sprag_runtime::memory_size() else {
+        return finding("memory", false, "unknown, so runs have no budget; set `memory` in [host]");
+    };
+    let source = if configured.is_some() { "`memory` in [host]" } else { "detected" };
+    let text = format!("{} MiB ({source}), of which runs can use up to {} MiB", size.total >> 20, size.per_run >> 20);
+    match detected.filter(|detected| configured > Some(*detected)) {
+        Some(detected) => finding("memory", false, format!("{text}, but this machine has only {} MiB", detected >> 20)),
+        None => finding("memory", true, text),
     }
 }
 

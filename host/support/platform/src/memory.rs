@@ -9,7 +9,7 @@ pub struct Memory {
     pub total: u64,
     /// Includes the page cache, which the kernel can reclaim.
     pub available: u64,
-    /// The process's own resident memory, without mapped files.
+    /// The process's own resident memory and its page tables, without mapped files.
     pub private: u64,
 }
 
@@ -18,6 +18,8 @@ struct Hierarchy {
     controller: &'static str,
     mount: &'static str,
     limits: &'static [&'static str],
+    /// Includes the limit of a parent that the container cannot see, as on Amazon ECS.
+    inherited_limit: Option<&'static str>,
     usage: &'static str,
     page_cache: [&'static str; 2],
 }
@@ -27,6 +29,7 @@ const HIERARCHIES: [Hierarchy; 2] = [
         controller: "",
         mount: "sys/fs/cgroup",
         limits: &["memory.max", "memory.high"],
+        inherited_limit: None,
         usage: "memory.current",
         page_cache: ["active_file", "inactive_file"],
     },
@@ -34,6 +37,7 @@ const HIERARCHIES: [Hierarchy; 2] = [
         controller: "memory",
         mount: "sys/fs/cgroup/memory",
         limits: &["memory.limit_in_bytes"],
+        inherited_limit: Some("hierarchical_memory_limit"),
         usage: "memory.usage_in_bytes",
         page_cache: ["total_active_file", "total_inactive_file"],
     },
@@ -53,10 +57,11 @@ fn measure_under(root: &Path) -> Option<Memory> {
     let machine = fs::read_to_string(root.join("proc/meminfo")).ok()?;
     let process = fs::read_to_string(root.join("proc/self/status")).ok()?;
     let installed = find_field(&machine, "MemTotal:")? << 10;
+    let resident = find_field(&process, "RssAnon:").or_else(|| find_field(&process, "VmRSS:"))?;
     let mut memory = Memory {
         total: installed,
         available: find_field(&machine, "MemAvailable:")? << 10,
-        private: find_field(&process, "RssAnon:").or_else(|| find_field(&process, "VmRSS:"))? << 10,
+        private: (resident + find_field(&process, "VmPTE:").unwrap_or(0)) << 10,
     };
     // A kernel without control groups lacks the file.
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
@@ -64,8 +69,9 @@ fn measure_under(root: &Path) -> Option<Memory> {
         // A container may have its own group at the mount point, and no directory for the rest of the path.
         for group in hierarchy.find_group(&groups).into_iter().flat_map(Path::ancestors) {
             let directory = root.join(hierarchy.mount).join(group);
-            let limit = hierarchy.limits.iter().filter_map(|name| read_number(&directory.join(name))).min();
-            let Some(limit) = limit.filter(|limit| *limit < installed) else { continue };
+            let inherited = hierarchy.inherited_limit.and_then(|key| find_field(&read_statistics(&directory)?, key));
+            let own = hierarchy.limits.iter().filter_map(|name| read_number(&directory.join(name)));
+            let Some(limit) = own.chain(inherited).min().filter(|limit| *limit < installed) else { continue };
             let used = hierarchy.read_usage(&directory).unwrap_or(memory.private);
             memory.total = memory.total.min(limit);
             memory.available = memory.available.min(limit.saturating_sub(used));
@@ -83,10 +89,14 @@ impl Hierarchy {
     }
 
     fn read_usage(&self, directory: &Path) -> Option<u64> {
-        let statistics = fs::read_to_string(directory.join("memory.stat")).ok()?;
+        let statistics = read_statistics(directory)?;
         let cached = self.page_cache.iter().filter_map(|key| find_field(&statistics, key)).sum();
         Some(read_number(&directory.join(self.usage))?.saturating_sub(cached))
     }
+}
+
+fn read_statistics(directory: &Path) -> Option<String> {
+    fs::read_to_string(directory.join("memory.stat")).ok()
 }
 
 fn read_number(path: &Path) -> Option<u64> {
@@ -130,6 +140,17 @@ mod tests {
             ("sys/fs/cgroup/pod/memory.stat", "anon 1400\ninactive_file 300\nactive_file 200\n"),
         ];
         assert_eq!(measure(&files), (2_000, 600));
+    }
+
+    #[test]
+    fn the_limit_of_a_hidden_parent_applies() {
+        let files = [
+            ("proc/self/cgroup", "4:memory:/ecs/task/container\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("sys/fs/cgroup/memory/memory.usage_in_bytes", "1500\n"),
+            ("sys/fs/cgroup/memory/memory.stat", "hierarchical_memory_limit 2000\ntotal_inactive_file 300\n"),
+        ];
+        assert_eq!(measure(&files), (2_000, 800));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Decides how many claims an endpoint may hold.
 //!
-//! Without an explicit `concurrency`, each claim that waits outside the host adds a slot, as far as the host has room.
+//! Without a number for `concurrency`, a claim that waits outside the host can add a slot. Memory limits every endpoint.
 
 use std::{
     sync::{
@@ -11,28 +11,34 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sprag_core::run::End;
+use sprag_core::{ids::EndpointName, run::End};
 use sprag_runtime::{Headroom, waiting::WaitCount};
 use tokio::time::Instant;
 
-/// No shortage takes an endpoint below this many slots, or below its `concurrency` if that is less.
+/// Only a shortage of memory takes an endpoint below this many slots, or below its `concurrency` if that is less.
 const GUARANTEED: usize = 64;
+/// The most claims and additional steps of an endpoint at which only workflows add slots.
+const MAX_STEPS: usize = 1_024;
 /// An endpoint adds at most this many times the remaining headroom. Another endpoint therefore finds room at once, and
 /// busy endpoints converge to equal shares as their runs end.
-const SHARE_FACTOR: usize = 8;
+const SHARE_FACTOR: usize = 16;
 /// The weight of a run in the moving average of failures, and the average above which the provider may be overloaded.
 const RUN_WEIGHT: f64 = 1.0 / 128.0;
 const OVERLOAD_RATE: f64 = 1.0 / 8.0;
 /// How long the limit for an overloaded provider outlasts its last decrease.
 const OVERLOAD_MEMORY: Duration = Duration::from_secs(60);
+/// A claim that takes longer has found no work.
+const IDLE_AFTER: Duration = Duration::from_millis(250);
 
 /// Lets an endpoint exceed its `concurrency` by the claims that wait outside the host.
 #[derive(Clone, Copy)]
 pub struct Growth {
+    /// As with `concurrency = "auto"`. Otherwise only workflows add slots, up to a fixed number of steps.
+    pub includes_handlers: bool,
     /// The most claims that its source allows.
     pub max: usize,
     /// [`Headroom::measure`], except in tests.
-    pub headroom: fn() -> Headroom,
+    pub headroom: fn(&EndpointName) -> Headroom,
 }
 
 /// The reason why an endpoint has fewer slots than its settings allow.
@@ -61,7 +67,7 @@ impl Constraint {
     /// The cause, and what an operator can do.
     pub fn explanation(self) -> &'static str {
         match self {
-            Self::Memory => "the endpoint has used its share of the host's memory; add memory or hosts",
+            Self::Memory => "the host's memory budget is spent, so messages wait in their queue; add memory or hosts",
             Self::Files => "the endpoint has used its share of the host's open files; raise `ulimit -Hn`",
             Self::Mappings => "the host is short of memory mappings; raise `vm.max_map_count` or add hosts",
             Self::Broker => "the endpoint holds the default maximum of locks on its broker; set `concurrency`",
@@ -75,8 +81,52 @@ impl Constraint {
 pub struct Load {
     pub claims: AtomicUsize,
     pub waiting: WaitCount,
+    /// The steps that run beside another of their workflow.
+    additional_steps: AtomicUsize,
+    /// Since when it has asked its engine for work in vain.
+    idle_since: Mutex<Option<Instant>>,
     /// Set while all slots are in use because of it.
     pub constraint: Mutex<Option<Constraint>>,
+}
+
+impl Load {
+    /// Whether it has free slots, and none of its waiting messages can take one.
+    pub fn lacks_work(&self) -> bool {
+        self.idle_since.lock().is_some_and(|since| since.elapsed() >= IDLE_AFTER)
+    }
+
+    pub(crate) fn set_idle(&self, is_idle: bool) {
+        let mut since = self.idle_since.lock();
+        *since = is_idle.then(|| since.unwrap_or_else(Instant::now));
+    }
+
+    /// The slots that waiting claims add to `concurrency`, if the host has room.
+    pub fn added_slots(&self, concurrency: usize, growth: Option<Growth>) -> usize {
+        match growth {
+            None => 0,
+            Some(growth) if growth.includes_handlers => self.waiting.get(),
+            Some(_) => {
+                let room = MAX_STEPS.saturating_sub(concurrency + self.additional_steps.load(Relaxed));
+                self.waiting.in_workflows().min(room)
+            }
+        }
+    }
+
+    /// `None` if the endpoint has its full number of steps.
+    pub(crate) fn try_add_step(self: &Arc<Self>, growth: Option<Growth>) -> Option<CountedStep> {
+        let steps = self.additional_steps.fetch_add(1, Relaxed) + self.claims.load(Relaxed);
+        let counted = CountedStep(Arc::clone(self));
+        (steps < MAX_STEPS || growth.is_none_or(|growth| growth.includes_handlers)).then_some(counted)
+    }
+}
+
+/// Counts an additional step until it is dropped.
+pub(crate) struct CountedStep(Arc<Load>);
+
+impl Drop for CountedStep {
+    fn drop(&mut self) {
+        self.0.additional_steps.fetch_sub(1, Relaxed);
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,36 +178,36 @@ impl Capacity {
     }
 
     /// `held` is the number of slots in use.
-    pub(crate) fn limit(&self, held: usize) -> Limit {
-        let floor = self.concurrency.min(GUARANTEED);
-        let waiting = self.growth.map_or(0, |_| self.load.waiting.get());
-        let mut limit = Limit { slots: self.concurrency + waiting, constraint: None };
-        if limit.slots == floor {
-            return limit;
-        }
+    pub(crate) fn limit(&self, endpoint: &EndpointName, held: usize) -> Limit {
+        let mut limit =
+            Limit { slots: self.concurrency + self.load.added_slots(self.concurrency, self.growth), constraint: None };
         let mut restrict = |constraint, slots: usize| {
+            let floor = if constraint == Constraint::Memory { 1 } else { self.concurrency.min(GUARANTEED) };
             if slots.max(floor) < limit.slots {
                 limit = Limit { slots: slots.max(floor), constraint: Some(constraint) };
             }
         };
-        let Some(growth) = self.growth else {
+        let measure = self.growth.map_or(Headroom::measure as _, |growth| growth.headroom);
+        let Headroom { memory, files, mappings } = measure(endpoint);
+        let mut rooms = vec![(Constraint::Memory, memory)];
+        if let Some(growth) = self.growth {
+            // A run can open several connections and instances.
+            rooms.extend([(Constraint::Files, files / 2), (Constraint::Mappings, mappings / 2)]);
+            restrict(Constraint::Broker, growth.max);
+            restrict(Constraint::Failures, self.overload.lock().ceiling().unwrap_or(usize::MAX));
+        } else {
             // Thousands of claims can arrive before their instances exist, and other endpoints see the same room.
             let claims = self.host_loads.iter().map(|load| load.claims.load(Relaxed)).sum();
-            let room = Headroom::max_instances().saturating_sub(claims).min(Headroom::measure().mappings);
+            let room = Headroom::max_instances().saturating_sub(claims).min(mappings);
             restrict(Constraint::Mappings, held + room.div_ceil(self.host_loads.len()));
-            return limit;
-        };
-        let Headroom { memory, files, mappings } = (growth.headroom)();
-        let rooms = [(Constraint::Memory, memory), (Constraint::Files, files), (Constraint::Mappings, mappings)];
+        }
         for (constraint, room) in rooms {
-            // Runs that do not wait yet may still take their part of the room, and are larger than those that do.
-            restrict(constraint, waiting + room / 2);
+            // Runs that do not wait yet may still take their part of the room.
+            restrict(constraint, room.saturating_add(self.load.waiting.get()));
             if self.host_loads.len() > 1 {
-                restrict(constraint, room.saturating_mul(SHARE_FACTOR).saturating_add(floor));
+                restrict(constraint, room.saturating_mul(SHARE_FACTOR));
             }
         }
-        restrict(Constraint::Broker, growth.max);
-        restrict(Constraint::Failures, self.overload.lock().ceiling().unwrap_or(usize::MAX));
         limit
     }
 
@@ -194,7 +244,7 @@ mod tests {
 
     /// Starts runs that wait without end, until the endpoint is full.
     async fn fill(capacity: &Capacity, runs: &mut JoinSet<()>) {
-        while capacity.limit(runs.len()).slots > runs.len() {
+        while capacity.limit(&"orders".into(), runs.len()).slots > runs.len() {
             FREE.set(FREE.get() - 1);
             runs.spawn(capacity.load.waiting.track(outside(pending())));
             capacity.load.waiting.subscribe().changed().await.expect("the count exists");
@@ -203,13 +253,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_busy_endpoint_leaves_room_for_another() {
-        let growth =
-            Growth { max: usize::MAX, headroom: || Headroom { memory: FREE.get(), files: 9_999, mappings: 9_999 } };
+        let headroom = |_: &EndpointName| Headroom { memory: FREE.get(), files: 9_999, mappings: 9_999 };
+        let growth = Growth { includes_handlers: true, max: usize::MAX, headroom };
         let loads: Arc<[Arc<Load>]> = Arc::new([Arc::default(), Arc::default()]);
         let mut runs = [JoinSet::new(), JoinSet::new()];
         for (load, runs) in loads.iter().zip(&mut runs) {
             fill(&Capacity::new(GUARANTEED, Some(growth), Arc::clone(load), Arc::clone(&loads)), runs).await;
         }
-        assert!(runs[0].len() > 1_500 && runs[1].len() > 2 * GUARANTEED, "{:?}", runs.map(|runs| runs.len()));
+        assert!(runs[0].len() > 1_500 && runs[1].len() > GUARANTEED, "{:?}", runs.map(|runs| runs.len()));
     }
 }

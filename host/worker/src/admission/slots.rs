@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use sprag_runtime::waiting::Waits;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
     time::{Instant, sleep},
@@ -18,7 +19,7 @@ use crate::{
 
 /// More than any limit: the semaphore only counts slots and reports their release.
 const PERMITS: usize = 1 << 24;
-/// Further slots for callers, at an endpoint without an explicit `concurrency`.
+/// Further slots for callers, at an endpoint without a number for `concurrency`.
 const CALLER_SLOTS: usize = 16;
 /// Callers also come first for ordinary slots, so theirs are needed only if none becomes free for this long.
 const CALLER_DELAY: Duration = Duration::from_millis(10);
@@ -42,7 +43,7 @@ pub(crate) struct Slots<'a> {
     offered: usize,
     /// The current size of [`Endpoint::turns`].
     turns: usize,
-    waits: watch::Receiver<isize>,
+    waits: watch::Receiver<Waits>,
     warned_at: Option<Instant>,
 }
 
@@ -115,7 +116,7 @@ impl<'a> Slots<'a> {
 
     fn update(&mut self, available: usize) -> Limit {
         let held = PERMITS - available;
-        let limit = self.endpoint.capacity.limit(held);
+        let limit = self.endpoint.capacity.limit(&self.endpoint.config.name, held);
         self.offered = self.offered.max(limit.slots.saturating_sub(held));
         self.endpoint.is_saturated.store(self.offered == 0, Ordering::Relaxed);
         self.report(limit.constraint.filter(|_| self.offered == 0), held);

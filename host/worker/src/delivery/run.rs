@@ -33,6 +33,9 @@ use crate::{
     workflows::RunResources,
 };
 
+/// Lets other runs finish before a message that had no memory is offered again.
+const MEMORY_DELAY: Duration = Duration::from_secs(1);
+
 pub(super) enum Ran<'r> {
     Finished(&'r mut Run),
     /// The message cannot run now.
@@ -76,6 +79,10 @@ pub(super) async fn run<'r>(
         match executed {
             Ok(run) => *last_run = Some(run),
             Err(Obstacle::Batch) => return Ok(Ran::Stop(Step::Repeat)),
+            Err(Obstacle::Memory(text)) => {
+                context.observer.put_back(text, MEMORY_DELAY);
+                return Ok(Ran::Stop(Step::release(MEMORY_DELAY)));
+            }
             Err(Obstacle::Lock) => {
                 if !Box::pin(context.wait_for_locks()).await {
                     return Ok(Ran::Stop(Step::release(Duration::ZERO)));
@@ -92,6 +99,8 @@ enum Obstacle {
     Batch,
     /// Another run has a lock that it needs, or has changed what it sends.
     Lock,
+    /// The host has ended it to free its memory.
+    Memory(String),
 }
 
 async fn execute(
@@ -117,6 +126,7 @@ async fn execute(
     Counters::add(&context.claim.endpoint.counters.runs);
     let request_gate = fence.claim.is_unflushed().then(Arc::<RequestGate>::default);
     context.runs += 1;
+    waiting::set_in_workflow(matches!(runner, Runner::Turn(_)));
     let running = pin!(runner.run(
         fence,
         run_resources(context, transaction.clone()),
@@ -135,9 +145,13 @@ async fn execute(
         None => running.await,
     };
 
-    if !end_run(context, &output, &summary) {
+    if !end_run(context, &output, &summary) || output.lacks_memory {
         transaction.iter().for_each(|transaction| transaction.end());
-        return Ok(Err(if speculative { Obstacle::Batch } else { Obstacle::Lock }));
+        return Ok(Err(match output.end {
+            _ if speculative => Obstacle::Batch,
+            End::Transient { text, .. } if output.lacks_memory => Obstacle::Memory(text),
+            _ => Obstacle::Lock,
+        }));
     }
     count_for_limits(context, &output, &summary);
     report_run(context, &output, &summary, attempt);

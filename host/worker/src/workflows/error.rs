@@ -1,5 +1,7 @@
 //! Why a turn cannot continue.
 
+use std::time::Duration;
+
 use sprag_core::{
     outcome::Failure,
     run::End,
@@ -24,6 +26,8 @@ pub enum WorkflowError {
     /// The store has failed during a step, or has found a conflict.
     #[error("{text}")]
     Interrupted { text: String, store_failed: bool },
+    #[error("the host had no memory for a step")]
+    LackedMemory,
     /// The function has failed, or its commands cannot be followed.
     #[error("{}", describe(&.0.end))]
     Function(Box<FunctionError>),
@@ -59,6 +63,7 @@ impl WorkflowError {
         match self {
             Self::Store(_) | Self::Transport(_) => RunOutput { store_failed: true, ..not_run(End::transient(text)) },
             Self::Interrupted { store_failed, .. } => RunOutput { store_failed, ..not_run(End::transient(text)) },
+            Self::LackedMemory => RunOutput::without_memory(Duration::ZERO, true),
             Self::Unreadable { .. } | Self::Missing(_) | Self::Message(_) => {
                 not_run(End::failed(kind::UNAVAILABLE, text))
             }

@@ -6,12 +6,13 @@ use sprag_core::{seal::Seal, time::Timestamp};
 use sprag_runtime::RunInput;
 
 use super::{cache::WorkflowCache, late_steps::LateSteps, records::WorkflowRecords, step_kinds::StepKinds};
-use crate::{config::EndpointConfig, handlers::Handlers};
+use crate::{admission::capacity::Load, config::EndpointConfig, handlers::Handlers};
 
 pub(crate) struct WorkflowServices {
     pub(super) config: EndpointConfig,
     pub(super) handlers: Arc<dyn Handlers>,
     pub(super) seal: Seal,
+    pub(super) load: Arc<Load>,
     pub(super) unsupported: Option<&'static str>,
     pub(super) step_kinds: StepKinds,
     pub(super) late_steps: LateSteps,
@@ -24,12 +25,14 @@ impl WorkflowServices {
         has_sessions: bool,
         handlers: Arc<dyn Handlers>,
         seal: Seal,
+        load: Arc<Load>,
         cache: Arc<WorkflowCache>,
     ) -> Self {
         Self {
             config: config.clone(),
             handlers,
             seal,
+            load,
             cache,
             unsupported: unsupported_reason(config.is_atomic(), has_sessions),
             step_kinds: StepKinds::default(),

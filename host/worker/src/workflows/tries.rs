@@ -184,7 +184,7 @@ impl Tries {
     }
 
     pub(super) fn remember(&mut self, taken: Try, ended: &EndedTry) {
-        if !taken.access.is_adopted() {
+        if !taken.access.is_adopted() && !matches!(ended.result, StepResult::LackedMemory) {
             self.taken.push((taken, Ok((ended.clone(), None))));
         }
     }

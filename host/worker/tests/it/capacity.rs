@@ -21,6 +21,7 @@ use tokio::time::sleep;
 
 use crate::{
     bench::{on_bench, simulated},
+    script::NO_MEMORY,
     world::{Bench, Gate, SOURCE, Setup, World, event, on_every_bench, until},
 };
 
@@ -33,6 +34,8 @@ on_bench! { postgres_callers PostgresEngine: a_caller_runs_while_a_backlog_has_a
 simulated! {
     only_outside_waits_without_an_explicit_concurrency_add_slots
     a_shortage_of_memory_is_reported_and_stops_growth_until_it_ends
+    by_default_only_steps_add_slots
+    a_run_without_memory_uses_no_delivery
     a_failing_provider_gets_no_more_than_the_concurrency
     waiting_runs_recover_from_crashes_together
     a_crash_late_in_a_stream_is_found_after_one_more
@@ -41,7 +44,7 @@ simulated! {
 }
 
 const AMPLE: Headroom = Headroom { memory: 10_000, files: 10_000, mappings: 10_000 };
-pub(crate) const UNLIMITED: Growth = Growth { max: usize::MAX, headroom: || AMPLE };
+pub(crate) const UNLIMITED: Growth = Growth { includes_handlers: true, max: usize::MAX, headroom: |_| AMPLE };
 /// Virtual time in which an endpoint starts all the runs that it may.
 const SETTLE: Duration = Duration::from_secs(1);
 
@@ -119,14 +122,48 @@ async fn only_outside_waits_without_an_explicit_concurrency_add_slots() {
 
 async fn a_shortage_of_memory_is_reported_and_stops_growth_until_it_ends() {
     thread_local!(static MEMORY: Cell<usize> = const { Cell::new(0) });
-    let growth = Some(Growth { headroom: || Headroom { memory: MEMORY.get(), ..AMPLE }, ..UNLIMITED });
+    let growth = Some(Growth { headroom: |_| Headroom { memory: MEMORY.get(), ..AMPLE }, ..UNLIMITED });
     let (world, gate) = start(Bench::Embedded, Setup { growth, ..growing() }, Wait::Outside, 20).await;
     sleep(SETTLE).await;
-    assert_eq!((world.script.began().len(), constraint(&world)), (4, Some(Constraint::Memory)));
+    assert_eq!((world.script.began().len(), constraint(&world)), (1, Some(Constraint::Memory)));
     MEMORY.set(100);
     until_started(&world, 20).await;
     assert_eq!(constraint(&world), None);
     finish(world, gate, 20).await;
+}
+
+async fn by_default_only_steps_add_slots() {
+    let setup =
+        || Setup { concurrency: 64, growth: Some(Growth { includes_handlers: false, ..UNLIMITED }), ..growing() };
+    let (world, gate) = start(Bench::Embedded, setup(), Wait::Outside, 100).await;
+    sleep(SETTLE).await;
+    assert_eq!((world.script.began().len(), constraint(&world)), (64, None));
+    finish(world, gate, 100).await;
+
+    let world = World::start_with(Bench::Embedded, setup(), async |_, _| {
+        waiting::set_in_workflow(true);
+        waiting::outside(pending()).await
+    })
+    .await;
+    send_backlog(&world, 1_100).await;
+    sleep(SETTLE).await;
+    assert_eq!(world.script.began().len(), 1_024);
+    world.kill().await;
+}
+
+async fn a_run_without_memory_uses_no_delivery() {
+    for sessions in [true, false] {
+        let world =
+            World::start_with(Bench::Embedded, Setup { sessions, ..growing() }, async |input: RunInput, number| {
+                assert_eq!((input.attempt, input.delivery_count), (1, 1));
+                (if number <= 20 { End::transient(NO_MEMORY) } else { End::Done }, UnitOfWork::default())
+            })
+            .await;
+        send_backlog(&world, 1).await;
+        sleep(30 * SETTLE).await;
+        assert_eq!((world.script.runs_of("E0"), world.outcome("E0").await), (21, Some(Outcome::Completed)));
+        world.end().await;
+    }
 }
 
 async fn a_failing_provider_gets_no_more_than_the_concurrency() {

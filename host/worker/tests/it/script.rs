@@ -53,6 +53,8 @@ struct Scripted(Arc<Script>);
 
 /// The text of a transient end that stands for a store that failed in the middle of the run.
 pub(crate) const STORE_FAILED: &str = "state could not be read";
+/// The same for a run that the host had no memory for.
+pub(crate) const NO_MEMORY: &str = "no memory";
 /// The event whose run makes an external call.
 pub(crate) const EXTERNAL: &str = "external";
 
@@ -79,7 +81,7 @@ impl Handler for Scripted {
         let (external, took) = (event == EXTERNAL, Duration::from_millis(1));
         if external && input.speculative {
             let (end, unit) = (End::transient("aborted"), UnitOfWork::default());
-            return RunOutput { end, unit, took, store_failed: false, external, log_dropped: 0 };
+            return RunOutput { end, unit, took, store_failed: false, lacks_memory: false, external, log_dropped: 0 };
         }
         let number = {
             let mut runs = self.0.runs.lock();
@@ -93,7 +95,8 @@ impl Handler for Scripted {
         let (end, unit) = (self.0.handle)(input, number).await;
         self.0.log.lock().push(Entry { ended: true, ..entry });
         let store_failed = matches!(&end, End::Transient { text, .. } if text == STORE_FAILED);
-        RunOutput { end, unit, took, store_failed, external, log_dropped: 0 }
+        let lacks_memory = matches!(&end, End::Transient { text, .. } if text == NO_MEMORY);
+        RunOutput { end, unit, took, store_failed, lacks_memory, external, log_dropped: 0 }
     }
 }
 

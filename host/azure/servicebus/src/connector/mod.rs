@@ -4,6 +4,7 @@ mod alerts;
 mod error;
 mod ledger;
 mod mapping;
+mod ownership;
 mod probe;
 mod queue;
 mod reader;

@@ -23,6 +23,7 @@ use super::{
     alerts::SourceAlerts,
     error::SourceError,
     ledger::Ledger,
+    ownership::{Ownership, Vacancy},
     probe::QueueProbe,
     queue::SourceQueue,
     reader::{Demand, Reader},
@@ -49,11 +50,12 @@ pub struct QueueSource {
     options: SourceOptions,
     /// The last subscription ended with an error of the broker.
     has_failed: Arc<AtomicBool>,
+    vacancy: Arc<Vacancy>,
 }
 
 impl QueueSource {
     pub fn new(options: SourceOptions) -> Self {
-        Self { options, has_failed: Arc::default() }
+        Self { options, has_failed: Arc::default(), vacancy: Arc::default() }
     }
 }
 
@@ -82,7 +84,8 @@ impl BrokerSource for QueueSource {
             source: self.clone(),
             ledger: Arc::new(Ledger::new(Arc::clone(store), target)),
             demand: Arc::new(Demand::new(*max_backlog, *max_message_size)),
-            pruning: JoinSet::new(),
+            ownership: None,
+            upkeep: JoinSet::new(),
         })
     }
 }
@@ -92,7 +95,9 @@ pub struct QueueConnection {
     settings: EntitySettings,
     ledger: Arc<Ledger>,
     demand: Arc<Demand>,
-    pruning: JoinSet<()>,
+    /// Set once it has taken over a queue with sessions.
+    ownership: Option<Arc<Ownership>>,
+    upkeep: JoinSet<()>,
 }
 
 impl QueueConnection {
@@ -115,15 +120,20 @@ impl BrokerConnection for QueueConnection {
 
     /// The transport reconnects when it is used.
     fn ensure_connected(&self) -> Result<(), SourceError> {
-        Ok(())
+        self.ownership.as_deref().map_or(Ok(()), Ownership::check)
     }
 
     /// A frozen host cannot disturb the order, because its session locks also cover the later messages.
     async fn take_over(&mut self) -> Result<(), SourceError> {
+        if self.settings.requires_session {
+            let ownership = Ownership::acquire(self.queue(), &self.source.options.store, &self.source.vacancy).await?;
+            let ownership = self.ownership.insert(Arc::new(ownership));
+            self.upkeep.spawn(Arc::clone(ownership).keep(self.settings.lock_duration));
+        }
         self.ledger.load().await?;
         self.ledger.prune_briefly(self.queue()).await;
         let pruning = Arc::clone(&self.ledger).keep_pruning(self.queue().clone());
-        self.pruning.spawn(pruning);
+        self.upkeep.spawn(pruning);
         Ok(())
     }
 
@@ -167,9 +177,14 @@ impl BrokerConnection for QueueConnection {
             tokio::spawn(reader.read_without_sessions());
         }
         let has_failed = Arc::clone(&self.source.has_failed);
-        Ok(QueueSubscription { ledger: Arc::clone(&self.ledger), chunks, pausing, has_failed })
+        let ownership = self.ownership.clone();
+        Ok(QueueSubscription { ledger: Arc::clone(&self.ledger), ownership, chunks, pausing, has_failed })
     }
 
     /// The reader releases its locks when its subscription is dropped.
-    async fn close(&self) {}
+    async fn close(&self) {
+        if let Some(ownership) = &self.ownership {
+            ownership.release().await;
+        }
+    }
 }

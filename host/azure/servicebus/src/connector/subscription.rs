@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::{
     error::SourceError,
     ledger::{Entry, Ledger},
+    ownership::Ownership,
     reader::Chunk,
 };
 
@@ -24,6 +25,7 @@ const BATCH_BYTES: usize = 4 << 20;
 
 pub struct QueueSubscription {
     pub(super) ledger: Arc<Ledger>,
+    pub(super) ownership: Option<Arc<Ownership>>,
     /// Closes when the reader has released all its locks.
     pub(super) chunks: mpsc::UnboundedReceiver<Result<Chunk, Error>>,
     pub(super) pausing: watch::Sender<bool>,
@@ -40,7 +42,15 @@ type Batch = SourceBatch<Receipt>;
 
 impl QueueSubscription {
     async fn collect(&mut self) -> Result<Option<Batch>, SourceError> {
-        let Some(mut next) = self.chunks.recv().await else { return Ok(None) };
+        let received = match &self.ownership {
+            Some(ownership) => tokio::select! {
+                biased;
+                received = self.chunks.recv() => ownership.check().map(|()| received)?,
+                error = ownership.until_lost() => return Err(error),
+            },
+            None => self.chunks.recv().await,
+        };
+        let Some(mut next) = received else { return Ok(None) };
         let mut messages = Vec::new();
         let mut receipt = Receipt::default();
         let mut bytes = 0;

@@ -38,7 +38,12 @@ impl Fixture {
         let status = ConnectorStatus::new("connector billing", "the fake broker");
         let host = fakes.clone();
         let has_workflows = Box::new(move || !host.engine().lacks_workflows);
-        let options = ConnectorOptions { target: "billing.inbound".into(), max_backlog, has_workflows };
+        let options = ConnectorOptions {
+            target: "billing.inbound".into(),
+            max_backlog,
+            needs_more: Box::new(|| false),
+            has_workflows,
+        };
         let connector = Connector::new(fakes.clone(), options, status.clone());
         let (stop, stopped) = oneshot::channel();
         let shutdown = Box::pin(async move { stopped.await.unwrap_or_default() });

@@ -94,7 +94,12 @@ impl Cell {
         }
         let connector = Connector::new(
             TopicSource::new(monitors.clone()),
-            ConnectorOptions { target: QUEUE.into(), max_backlog: 10, has_workflows: Box::new(|| true) },
+            ConnectorOptions {
+                target: QUEUE.into(),
+                max_backlog: 10,
+                needs_more: Box::new(|| false),
+                has_workflows: Box::new(|| true),
+            },
             ConnectorStatus::new("connector billing", "Kafka"),
         );
         let (stop, stopped) = oneshot::channel();

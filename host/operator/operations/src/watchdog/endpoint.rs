@@ -267,7 +267,7 @@ fn explain_idle(
         return ("its source or store is failing".to_owned(), outage);
     } else if let Some(constraint) = *load.constraint.lock() {
         constraint.explanation().to_owned()
-    } else if held >= endpoint.concurrency + endpoint.growth.map_or(0, |_| load.waiting.get()) {
+    } else if held >= endpoint.concurrency + load.added_slots(endpoint.concurrency, endpoint.growth) {
         format!("unfinished messages use all of its concurrency ({})", endpoint.concurrency)
     } else {
         "the cause is unknown; another host or client may hold the next message".to_owned()

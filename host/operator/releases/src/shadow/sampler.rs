@@ -83,7 +83,7 @@ impl Sampler {
             output.unit.recording = None;
         }
         // These runs say nothing about the handler, and the worker repeats them.
-        if output.store_failed || (is_speculative && output.external) {
+        if output.store_failed || output.lacks_memory || (is_speculative && output.external) {
             return output;
         }
         if let Some((slot, mut sample)) = reserved
@@ -205,7 +205,7 @@ mod tests {
             let unit = UnitOfWork { recording, ..UnitOfWork::default() };
             let store_failed = action == "outage";
             let external = action == "http";
-            RunOutput { end, unit, took: Duration::ZERO, store_failed, log_dropped: 0, external }
+            RunOutput { end, unit, took: Duration::ZERO, store_failed, lacks_memory: false, log_dropped: 0, external }
         }
     }
 

@@ -14,6 +14,7 @@ use crate::workflows::{
     error::WorkflowError,
     inputs,
     replay::{Instance, Purpose, replay},
+    services::WorkflowServices,
     step_run,
     tries::{TaskResult, Try},
     turn_access::{MIN_TURN, TurnAccess},
@@ -122,8 +123,13 @@ impl Driver<'_> {
         let mut function =
             self.summary.version.as_ref().and_then(|it| it.workflow_function()).ok_or_else(not_loaded)?;
         let is_required = self.tries.is_empty() || self.tries.adopted == Some(ticket.due.id);
-        if !is_required && (self.is_scenario() || !self.may_overlap() || !function.try_reserve()) {
-            return Ok(false);
+        let mut counted = None;
+        if !is_required {
+            let WorkflowServices { config, load, .. } = &**self.services;
+            counted = load.try_add_step(config.growth);
+            if counted.is_none() || self.is_scenario() || !self.may_overlap() || !function.try_reserve(&config.name) {
+                return Ok(false);
+            }
         }
         let has_permit = self.tries.is_empty();
         if has_permit {
@@ -143,6 +149,7 @@ impl Driver<'_> {
         let services = Arc::clone(self.services);
         let delivery = self.delivery.clone();
         self.tries.spawn(new, async move {
+            let _counted = counted;
             let purpose = Purpose::Step(ticket.due.id);
             let kept = match kept {
                 Some(kept) => kept.catch_up(services.records(), &workflow, &delivery, purpose).await?,

@@ -187,6 +187,7 @@ impl Driver<'_> {
                 Ok(TryResult::Error { text, retry_after })
             }
             StepResult::Interrupted { text, store_failed } => Err(WorkflowError::Interrupted { text, store_failed }),
+            StepResult::LackedMemory => Err(WorkflowError::LackedMemory),
         }
     }
 

@@ -37,7 +37,12 @@ pub(super) fn run(
         max_message_size,
         alerts: SourceAlerts::default(),
     });
-    let options = ConnectorOptions { target: SOURCE.into(), max_backlog, has_workflows: Box::new(|| true) };
+    let options = ConnectorOptions {
+        target: SOURCE.into(),
+        max_backlog,
+        needs_more: Box::new(|| false),
+        has_workflows: Box::new(|| true),
+    };
     let connector = Connector::new(source, options, ConnectorStatus::new("connector", "Service Bus"));
     run_connector(connector, Arc::new(Faulty { inner: engine, faults }), Box::pin(async move { stop.wait().await }))
 }

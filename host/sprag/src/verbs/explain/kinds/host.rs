@@ -16,7 +16,7 @@ pub(super) const RUNS: Group = Group {
         Kind {
             name: "memory-limit",
             meaning: "A run needed more memory, or more open resources, than it may have.",
-            advice: "Process less data at a time, or raise `limits.memory`. Then resubmit the event.",
+            advice: "Process less data at a time, or raise `limits.memory` or the host's memory. Then resubmit the event.",
         },
         Kind {
             name: "stack-overflow",
