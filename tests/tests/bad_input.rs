@@ -190,6 +190,30 @@ fn a_port_that_is_taken() {
     assert_eq!(host.stop(), Some(0));
 }
 
+#[test]
+fn a_tls_file_is_refused_with_advice_about_files_and_may_be_utf16() {
+    let tls = r#"tls = { listen = "127.0.0.1:0", certificate = "server.pem", key = "key.pem" }"#;
+    let keys = r#"keys = [{ name = "app", key = "file:access.key", rights = ["send"] }]"#;
+    let place = Place::new(&CONFIG.replace("[embedded]", &format!("[embedded]\n{tls}\n{keys}")), &[]);
+    let write_utf16 = |name: &str, text: &str| {
+        let bytes: Vec<_> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(place.path().join(name), bytes).unwrap();
+    };
+    write_utf16("access.key", "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=");
+    write_utf16("server.pem", include_str!("../tls/server.pem"));
+    let key = include_str!("../tls/server-key.pem");
+    for (text, reason) in [("", "no unencrypted private key"), (&key[..100], "a PEM block is damaged")] {
+        write_utf16("key.pem", text);
+        let ended = place.sprag(&["run"]);
+        refused(&ended, 1, reason);
+        assert!(ended.stderr.contains("two PEM files") && !ended.stderr.contains("another address"), "{ended:?}");
+    }
+    write_utf16("key.pem", key);
+    let mut host = place.spawn(&["run"]);
+    until("a host with UTF-16 files", PATIENCE, || host.found().then_some(()));
+    assert_eq!(host.stop(), Some(0));
+}
+
 /// A61: one process per data folder, whatever the folder is called; no cleaning up after a kill.
 #[test]
 fn a_second_host_on_the_folder_names_the_first() {

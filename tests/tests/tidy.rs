@@ -66,7 +66,7 @@ fn crates_know_only_what_the_architecture_says() {
         ("core", ""),
         ("clock", "core"),
         ("files", ""),
-        ("http", ""),
+        ("http", "core"),
         ("macros", ""),
         ("platform", ""),
         ("migrations", "core"),

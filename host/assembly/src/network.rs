@@ -108,6 +108,7 @@ impl Network {
                 left_out.push(("amqp", address));
                 None
             }
+            Err(BuildError::Tls(error)) => return Err(unusable_tls_file(&error)),
             Err(error) => return Err(refused(error.to_string(), matches!(error, BuildError::PortTaken(_)))),
         };
         let administration = match config.administration.address {
@@ -118,6 +119,7 @@ impl Network {
                     left_out.push(("administration", address));
                     None
                 }
+                Err(BindError::Tls(error)) => return Err(unusable_tls_file(&error)),
                 Err(error) => return Err(refused(error.to_string(), matches!(error, BindError::PortTaken(_)))),
             },
         };
@@ -258,6 +260,12 @@ fn goes_on_without(listen: Listen, address: SocketAddr, is_dev: bool) -> bool {
         );
     }
     goes_on
+}
+
+fn unusable_tls_file(error: &TlsError) -> Failure {
+    Failure::failed(error.to_string())
+        .code("SPR0104")
+        .help("`tls` in [embedded] needs two PEM files: the certificate chain, and its private key without a password")
 }
 
 fn refused(text: String, port_taken: bool) -> Failure {

@@ -106,6 +106,15 @@ mod tests {
     }
 
     #[test]
+    fn a_ca_file_may_be_utf16() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("root.pem");
+        let pem = format!("\u{feff}{}", include_str!("../../../tests/tls/root.pem"));
+        std::fs::write(&file, pem.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+        assert_eq!(crate::tls::load(&[file], false).unwrap().1.len(), 1);
+    }
+
+    #[test]
     fn a_file_without_authorities_is_refused_by_its_name() {
         refused(None, "cannot be read as certificates");
         refused(Some("nothing of the kind"), "there is no certificate in it");

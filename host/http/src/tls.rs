@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use sprag_core::input::text::decode_pem;
 use tokio_rustls::{
     TlsConnector,
     rustls::{
@@ -62,8 +63,7 @@ pub fn load(ca_files: &[PathBuf], with_system: bool) -> Result<(RootCertStore, V
 /// Adds the certificates of a PEM file to `roots` and returns them.
 fn read_ca_file(file: &Path, roots: &mut RootCertStore) -> Result<Vec<CertificateDer<'static>>, String> {
     let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
-    // A byte order mark would hide the PEM block that follows it.
-    let pem = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
+    let pem = decode_pem(&bytes);
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let certificates = certificates.map_err(|error| error.to_string())?;
     for certificate in &certificates {

@@ -7,12 +7,16 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use sprag_core::input::text::decode_pem;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
         ServerConfig, crypto,
-        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+        pki_types::{
+            CertificateDer, PrivateKeyDer,
+            pem::{self, PemObject as _},
+        },
     },
 };
 
@@ -60,17 +64,24 @@ impl Certificate {
 fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, TlsError> {
     let problem = |file: &Path, problem: String| TlsError { file: file.to_owned(), problem };
     let read = |file: &Path| match std::fs::read(file) {
-        // A byte order mark would hide the PEM block that follows it.
-        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "")),
+        Ok(bytes) => Ok(decode_pem(&bytes)),
         Err(error) => Err(problem(file, error.to_string())),
+    };
+    // The parser's other errors can quote a key.
+    let unreadable = |file: &Path, error: pem::Error| {
+        let reason = match error {
+            pem::Error::NoItemsFound => "there is no unencrypted private key in it",
+            _ => "a PEM block is damaged; check its line breaks and its END line",
+        };
+        problem(file, reason.to_owned())
     };
     let certificates = CertificateDer::pem_slice_iter(read(certificate)?.as_bytes())
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| problem(certificate, error.to_string()))?;
+        .map_err(|error| unreadable(certificate, error))?;
     if certificates.is_empty() {
         return Err(problem(certificate, "there is no certificate in it".to_owned()));
     }
-    let key = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes()).map_err(|error| problem(key, error.to_string()))?;
+    let key = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes()).map_err(|error| unreadable(key, error))?;
     let provider = Arc::new(crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

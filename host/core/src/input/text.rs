@@ -60,6 +60,14 @@ pub fn decode_body(bytes: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
     }
 }
 
+/// Decodes a PEM file. Its comments can be in any encoding, joined files have several BOMs, and text from YAML is
+/// indented.
+pub fn decode_pem(bytes: &[u8]) -> String {
+    let text = decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes));
+    let text = text.replace('\u{feff}', "").replace("\r\n", "\n");
+    text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
+}
+
 fn decode_utf8(bytes: &[u8]) -> Result<&str, DecodeError> {
     str::from_utf8(bytes).map_err(|error| {
         let offset = error.valid_up_to();

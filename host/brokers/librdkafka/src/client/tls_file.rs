@@ -68,11 +68,9 @@ impl TlsFile {
         if JAVA_STORES.iter().any(|magic| self.bytes.starts_with(magic)) {
             return Err(unreadable(path, format!("it has Java's JKS format; {conversion}")));
         }
-        // A bundle's comments can be in any encoding.
-        let text = text::decode(&self.bytes).unwrap_or_else(|_| String::from_utf8_lossy(&self.bytes));
+        let text = text::decode_pem(&self.bytes);
         if text.contains("-----BEGIN") {
-            // Joined files can have several byte order marks, and text from YAML is indented.
-            return Ok(trim_lines(&text.replace('\u{feff}', "")));
+            return Ok(text);
         }
         let problem = match pkcs12::to_pem(&self.bytes, self.password.as_deref().unwrap_or_default()) {
             Ok(pem) => return Ok(pem),
@@ -89,10 +87,6 @@ impl TlsFile {
         };
         Err(unreadable(path, problem))
     }
-}
-
-fn trim_lines(text: &str) -> String {
-    text.replace("\r\n", "\n").split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
 }
 
 fn unreadable(path: &Path, problem: impl Display) -> Error {
