@@ -121,18 +121,21 @@ impl Outside {
         versions.filter_map(|version| version.strip_prefix("0.1.")?.parse().ok()).max().unwrap_or(0)
     }
 
-    /// Every handler imports at least `types`, so its imports name the version that it was built against.
+    /// The contract's versions that it was built against. Every handler imports at least `types`. The build adds the
+    /// current `compute` to handlers of any version, so that import does not count.
+    fn sdk_versions(&self) -> impl Iterator<Item = &str> {
+        let imports = self.imports.iter().filter_map(|name| parts(name));
+        let own = imports.filter(|(package, interface, _)| *package == "sprag:handler" && *interface != "compute");
+        own.map(|(.., version)| version)
+    }
+
     pub(crate) fn reads_envelopes(&self) -> bool {
-        let mut imports = self.imports.iter().filter_map(|name| parts(name));
-        imports.any(|(package, _, version)| package == "sprag:handler" && version != "0.1.0")
+        self.sdk_versions().any(|version| version != "0.1.0")
     }
 
     /// Consumers of older components may filter or deduplicate on the correlation id, so it stays unset for those.
-    /// The build adds the current `compute` to handlers of any version, so that import does not count.
     pub(crate) fn inherits_correlation(&self) -> bool {
-        let imports = self.imports.iter().filter_map(|name| parts(name));
-        let mut imports = imports.filter(|(_, interface, _)| *interface != "compute");
-        imports.any(|(package, _, version)| package == "sprag:handler" && !matches!(version, "0.1" | "0.1.0" | "0.1.1"))
+        self.sdk_versions().any(|version| !matches!(version, "0.1" | "0.1.0" | "0.1.1"))
     }
 
     pub(crate) fn imports(&self, interface: &str) -> bool {
@@ -321,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn correlation_is_inherited_from_version_0_1_2() {
+    fn envelopes_are_read_from_version_0_1_1_and_correlation_is_inherited_from_0_1_2() {
         for (version, expected) in [("0.1.0", false), ("0.1.1", false), ("0.1.2", true), ("0.1.10", true)] {
             let outside = imports(&[
                 "wasi:io/poll@0.2.0",
@@ -329,6 +332,7 @@ mod tests {
                 &format!("sprag:handler/types@{version}"),
             ]);
             assert_eq!(outside.inherits_correlation(), expected, "{version}");
+            assert_eq!(outside.reads_envelopes(), version != "0.1.0", "{version}");
         }
     }
 
