@@ -3,6 +3,7 @@
 #![expect(unsafe_code, reason = "Wasmtime's interface for host-provided memory is unsafe")]
 
 mod checkpoint;
+mod expected_writes;
 mod lines;
 
 use std::{
@@ -24,6 +25,7 @@ use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
 
 use self::{
     checkpoint::{Checkpoint, initial_block},
+    expected_writes::ExpectedWrites,
     lines::{BLOCK, LINE, apply_lines, encode_line},
 };
 use super::{Data, Split, binary::WASM_PAGE, faults::PageFaults};
@@ -52,7 +54,7 @@ struct Mapping {
     base: usize,
     capacity: usize,
     guard: usize,
-    /// The bytes that restores have copied since the last discard.
+    /// The bytes that have been copied from the image since the last discard.
     copied: AtomicUsize,
 }
 
@@ -98,6 +100,7 @@ pub(crate) struct Image {
     original: Mapping,
     /// The offsets of the blocks in which `original` differs from the file. Each instance gets a copy of them.
     private_blocks: Vec<usize>,
+    expected_writes: ExpectedWrites,
     /// Restored mappings, whose pages are already resident.
     idle: Mutex<Vec<(Mapping, SemaphorePermit<'static>)>>,
     _usage: Usage,
@@ -117,6 +120,7 @@ impl Image {
             file,
             original,
             private_blocks,
+            expected_writes: ExpectedWrites::default(),
             idle: Mutex::default(),
             _usage,
         }))
@@ -143,7 +147,9 @@ impl Image {
         }
         // SAFETY: the range is that of the mapping, which is no longer borrowed.
         unsafe { mm::mprotect(original.at(0), size, MprotectFlags::READ)? };
-        Ok(Arc::new(Self { size, file, original, private_blocks, idle: Mutex::default(), _usage, ..*self }))
+        let expected_writes = ExpectedWrites::default();
+        let idle = Mutex::default();
+        Ok(Arc::new(Self { size, file, original, private_blocks, expected_writes, idle, _usage, ..*self }))
     }
 
     fn contents(&self) -> &[u8] {
@@ -157,9 +163,24 @@ impl Image {
 
     fn map(&self, capacity: usize) -> io::Result<Mapping> {
         let mapping = Mapping::new(&self.file, self.size, capacity, ProtFlags::READ | ProtFlags::WRITE)?;
-        // SAFETY: the mapping is new.
-        unsafe { self.copy_private_blocks(&mapping) };
+        // SAFETY: the mapping is new, and the ranges come from a mapping of this image.
+        unsafe {
+            self.copy_private_blocks(&mapping);
+            self.copy_ranges(&mapping, &self.expected_writes.for_new_instance());
+        }
         Ok(mapping)
+    }
+
+    /// # Safety
+    /// As for [`Self::copy_private_blocks`]. The ranges must lie within the image.
+    unsafe fn copy_ranges(&self, mapping: &Mapping, ranges: &[Range<usize>]) {
+        for range in ranges {
+            // SAFETY: both mappings cover the image's size.
+            unsafe {
+                ptr::copy_nonoverlapping::<u8>(self.original.at(range.start), mapping.at(range.start), range.len())
+            };
+        }
+        mapping.copied.fetch_add(ranges.iter().map(ExactSizeIterator::len).sum(), Relaxed);
     }
 
     /// # Safety
@@ -303,14 +324,13 @@ impl GuestMemory {
         if let Some(ranges) = known.or_else(|| platform.modified_ranges(mapping.base, image.size))
             && let resident = ranges.iter().map(ExactSizeIterator::len).sum::<usize>()
             && resident <= max_resident
-            && mapping.copied.fetch_add(resident, Relaxed) < DISCARD_INTERVAL
+            && let copied @ ..DISCARD_INTERVAL = mapping.copied.load(Relaxed)
         {
-            for range in &ranges {
-                // SAFETY: the range lies within the image's size, which both mappings cover.
-                unsafe {
-                    ptr::copy_nonoverlapping::<u8>(image.original.at(range.start), mapping.at(range.start), range.len())
-                };
+            if copied == 0 {
+                image.expected_writes.record(&ranges);
             }
+            // SAFETY: the ranges lie within the image, and the caller rules out other access.
+            unsafe { image.copy_ranges(mapping, &ranges) };
             *self.modified.lock() = Some(ranges);
             return Ok(resident);
         }

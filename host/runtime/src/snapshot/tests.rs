@@ -159,6 +159,27 @@ async fn scattered_writes_are_undone_in_place() {
 }
 
 #[tokio::test]
+async fn a_new_instance_starts_with_copies_of_the_pages_that_a_first_run_has_modified() {
+    let original = vec![1; 64 * WASM_PAGE];
+    let component = component(&original, &[LocalGet(0), I32Const(255), I32Store8(BYTE), I32Const(0)]);
+    let split = Split::new(&component).unwrap();
+    let image = Image::new(&split).unwrap();
+    let mut first = Guest::new(&split, &image).await;
+    // Only the first of these runs counts.
+    for pages in [3, 40] {
+        (0..pages).try_for_each(|page| first.run(page * WASM_PAGE).map(drop)).unwrap();
+        first.restore();
+    }
+    let second = Guest::new(&split, &image).await;
+    // SAFETY: no call is running.
+    unsafe {
+        assert!(second.memory.contents() == original);
+        let copies = if sprag_platform::current().finds_modified_pages() { 3 } else { 0 };
+        assert_eq!(second.memory.restore(faults::PageFaults::Possible).unwrap(), copies * 4_096);
+    }
+}
+
+#[tokio::test]
 async fn compaction_releases_modified_pages_and_loses_no_write() {
     let original = vec![1; 128 * WASM_PAGE];
     let component = component(&original, &[LocalGet(0), I32Const(255), I32Store8(BYTE), I32Const(0)]);
