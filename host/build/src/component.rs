@@ -35,7 +35,7 @@ pub(crate) struct Wit {
 
 impl Wit {
     /// Adds the `compute` interface to the world. Only the build's own scripts call it, so a project whose SDK has an
-    /// older contract gets it too.
+    /// older contract can get it too.
     pub(crate) fn import_compute(&mut self) -> Result<(), Error> {
         let interface = format!("sprag:handler/compute{}", embedded::VERSION);
         if !texts(&self.folder)?.contains(&format!("package sprag:handler{};", embedded::VERSION)) {

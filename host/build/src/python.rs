@@ -123,7 +123,7 @@ impl Componentizer {
         fs::create_dir(&empty).doing(|| format!("creating {}", empty.display()))?;
         let installed = installed.unwrap_or_else(|| empty.clone());
         // A handler with an older contract should still load on older hosts, which lack this interface.
-        if sdk_use::contract(project).0 == embedded::VERSION || uses_pbkdf2([&sources, &packages, &installed])? {
+        if sdk_use::contract(project).0 == embedded::VERSION {
             wit.import_compute()?;
         }
         let mut extensions = Extensions::find(project, toolbox, [&sources, &packages, &installed], &unavailable)?;
@@ -231,26 +231,6 @@ struct ImportReport {
     is_survey: bool,
     /// One place where top-level code depends on a variable.
     environment_read: Option<String>,
-}
-
-/// Whether a module below these directories names `hashlib.pbkdf2_hmac`, which needs the host.
-fn uses_pbkdf2(directories: [&Path; 3]) -> Result<bool, Error> {
-    let name = memchr::memmem::Finder::new("pbkdf2_hmac");
-    let mut pending = directories.map(Path::to_owned).to_vec();
-    while let Some(directory) = pending.pop() {
-        let doing = || format!("reading {}", directory.display());
-        for entry in fs::read_dir(&directory).doing(doing)? {
-            let entry = entry.doing(doing)?;
-            let path = entry.path();
-            let is_module = path.extension().is_some_and(|extension| extension == "py");
-            if entry.file_type().doing(doing)?.is_dir() {
-                pending.push(path);
-            } else if is_module && path.is_file() && name.find(&read_binary(&path)?).is_some() {
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
 }
 
 /// The command that writes `component.wasm` into `out`.

@@ -5,7 +5,7 @@
 //!
 //! Sessions named `old-…` were started by 0.5.0, and continue on the rebuilt component.
 
-use std::{env, path::Path};
+use std::{env, fs, path::Path};
 
 use serde_json::json;
 use sprag_tests::host::{Ended, Host, PATIENCE, Place, until};
@@ -52,8 +52,26 @@ fn cancel(host: &Host, session: &str) {
     wait_for_steps(host, session, &["reserve", "release"]);
 }
 
+/// Top-level code that fails unless PBKDF2 gives the result of RFC 6070.
+const DERIVE_IN_JAVASCRIPT: &str = r#"
+import { pbkdf2Sync } from "node:crypto";
+const derivedKey = pbkdf2Sync("password", "salt", 2, 20, "sha1").toString("hex");
+if (derivedKey !== "ea6c014dc72d6f8ccd1ed92ace1d41f0d8de8957") throw new Error(derivedKey);
+"#;
+const DERIVE_IN_PYTHON: &str = r#"
+import hashlib
+assert hashlib.pbkdf2_hmac("sha1", b"password", b"salt", 2).hex() == "ea6c014dc72d6f8ccd1ed92ace1d41f0d8de8957"
+"#;
+
 fn build_and_run(language: &str, flags: &[&str]) {
     let place = Release::V0_5.unpack_project(language);
+    // Key derivation needs an interface that the project's contract lacks.
+    for (name, addition) in [("handler.js", DERIVE_IN_JAVASCRIPT), ("handler.py", DERIVE_IN_PYTHON)] {
+        let file = place.path().join("approval").join(name);
+        if file.exists() {
+            fs::write(&file, fs::read_to_string(&file).unwrap() + addition).unwrap();
+        }
+    }
     build(&place, flags);
     let host = place.run();
     let new_workflows = [

@@ -250,6 +250,28 @@ def _import_compute() -> Any:
     return compute
 
 
+def _derive_key(empty: Any, key: bytes, salt: bytes, iterations: int, length: int) -> bytes:
+    """PBKDF2 from RFC 8018, section 5.2, for a handler whose contract lacks `compute`."""
+    inner, outer = empty.copy(), empty.copy()
+    if len(key) > empty.block_size:
+        empty.update(key)
+        key = empty.digest()
+    key = key.ljust(empty.block_size, b"\0")
+    inner.update(bytes(byte ^ 0x36 for byte in key))
+    outer.update(bytes(byte ^ 0x5C for byte in key))
+    derived = b""
+    while len(derived) < length:
+        link, block = salt + (len(derived) // empty.digest_size + 1).to_bytes(4), 0
+        for _ in range(iterations):
+            first, second = inner.copy(), outer.copy()
+            first.update(link)
+            second.update(first.digest())
+            link = second.digest()
+            block ^= int.from_bytes(link)
+        derived += block.to_bytes(empty.digest_size)
+    return derived[:length]
+
+
 def _patch_hashlib(module: Any) -> None:
     compute = _import_compute()
 
@@ -264,12 +286,11 @@ def _patch_hashlib(module: Any) -> None:
                 raise ValueError(f"{name} must be greater than 0.")
             if value >= 2**31:
                 raise OverflowError(f"{name} is too great.")
+        key, salt = bytes(memoryview(password)), bytes(memoryview(salt))
         if compute is None:
-            raise RuntimeError("the build found no use of hashlib.pbkdf2_hmac. Run `sprag build --update-sdk`.")
+            return _derive_key(empty, key, salt, iterations, length)
         algorithm = {"blake2b": "blake2b512", "blake2s": "blake2s256"}.get(empty.name, empty.name.replace("_", "-"))
-        return bytes(
-            compute.pbkdf2(algorithm, bytes(memoryview(password)), bytes(memoryview(salt)), iterations, length)
-        )
+        return bytes(compute.pbkdf2(algorithm, key, salt, iterations, length))
 
     _replace_builtin(module, "pbkdf2_hmac", pbkdf2_hmac)
     _explain_attributes(module, {"scrypt": "Use hashlib.pbkdf2_hmac instead."})
