@@ -147,8 +147,14 @@ def compare_with_dbos(
     report.rounds(f"{part}_{language}", rounds["sprag"], None if options.no_peer else ("DBOS", rounds["dbos"]))
 
 
+def select_job_languages(options: Namespace) -> tuple[str, ...]:
+    if options.language not in (None, *JOBS_PER_ACCOUNT):
+        raise SystemExit(f"there is no ORM job in {options.language}; choose {' or '.join(JOBS_PER_ACCOUNT)}")
+    return select_languages(options, *JOBS_PER_ACCOUNT)
+
+
 def compare(options: Namespace, report: Report) -> None:
-    for language in select_languages(options, *JOBS_PER_ACCOUNT):
+    for language in select_job_languages(options):
         with tempfile.TemporaryDirectory() as directory:
             component = build_component(options.sprag, language, Path(directory))
             compare_with_dbos(options, report, "orm", language, partial(measure_component, options.sprag, component))

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import orm
 from processes import ROOT, free_port, run_host, serve
-from report import Report, Round, select_languages
+from report import Report, Round
 from workload import Workload
 
 PROGRAMS = Path(__file__).resolve().parents[1] / "services"
@@ -50,6 +50,6 @@ def measure_sprag(sprag: Path, command: list[object], workload: Workload) -> Rou
 
 
 def compare(options: Namespace, report: Report) -> None:
-    for language in select_languages(options, *orm.JOBS_PER_ACCOUNT):
+    for language in orm.select_job_languages(options):
         measure = partial(measure_sprag, options.sprag, install_service(language))
         orm.compare_with_dbos(options, report, "services", language, measure)
