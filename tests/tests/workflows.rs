@@ -23,3 +23,4 @@ mod signals;
 mod slow_reader;
 mod suite;
 pub(crate) mod timeouts;
+mod zlib_streams;

@@ -69,6 +69,7 @@ const CASES: &[(&str, &str)] = &[
     // RFC 6070.
     ("TopLevelPromise", "published ea6c014dc72d6f8ccd1ed92ace1d41f0d8de8957"),
     ("ManyStreams", "published complete"),
+    ("ExpandingStream", "published 40000000"),
     ("LongStream", "this node:zlib stream cannot continue"),
     ("LargeScrypt", "are allowed (limits.memory)"),
     ("Bomb", "are allowed (limits.memory)"),
@@ -157,7 +158,8 @@ async fn node_apis_give_the_results_of_node_or_name_an_alternative() {
     fs::write(project.join("module.wasm"), include_bytes!("node/module.wasm")).unwrap();
     let (component, steps) = build_project(&project);
     assert!(steps.contains(UNSUPPORTED_WASM), "{steps}");
-    assert!(!steps.contains("NODE_ENV") && !steps.contains("top-level code"), "{steps}");
+    assert!(steps.contains("top-level code calls node:crypto or node:zlib, so the build cannot check"), "{steps}");
+    assert!(!steps.contains("NODE_ENV") && steps.matches("top-level code").count() == 1, "{steps}");
 
     let cache_dir = sprag_runtime::default_cache_dir();
     let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 0, ..RuntimeConfig::default() });

@@ -7,10 +7,8 @@ use std::task::Poll;
 use sprag_compute::{Error, Hash, Scrypt, Task, zlib};
 use wasmtime::Result;
 
-use self::state::ChargedStream;
-use crate::{
-    bindings::sprag::handler::compute as wit, budget::Charge, ends::Stop, limiter::charge_guest, run_state::RunState,
-};
+use self::state::{ChargedStream, TemporaryCharge};
+use crate::{bindings::sprag::handler::compute as wit, ends::Stop, limiter::charge_guest, run_state::RunState};
 
 /// Less memory than this is not worth a request to the budget.
 const UNCHARGED_BYTES: usize = 4 << 10;
@@ -76,19 +74,21 @@ impl wit::Host for RunState {
         self.run_slices(scrypt.derive(&password, &salt, length as usize)).await
     }
 
-    async fn zlib_open(&mut self, options: wit::ZlibOptions) -> Result<u64> {
+    async fn zlib_open(&mut self, id: u64, options: wit::ZlibOptions) -> Result<()> {
         let options = from_guest(options);
         self.compute.evict_streams(self.shared.config.limits.memory.saturating_sub(options.memory()));
-        let charge = charge_guest(&self.clock, self.input.sql.as_deref(), options.memory()).await;
-        Ok(self.compute.insert_stream(ChargedStream { stream: zlib::Stream::new(options)?, charge }))
+        let charge = self.charge_temporarily(options.memory()).await;
+        self.compute.insert_stream(id, ChargedStream { stream: zlib::Stream::new(options)?, charge });
+        Ok(())
     }
 
-    async fn zlib_write(&mut self, id: u64, input: Bytes, flush: u8) -> Result<Option<wit::ZlibOutput>> {
+    async fn zlib_write(&mut self, id: u64, next_id: u64, input: Bytes, flush: u8) -> Result<Option<wit::ZlibOutput>> {
         let Some(mut charged) = self.compute.remove_stream(id) else { return Ok(None) };
         let zlib::Output { consumed, data, status } = charged.stream.write(&input, flush)?;
-        let is_open = matches!(status, zlib::Status::Pending | zlib::Status::NeedsInput);
-        let id = if is_open { self.compute.insert_stream(charged) } else { id };
-        Ok(Some(wit::ZlibOutput { id, consumed: consumed.try_into()?, data, status: to_guest(status) }))
+        if matches!(status, zlib::Status::Pending | zlib::Status::NeedsInput) {
+            self.compute.insert_stream(next_id, charged);
+        }
+        Ok(Some(wit::ZlibOutput { consumed: consumed.try_into()?, data, status: to_guest(status) }))
     }
 
     async fn zlib_close(&mut self, id: u64) -> Result<()> {
@@ -113,14 +113,19 @@ impl RunState {
     }
 
     /// Treats the memory of one call like growth of the guest.
-    async fn reserve_memory(&mut self, bytes: usize) -> Result<Option<Charge>> {
+    async fn reserve_memory(&mut self, bytes: usize) -> Result<Option<TemporaryCharge>> {
         if bytes <= UNCHARGED_BYTES {
             return Ok(None);
         }
         if self.limiter.check_growth(bytes).is_none() {
             return Err(Stop::Memory(self.limiter.denied.clone().unwrap_or_default()).into());
         }
-        Ok(Some(charge_guest(&self.clock, self.input.sql.as_deref(), bytes).await))
+        Ok(Some(self.charge_temporarily(bytes).await))
+    }
+
+    async fn charge_temporarily(&mut self, bytes: usize) -> TemporaryCharge {
+        let charge = charge_guest(&self.clock, self.input.sql.as_deref(), bytes).await;
+        TemporaryCharge::new(charge, &self.clock)
     }
 
     async fn continue_hash(

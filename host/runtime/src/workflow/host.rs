@@ -263,7 +263,9 @@ impl RunState {
     /// Each section has its own time limit, output limits and log.
     fn begin_section(&mut self, section: Section, input: Arc<RunInput>, at: Timestamp, clock: Arc<RunClock>) {
         let mut workflow = self.workflow.take();
+        let compute = std::mem::take(&mut self.compute);
         self.begin(input, clock);
+        self.compute = compute;
         if let Some(workflow) = &mut workflow {
             workflow.section = section;
             workflow.at = at;

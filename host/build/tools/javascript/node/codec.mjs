@@ -40,7 +40,9 @@ export const FORMATS = {
   Unzip: "detect",
 };
 
-/** @typedef {{ id: bigint, consumed: number, data: Uint8Array, status: { tag: string, val?: any } }} Output */
+/** @typedef {{ consumed: number, data: Uint8Array, status: { tag: string, val?: any } }} Output */
+
+let lastId = 0n;
 
 export class Codec {
   #options;
@@ -77,10 +79,12 @@ export class Codec {
 
   /**
    * Passes the output to `emit` in chunks.
-   * @type {(input: Uint8Array, flush: number, emit: (chunk: Uint8Array) => void) => void}
+   * @type {(chunk: Uint8Array, flush: number, emit: (chunk: Uint8Array) => void) => void}
    */
-  process(input, flush, emit) {
+  process(chunk, flush, emit) {
     checkInteger("flush", flush, Z_NO_FLUSH, Z_BLOCK);
+    // The caller may reuse its buffer, to which the journal would refer.
+    const input = this.#journal && chunk.length <= MAX_JOURNAL_BYTES ? new Uint8Array(chunk) : chunk;
     let offset = 0;
     // `emit` may close the codec.
     while (!this.#isClosed) {
@@ -122,21 +126,33 @@ export class Codec {
 
   /** @type {(input: Uint8Array, flush: number) => Output} */
   #write(input, flush) {
-    this.#id ??= compute().zlibOpen(this.#options);
-    /** @type {Output} */
-    const output = compute().zlibWrite(this.#id, input, flush) ?? compute().zlibWrite(this.#rebuild(), input, flush);
-    this.#id = output.id;
-    this.#journalBytes += input.length + ENTRY_BYTES;
-    if (this.#journalBytes > MAX_JOURNAL_BYTES) this.dropJournal();
-    this.#journal?.push({ input: new Uint8Array(input), flush });
+    if (this.#id === undefined) this.#open();
+    let output = this.#call(input, flush);
+    if (!output) {
+      this.#rebuild();
+      output = /** @type {Output} */ (this.#call(input, flush));
+    }
+    this.#journalBytes += output.consumed + ENTRY_BYTES;
+    if (Math.max(this.#journalBytes, input.buffer.byteLength) > MAX_JOURNAL_BYTES) this.dropJournal();
+    this.#journal?.push({ input, flush });
     return output;
   }
 
-  /** @type {() => bigint} */
+  #open() {
+    this.#id = ++lastId;
+    compute().zlibOpen(this.#id, this.#options);
+  }
+
+  /** @type {(input: Uint8Array, flush: number) => Output | undefined} */
+  #call(input, flush) {
+    const output = compute().zlibWrite(this.#id, ++lastId, input, flush);
+    if (output) this.#id = lastId;
+    return output;
+  }
+
   #rebuild() {
     if (!this.#journal) throw new Error(LOST);
-    let id = compute().zlibOpen(this.#options);
-    for (const { input, flush } of this.#journal) id = compute().zlibWrite(id, input, flush).id;
-    return id;
+    this.#open();
+    for (const { input, flush } of this.#journal) this.#call(input, flush);
   }
 }

@@ -38,6 +38,11 @@ function explainFailureWithoutVariables(failure) {
   return `top-level code fails without environment variables; \`sprag check\` runs it with them: ${cause}`;
 }
 
+/** @type {(call: Call) => string} */
+const explainUncheckedCode = (call) =>
+  `${describe(call)}, so the build cannot check the code from there on; \`sprag check\` runs it. ` +
+  "Every message sees the values that it computes, including the time.";
+
 /** @typedef {{ calls: Call[], warnings: string[], failure?: string }} Evaluation */
 
 /** @type {(code: string, engine: string, locate: (text: string) => string) => Promise<Evaluation>} */
@@ -106,13 +111,14 @@ function listWarnings({ calls, warnings, failure }, withPrelude) {
   const repeated = calls.filter(needsRepetition);
   const repeatedStatements = new Set(repeated.map((call) => call.statement));
   const frozen = calls.filter((call) => !needsDeferral(call) && !repeatedStatements.has(call.statement));
-  // A call of `compute` always throws during the build. The host's load reports any other error.
-  const isFailureExpected = calls.some((call) => call.kind === "compute");
+  // This call always throws during the build. The host's load reports any other error.
+  const computation = calls.find((call) => call.kind === "compute");
+  const explainFailure = computation ? () => explainUncheckedCode(computation) : explainFailureWithoutVariables;
   return [
     ...new Set(warnings),
     ...distinct(repeated, (call) => explainRepetition(call, !withPrelude)),
     ...distinct(frozen, explainFrozenCall),
-    ...(failure && !isFailureExpected ? [explainFailureWithoutVariables(failure)] : []),
+    ...(failure ? [explainFailure(failure)] : []),
   ];
 }
 
