@@ -3136,7 +3136,7 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 7be66b1cbf5e5877854f1cb460c6c3830fe7ca05823bb9d96fb211effa6ec661
+// The component's type, of the contract with the SHA-256 c0c99c3c573b2c67510919ab56bf57342a7b92caa71ac31767468ff37af22ae9
 
 void __component_type_object_force_link_bindings(void) {}
 

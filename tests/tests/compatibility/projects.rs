@@ -69,7 +69,8 @@ fn build_and_run(language: &str, flags: &[&str]) {
     for (name, addition) in [("handler.js", DERIVE_IN_JAVASCRIPT), ("handler.py", DERIVE_IN_PYTHON)] {
         let file = place.path().join("approval").join(name);
         if file.exists() {
-            fs::write(&file, fs::read_to_string(&file).unwrap() + addition).unwrap();
+            let source = fs::read_to_string(&file).expect("the handler is readable");
+            fs::write(&file, source + addition).expect("the handler is writable");
         }
     }
     build(&place, flags);
