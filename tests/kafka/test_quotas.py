@@ -10,11 +10,11 @@ class Quotas(KafkaTestCase):
         self.java("quota", client=self.name, name=quota, value=value)
         return self.host(login=f'client_id = "{self.name}"')
 
-    def assert_only_throttled(self, host):
+    def assert_only_throttled(self, host, role="producer"):
         self.verify(host)
         host.until("the outbox is empty", lambda: not host.items("outbox"))
         self.assertEqual(len(self.ledger.read()), len(self.produced))
-        self.assertIn("Kafka throttles this producer", host.log())
+        self.assertIn(f"Kafka throttles this {role}", host.log())
         self.assertNotIn("cannot send to the broker", host.log())
 
     def soak_a_quota_repeats_nothing(self):
@@ -53,7 +53,8 @@ class Quotas(KafkaTestCase):
         host = self.limited_host("request_percentage", 0.5)
         self.java("quota", client=self.name, name="consumer_byte_rate", value=20_000)
         self.produce(*(record(f"k{it % 20}", f"{it:10000}") for it in range(60)))
-        self.assert_only_throttled(host.start())
+        # The quota on requests is a share of the broker's time, which the producer exceeds only on a slow machine.
+        self.assert_only_throttled(host.start(), "consumer")
         self.assertNotIn("cannot reach", host.log())
 
     def test_compression_and_the_size_limit(self):
