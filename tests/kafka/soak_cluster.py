@@ -161,6 +161,40 @@ class Soak(unittest.TestCase):
         repeats = sum(len(ledger.records) - len(produced) for ledger in ledgers)
         print(f"{len(produced)} orders, {dict(injected)}, {takeovers} takeovers, {repeats} repeated under their ids")
 
+    def test_a_source_follows_its_groups_coordinator(self):
+        kafka = self.enterContext(Cluster(DIRECTORY / "coordinated", 3))
+        java = self.enterContext(JavaClient(kafka.address, DIRECTORY / "java.log"))
+        for topic in ("tasks", "tasks-seen"):
+            java.create(topic, 1)
+        host = Host(DIRECTORY / "follower", cluster(kafka.address, ["tasks-seen"]) + endpoint("tasks"))
+        self.addCleanup(host.kill)
+        ledger = Ledger(java, "tasks")
+        records = []
+
+        def process_a_record():
+            records.append(record("k", str(len(records))))
+            java.produce("tasks", records[-1:])
+            ledger.verify(records, host)
+            # Only a survey that has reached the coordinator reports the new offset.
+            host.until("the offset is reported", lambda: host.offsets() == [len(records)])
+
+        host.start()
+        process_a_record()
+        coordinator = kafka.brokers[java.leaders("__consumer_offsets")[0] - 1]
+        coordinator.kill()
+        host.until_problem("broker-down")
+        process_a_record()
+
+        def has_moved_back():
+            java("elect_preferred")
+            return java.leaders("__consumer_offsets") == [coordinator.node]
+
+        coordinator.start()
+        coordinator.wait_until_started()
+        until("the first coordinator leads again", has_moved_back)
+        process_a_record()
+        host.until_caught_up()
+
     def test_records_that_kafka_has_replaced_stop_the_source(self):
         kafka = self.enterContext(Cluster(DIRECTORY / "restored"))
         java = self.enterContext(JavaClient(kafka.address, DIRECTORY / "java.log"))

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rdkafka::{
     ClientContext, TopicPartitionList,
     bindings::{self as sys, rd_kafka_admin_op_t as Request, rd_kafka_resp_err_t as RawCode},
@@ -44,6 +45,11 @@ pub(super) struct Description<T> {
     _event: Owned<sys::rd_kafka_event_t>,
 }
 
+type GroupDescription = Description<sys::rd_kafka_ConsumerGroupDescription_t>;
+
+/// The id of the broker that has last answered for a group.
+pub(super) type Coordinator = Mutex<Option<i32>>;
+
 impl<C: ClientContext> Describe<'_, C> {
     pub(super) fn topic(&self, name: &str) -> Result<Description<sys::rd_kafka_TopicDescription_t>, Code> {
         let name = CString::new(name).map_err(|_| Code::InvalidTopic)?;
@@ -51,7 +57,7 @@ impl<C: ClientContext> Describe<'_, C> {
         unsafe {
             let topics = sys::rd_kafka_TopicCollection_of_topic_names([name.as_ptr()].as_mut_ptr(), 1);
             let topics = Owned(topics, sys::rd_kafka_TopicCollection_destroy);
-            let event = self.run(Request::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS, |options, queue| {
+            let event = self.run(Request::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS, None, |options, queue| {
                 sys::rd_kafka_DescribeTopics(self.client.native_ptr(), topics.0, options, queue);
             })?;
             let mut count = 0;
@@ -63,14 +69,60 @@ impl<C: ClientContext> Describe<'_, C> {
         }
     }
 
-    pub(super) fn group(&self, name: &str) -> Result<Description<sys::rd_kafka_ConsumerGroupDescription_t>, Code> {
+    /// Asks the last known coordinator, and then each broker until one is the coordinator.
+    ///
+    /// librdkafka's own lookup is unusable. It never notices that the coordinator has moved, and after a timeout it
+    /// aborts the process (<https://github.com/confluentinc/librdkafka/issues/4605>).
+    pub(super) fn group(&self, name: &str, coordinator: &Coordinator) -> Result<GroupDescription, Code> {
+        let known = *coordinator.lock();
+        let mut failure = Code::NotCoordinator;
+        let mut ask = |broker| match self.group_at(name, broker) {
+            Err(Code::NotCoordinator) => None,
+            Err(code @ (Code::OperationTimedOut | Code::BrokerTransportFailure | Code::CoordinatorNotAvailable)) => {
+                failure = code;
+                None
+            }
+            result => {
+                *coordinator.lock() = Some(broker);
+                Some(result)
+            }
+        };
+        if let Some(result) = known.and_then(&mut ask) {
+            return result;
+        }
+        let mut others = self.brokers()?.into_iter().filter(|broker| Some(*broker) != known);
+        others.find_map(ask).unwrap_or(Err(failure))
+    }
+
+    /// The ids of the live brokers. The crate's own wrapper would also list every topic.
+    fn brokers(&self) -> Result<Vec<i32>, Code> {
+        let mut metadata = ptr::null();
+        // SAFETY: the client is alive, and the new metadata has `broker_cnt` brokers until it is destroyed.
+        unsafe {
+            let native = self.client.native_ptr();
+            check(sys::rd_kafka_metadata(native, 0, ptr::null_mut(), &raw mut metadata, self.timeout_millis()))?;
+            let count = usize::try_from((*metadata).broker_cnt).unwrap_or(0);
+            let ids = Vec::from_iter((0..count).map(|index| (*(*metadata).brokers.add(index)).id));
+            sys::rd_kafka_metadata_destroy(metadata);
+            Ok(ids)
+        }
+    }
+
+    fn group_at(&self, name: &str, broker: i32) -> Result<GroupDescription, Code> {
         let name = CString::new(name).map_err(|_| Code::InvalidGroupId)?;
         let mut names = [name.as_ptr()];
         // SAFETY: as in `topic`.
         unsafe {
-            let event = self.run(Request::RD_KAFKA_ADMIN_OP_DESCRIBECONSUMERGROUPS, |options, queue| {
-                sys::rd_kafka_DescribeConsumerGroups(self.client.native_ptr(), names.as_mut_ptr(), 1, options, queue);
-            })?;
+            let event =
+                self.run(Request::RD_KAFKA_ADMIN_OP_DESCRIBECONSUMERGROUPS, Some(broker), |options, queue| {
+                    sys::rd_kafka_DescribeConsumerGroups(
+                        self.client.native_ptr(),
+                        names.as_mut_ptr(),
+                        1,
+                        options,
+                        queue,
+                    );
+                })?;
             let mut count = 0;
             let result = sys::rd_kafka_event_DescribeConsumerGroups_result(event.0);
             let all = sys::rd_kafka_DescribeConsumerGroups_result_groups(result, &raw mut count);
@@ -80,13 +132,18 @@ impl<C: ClientContext> Describe<'_, C> {
         }
     }
 
-    /// Returns the result of the request that `send` starts.
+    fn timeout_millis(&self) -> i32 {
+        i32::try_from(self.timeout.as_millis()).unwrap_or(i32::MAX)
+    }
+
+    /// Returns the result of the request that `send` starts. Without a `broker`, librdkafka chooses one.
     fn run(
         &self,
         request: Request,
+        broker: Option<i32>,
         send: impl FnOnce(*mut sys::rd_kafka_AdminOptions_t, *mut sys::rd_kafka_queue_t),
     ) -> Result<Owned<sys::rd_kafka_event_t>, Code> {
-        let millis = i32::try_from(self.timeout.as_millis()).unwrap_or(i32::MAX);
+        let millis = self.timeout_millis();
         let native = self.client.native_ptr();
         // SAFETY: the client keeps `native` alive, and a polled event no longer needs its queue.
         unsafe {
@@ -94,6 +151,9 @@ impl<C: ClientContext> Describe<'_, C> {
             let options = Owned(sys::rd_kafka_AdminOptions_new(native, request), sys::rd_kafka_AdminOptions_destroy);
             let mut text = [0; 128];
             check(sys::rd_kafka_AdminOptions_set_request_timeout(options.0, millis, text.as_mut_ptr(), text.len()))?;
+            if let Some(broker) = broker {
+                check(sys::rd_kafka_AdminOptions_set_broker(options.0, broker, text.as_mut_ptr(), text.len()))?;
+            }
             if self.with_operations {
                 let error = sys::rd_kafka_AdminOptions_set_include_authorized_operations(options.0, 1);
                 let error = Owned(error, sys::rd_kafka_error_destroy);
@@ -146,10 +206,11 @@ pub(super) fn cluster_id<C: ClientContext>(client: &Client<C>) -> Option<String>
 pub(super) fn group_members<C: ClientContext>(
     client: &Client<C>,
     group: &str,
+    coordinator: &Coordinator,
     topic: &str,
     timeout: Duration,
 ) -> Result<GroupMembers, Code> {
-    let group = Describe { client, timeout, with_operations: false }.group(group)?;
+    let group = Describe { client, timeout, with_operations: false }.group(group, coordinator)?;
     let description = group.native;
     // SAFETY: the members and their assignments belong to `group`, and each list has `cnt` entries.
     unsafe {

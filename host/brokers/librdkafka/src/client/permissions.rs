@@ -12,7 +12,7 @@ use rdkafka::{
 };
 use sprag_kafka::client::Permission;
 
-use super::ffi::Describe;
+use super::ffi::{Coordinator, Describe};
 
 /// Blocks. Some services do not report a user's operations, so only a list that has `Describe` is trusted.
 pub(super) fn is_denied<C: ClientContext>(
@@ -45,7 +45,7 @@ fn authorized_operations<C: ClientContext>(
             false => slice::from_raw_parts(list, count).to_vec(),
         };
         if let Permission::ReadGroup(name) = permission {
-            let group = describe.group(name)?;
+            let group = describe.group(name, &Coordinator::default())?;
             let list = sys::rd_kafka_ConsumerGroupDescription_authorized_operations(group.native, &raw mut count);
             return Ok(copy(list, count));
         }

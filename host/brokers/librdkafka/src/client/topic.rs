@@ -41,6 +41,7 @@ pub(super) struct KafkaTopic {
     options: Arc<ClusterOptions>,
     topic: Arc<str>,
     group: Arc<str>,
+    coordinator: Arc<ffi::Coordinator>,
     committed: Arc<SharedHandle<Consumer>>,
     /// The isolation level is a setting of the client.
     uncommitted: Arc<SharedHandle<Consumer>>,
@@ -52,6 +53,7 @@ impl KafkaTopic {
             options,
             topic: topic.into(),
             group: group.into(),
+            coordinator: Arc::default(),
             committed: Arc::new(SharedHandle::new()),
             uncommitted: Arc::new(SharedHandle::new()),
         }
@@ -93,7 +95,7 @@ impl KafkaTopic {
         unblock(move || {
             let handle = shared.refresh(&this.options, |_| true, || this.create_handle(isolation))?;
             let Handle { client, context, .. } = &*handle;
-            work(&Requests { client, context, topic: &this.topic, group: &this.group })
+            work(&Requests { client, context, topic: &this.topic, group: &this.group, coordinator: &this.coordinator })
         })
         .await
     }
@@ -145,6 +147,7 @@ struct Requests<'a> {
     context: &'a Context,
     topic: &'a str,
     group: &'a str,
+    coordinator: &'a ffi::Coordinator,
 }
 
 impl Requests<'_> {
@@ -228,9 +231,13 @@ impl Requests<'_> {
     }
 
     fn group_members(&self) -> Result<GroupMembers, Error> {
-        let describe = || ffi::group_members(self.client.client(), self.group, self.topic, REQUEST_TIMEOUT);
+        let client = self.client.client();
+        let describe = || ffi::group_members(client, self.group, self.coordinator, self.topic, REQUEST_TIMEOUT);
         let mut described = describe();
-        if matches!(described, Err(Code::CoordinatorLoadInProgress | Code::NotCoordinator)) {
+        if matches!(
+            described,
+            Err(Code::CoordinatorLoadInProgress | Code::NotCoordinator | Code::CoordinatorNotAvailable)
+        ) {
             // librdkafka waits for a new coordinator only in a request for offsets.
             self.group_offsets(&[0])?;
             described = describe();
