@@ -20,6 +20,7 @@ struct Case<'a> {
     /// Part of the message with which only the embedded engine refuses.
     embedded_refuses: Option<&'a str>,
     has_other_detail: bool,
+    before_version: Option<i32>,
 }
 
 fn parameter(json: &Json) -> Value {
@@ -63,6 +64,7 @@ fn parse_case(line: &str, as_text: bool) -> Case<'_> {
         fails: note("fails "),
         embedded_refuses: note("embedded refuses "),
         has_other_detail: note("other detail").is_some(),
+        before_version: note("before version ").map(|number| number.parse().expect("a major version")),
     }
 }
 
@@ -113,7 +115,10 @@ async fn compare_engines(as_text: bool) {
          CREATE TYPE \"Plan\" AS ENUM ('FREE', 'PRO');
          SET timezone = UTC; {migration}"
     );
-    database.client().await.batch_execute(&setup).await.expect("the tables are created");
+    let client = database.client().await;
+    client.batch_execute(&setup).await.expect("the tables are created");
+    let major_version = "SELECT current_setting('server_version_num')::int / 10000";
+    let version: i32 = client.query_one(major_version, &[]).await.expect("the version is readable").get(0);
     let store = PostgresStore::open(Options { sql_role: Some(role), ..options(database.url()) })
         .await
         .expect("the store opens");
@@ -128,6 +133,9 @@ async fn compare_engines(as_text: bool) {
         let case = parse_case(line, as_text);
         // These cases are about values that typed statements cannot represent.
         if as_text && case.fails == Some("refused") {
+            continue;
+        }
+        if case.before_version.is_some_and(|changed| version >= changed) {
             continue;
         }
         let expected = postgres.statement(on_postgres, case.statement.clone()).await;

@@ -1,6 +1,7 @@
 -- One statement per line. Both engines must return the same column names, values and row count, unless a note says:
 --   fails CODE              both fail with this SQLSTATE, or both refuse
 --   embedded refuses TEXT   PostgreSQL succeeds, and the embedded engine refuses with this text
+--   before version N        later versions of PostgreSQL give another result, and skip the statement
 -- The note `with` gives the parameters as JSON, and `types` their OIDs in text mode. That mode also compares column
 -- types and the fields of constraint violations, except as these notes say:
 --   other detail            the detail has random values, or the embedded engine leaves out some
@@ -253,7 +254,7 @@ INSERT INTO members (id, email, level) VALUES (999, 'c@x', 5) -- fails 23514
 INSERT INTO members (id, "teamId", email) VALUES (3, 2, 'c@x'), (4, 77, 'd@x') RETURNING id -- fails 23503
 INSERT INTO members (id, mentor, email) VALUES (3, 4, 'c@x'), (4, 77, 'd@x') -- fails 23503
 UPDATE members SET mentor = $1 -- with [77] -- fails 23503
-DELETE FROM "public"."Team" WHERE "public"."Team"."id" < $1 -- with [3] -- fails 23503
+DELETE FROM "public"."Team" WHERE "public"."Team"."id" < $1 -- with [3] -- fails 23503 -- before version 18
 DELETE FROM members WHERE id = 1 -- fails 23503
 
 -- Refusals come last, because PostgreSQL applies these writes.
