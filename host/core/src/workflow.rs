@@ -26,6 +26,8 @@ mod protocol;
 mod record;
 mod recovery;
 mod run;
+#[cfg(test)]
+pub(crate) mod samples;
 mod scoped_agenda;
 mod scopes;
 mod settings;

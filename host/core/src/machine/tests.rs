@@ -2,7 +2,10 @@
 
 mod guards;
 mod ids;
+mod nimbus;
+mod recount;
 mod table;
+mod workflows;
 
 use std::{sync::Arc, time::Duration};
 

@@ -60,6 +60,8 @@ fn only_a_crash_in_isolation_or_the_last_delivery_reaches_the_crash_limit() {
         let crashes = evidence.weigh(&rules(true), &Arrival { last_delivery, ..event() }, history);
         assert_eq!((crashes.count, crashes.is_last_try), (count, is_last_try), "{evidence:?}");
     }
+    let shared = CrashEvidence { recorded: 5, ..CrashEvidence::default() };
+    assert_eq!(shared.weigh(&rules(true), &event(), vec![]), Crashes { count: 2, is_last_try: true, unattributed: 3 });
     let none = CrashEvidence::default();
     assert!(none.is_empty());
     assert_eq!(none.weigh(&Rules { host_ended_limit: 1, ..rules(true) }, &event(), vec![]), Crashes::default());

@@ -122,7 +122,8 @@ impl Situation {
             "lease-handed-off" => self.case.lease = Lease::HandedOff,
             // The session.
             "blocks" => state.block = Some(Block { attempt: value.parse().unwrap_or(2), ..block("E1", "m1") }),
-            "behind" => state.block = Some(block("E0", "m0")),
+            "behind" => state.block = Some(block(if value.is_empty() { "E0" } else { value }, "m0")),
+            "no-block-source" => state.block.as_mut().expect(word).source_id = None,
             "by-handoff" => state.block.as_mut().expect(word).kind = BlockKind::Handoff,
             "parked" => (state.parked, state.next_sequence) = (number(), 5),
             "skipping" => state.skip_parked = Some(SkipParked { below: 3, reason: "why".into(), by: "op".into() }),
@@ -178,7 +179,7 @@ impl Situation {
                 self.case.state = SessionState::default();
             }
             "signed" | "unsigned" | "drained" | "effects" | "read" | "ownership" | "pause" | "acknowledge"
-            | "after-drain" | "reserve" | "broker-dead-letter" | "cancel-retry" | "skip-lost" => {
+            | "after-drain" | "reserve" | "broker-dead-letter" | "cancel-retry" | "skip-lost" | "nimbus" | "outage" => {
                 self.flags.push(word.to_owned());
             }
             _ => {
@@ -215,7 +216,8 @@ impl Situation {
         if self.has("signed") && !self.has("unsigned") {
             self.case.rules.seal.sign(Arc::make_mut(&mut delivery.message));
         }
-        Arrival::read(&"q".into(), &delivery, &self.case.rules.seal, &Default::default())
+        let read = Arrival::read(&"q".into(), &delivery, &self.case.rules.seal, &Default::default());
+        Arrival { on_nimbus_topology: self.has("nimbus"), ..read }
     }
 
     fn known(&self) -> Known<'_> {
@@ -289,7 +291,7 @@ impl Situation {
                     took,
                     random: 0.5,
                     must_park: false,
-                    is_outage: false,
+                    is_outage: self.has("outage"),
                 };
                 Ok(conclude(rules, arrival, known, ended))
             }
