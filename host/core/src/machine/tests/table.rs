@@ -113,7 +113,8 @@ impl Situation {
             "retries" => {
                 let (strategy, base) = (Strategy::Exponential, Duration::from_millis(100));
                 let schedule = Schedule { strategy, base, max: None, attempts: 9, jitter: Jitter::None };
-                rules.retry = Some(RetryPolicy { schedule, on: vec![], rules: vec![] });
+                let on = value.split_terminator(',').map(String::from).collect();
+                rules.retry = Some(RetryPolicy { schedule, on, rules: vec![] });
             }
             "no-handler" => self.case.claim = Claim::Nobody,
             "crashes" => self.case.host_ended = number(),
