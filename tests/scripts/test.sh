@@ -33,7 +33,10 @@ declare -A tools_of=(
 tools_of[short-soak]=${tools_of[services]}
 
 # nextest PROFILE ARGUMENT...
-nextest() { cargo nextest run --workspace --profile "$@"; }
+nextest() {
+  install_tools "$nextest"
+  cargo nextest run --workspace --profile "$@"
+}
 
 # The tests are compiled already. Cargo names a test that hangs, but does not end it.
 cargo_test() { timeout --foreground --verbose 15m cargo test --quiet "$@"; }
