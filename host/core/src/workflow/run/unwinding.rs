@@ -139,20 +139,27 @@ impl Unwinding {
     /// `None` if the function now waits for something that its error has not decided.
     fn next_step(&self, horizon: Timestamp) -> Option<UnwindingStep> {
         let workflow = &self.turn.workflow;
-        let due = workflow.next_due(horizon)?;
-        let is_cancelled = || workflow.cancellation_of(&workflow.operations[&due.id]).is_some();
-        let resolution = match due.source {
-            Source::Callee if workflow.has_running_steps() => return None,
-            Source::Callee | Source::Cancellation | Source::StepFailure | Source::ScopeEnd => {
-                self.turn.scoped_resolution(&due)
+        let is_cancelled_answer = |due: &Due| {
+            due.source == Source::Answer && workflow.cancellation_of(&workflow.operations[&due.id]).is_some()
+        };
+        let follows_from_error = |due: &Due| match due.source {
+            Source::Callee => !workflow.has_running_steps(),
+            Source::Cancellation | Source::StepFailure | Source::ScopeEnd => true,
+            Source::Answer => {
+                is_cancelled_answer(due) || (workflow.is_error(due) && workflow.next_unsearched().is_none())
             }
-            Source::Answer if is_cancelled() || (workflow.is_error(&due) && workflow.next_unsearched().is_none()) => {
-                match self.turn.call_resolution(due.id) {
-                    Ok(resolution) => resolution,
-                    Err(key) => return Some(UnwindingStep::ReadAnswer(due, key)),
-                }
+            _ => false,
+        };
+        // An unanswered call would not wait for the rest of the agenda, so neither does one whose answer is stored.
+        let next = workflow.next_due(horizon).filter(follows_from_error);
+        let due = next.or_else(|| workflow.next_matching(horizon, is_cancelled_answer))?;
+        let resolution = if due.source == Source::Answer {
+            match self.turn.call_resolution(due.id) {
+                Ok(resolution) => resolution,
+                Err(key) => return Some(UnwindingStep::ReadAnswer(due, key)),
             }
-            _ => return None,
+        } else {
+            self.turn.scoped_resolution(&due)
         };
         Some(UnwindingStep::Offer(Offer { due, resolution }))
     }
