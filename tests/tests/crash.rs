@@ -6,11 +6,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+    },
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use rusqlite::{Connection, OpenFlags};
 use serde_json::{Value, json};
 use sprag_core::outcome::Outcome;
@@ -69,15 +72,18 @@ grant = ["state"]
 /// What the threads share.
 struct Shared {
     /// The host that runs now, when it can be asked.
-    api: RwLock<Option<Api>>,
+    api: RwLock<Option<Arc<Api>>>,
     /// How many hosts have been started.
     life: AtomicUsize,
     /// The operator goes home.
     closed: AtomicBool,
-    refused: Mutex<Vec<String>>,
 }
 
 impl Shared {
+    fn is_current(&self, api: &Arc<Api>) -> bool {
+        self.api.read().as_ref().is_some_and(|current| Arc::ptr_eq(current, api))
+    }
+
     /// Asks until a host has answered. None: it is over.
     fn asked(&self, ask: impl Fn(&Api) -> Result<sprag_tests::host::Answer, ureq::Error>) -> Option<Value> {
         loop {
@@ -85,15 +91,15 @@ impl Shared {
                 return None;
             }
             let api = self.api.read().clone();
-            match api.as_ref().map(&ask) {
-                Some(Ok(answer)) if answer.status < 300 => return Some(answer.json),
-                // It stops or starts; as good as not reachable.
-                Some(Ok(answer)) if answer.status == 503 => {}
-                Some(Ok(answer)) => {
-                    self.refused.lock().push(format!("{answer:?}"));
-                    return None;
+            if let Some(api) = api {
+                match ask(&api) {
+                    Ok(answer) if answer.status < 300 => return Some(answer.json),
+                    // A killed host's port is free, so another host may take it and reject the old token.
+                    Ok(answer) if answer.status == 401 && !self.is_current(&api) => {}
+                    // It stops or starts; as good as not reachable.
+                    Ok(answer) => assert_eq!(answer.status, 503, "the request was refused: {answer:?}"),
+                    Err(_) => {}
                 }
-                Some(Err(_)) | None => {}
             }
             pass(Duration::from_millis(5));
         }
@@ -160,12 +166,7 @@ fn whatever_is_killed_when_every_event_counts_once_and_in_order() {
     let kills = sprag_testkit::soak_rounds(6, 300);
     let mut random = Random::new(random::seed());
     let place = Place::new(CONFIG, &[("test-ledger", "ledger")]);
-    let shared = Shared {
-        api: RwLock::default(),
-        life: AtomicUsize::new(0),
-        closed: AtomicBool::new(false),
-        refused: Mutex::default(),
-    };
+    let shared = Shared { api: RwLock::default(), life: AtomicUsize::new(0), closed: AtomicBool::new(false) };
     let began = Instant::now();
     let (sent, inbox): (Vec<Vec<Sent>>, _) = std::thread::scope(|scope| {
         let seeds: Vec<Random> = (0..SESSIONS).map(|_| Random::new(random.word())).collect();
@@ -185,16 +186,18 @@ fn whatever_is_killed_when_every_event_counts_once_and_in_order() {
                 pass(Duration::from_millis(random.below(120)));
             } else {
                 host.ready();
-                *shared.api.write() = Some(host.api());
+                *shared.api.write() = Some(Arc::new(host.api()));
                 shared.life.store(kill + 1, SeqCst);
                 pass(Duration::from_millis(10 + random.below(220)));
             }
+            // Requests in flight are still interrupted, but no new ones go to this host's port.
+            *shared.api.write() = None;
             host.kill();
         }
         eprintln!("killed {kills} times in {:.0?}", began.elapsed());
 
         let host = place.run();
-        *shared.api.write() = Some(host.api());
+        *shared.api.write() = Some(Arc::new(host.api()));
         shared.life.store(kills, SeqCst);
         let sent: Vec<Vec<Sent>> =
             senders.into_iter().map(|sender| sender.join().expect("the sender did not panic")).collect();
@@ -210,7 +213,6 @@ fn whatever_is_killed_when_every_event_counts_once_and_in_order() {
         assert_eq!(host.stop(), Some(0), "with nothing to do, the host stops at once");
         (sent, inbox)
     });
-    assert_eq!(*shared.refused.lock(), Vec::<String>::new(), "requests that were refused");
 
     let books = books(&place, inbox);
     for (session, events) in sent.iter().enumerate() {
