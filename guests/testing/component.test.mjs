@@ -59,6 +59,11 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
      Get: async (message) => void (await (await fetch(message.text())).text()),
      Bytes: (message) => console.log("is bytes:", http.get(message.text()).body instanceof Uint8Array),
      Method: (message) => fetch(message.text(), { method: "a b" }).catch((error) => console.log(error.cause.code)),
+     Order: (message) => {
+       const first = fetch(message.text() + "?first");
+       http.get(message.text() + "?second");
+       return first.then(() => {});
+     },
      Timeout: (message) => fetch(message.text(), { signal: AbortSignal.timeout(1) }),`,
   );
   assert.equal(built.code, undefined, built.stderr);
@@ -69,6 +74,7 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
   const output = JSON.parse(await invoke("Cases", JSON.stringify(input), "--json"));
   assert.deepEqual(JSON.parse(output.published[0].body), await runCases(input));
   assert.match(await invoke("Get", `${a}/reset`), /transient.*connection-terminated/);
+  assert.match(await invoke("Order", `${a}/echo`), /\?first[^]*\?second/);
   assert.match(await invoke("Bytes", `${a}/bytes`), /is bytes: true/);
   assert.match(await invoke("Method", `${a}/echo`), /HTTP-request-invalid/);
   assert.match(await invoke("Timeout", `${a}/silent`), /transient.*timed out/);
@@ -168,10 +174,15 @@ test("a run finishes its work, or fails and names the place", async (t) => {
     `[[step]]\nsend = { to = "q", type = "${type}", session = "${type}", body = "${origin}" }`,
     `expect = { events = [{ type = "${type}", outcome = "${outcome}" }], published = [], http = [] }`,
   ];
-  const scenario = ["faults = []", ...step("Abandoning", "dead-lettered"), ...step("Following", "completed")];
+  // The run's end can cancel its request before or after it is sent.
+  const [leaving] = step("Leaving");
+  const scenario = [
+    ...["faults = []", "[[http]]\nurl = '*'", ...step("Abandoning", "dead-lettered"), leaving],
+    ...step("Following", "completed"),
+  ];
   writeFileSync(join(directory, "pooled.toml"), scenario.join("\n"));
   const pooled = await sprag("test", "--no-build", "pooled.toml");
-  assert.equal(pooled.code, undefined, `the timers of a failed run must not fire in the next: ${pooled.stdout}`);
+  assert.equal(pooled.code, undefined, `the work of a failed run must not continue in the next: ${pooled.stdout}`);
 
   // The edition is the text at the end of the component.
   const file = join(directory, "handlers/app.wasm");
@@ -181,6 +192,7 @@ test("a run finishes its work, or fails and names the place", async (t) => {
   limit("60s");
   await checkUnawaited();
   await check("Rejected", "did not await has failed[^]*SyntaxError[^]*result +completed");
+  await check("Ungranted", "failed.*http-denied");
   await check("Polling", "took too long[^]*result +completed");
   const refused = await invoke("Effects");
   assert.equal(refused.match(/In edition 2027, the run fails/g).length, Object.keys(effects).length);

@@ -85,6 +85,11 @@ export const cases = {
     AbortSignal.timeout(2).addEventListener("abort", () => note("signal"));
     throw new Error("abandoned");
   },
+  Ungranted: () => void post("https://other.invalid/"),
+  Leaving(note, origin) {
+    void post(`${origin}/echo`);
+    throw new Error("left");
+  },
   Following: () => sleep(3),
   Polling: function poll() {
     setImmediate(poll);

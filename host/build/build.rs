@@ -31,9 +31,9 @@ const LISTINGS: [Listing; 5] = [
         output: "javascript_sdk.rs",
         root: "../../guests/javascript/sprag",
         paths: &[""],
-        extensions: &["js", "ts"],
+        extensions: &["js", "ts", "sql"],
     },
-    Listing { output: "python_sdk.rs", root: "../../guests/python/sprag", paths: &[""], extensions: &["py"] },
+    Listing { output: "python_sdk.rs", root: "../../guests/python/sprag", paths: &[""], extensions: &["py", "sql"] },
     Listing { output: "c_sdk.rs", root: "../../guests/c/sprag", paths: &[""], extensions: &["c", "h"] },
 ];
 

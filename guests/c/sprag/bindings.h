@@ -292,6 +292,44 @@ typedef struct sprag_handler_sql_address_t {
   bindings_option_string_t   database;
 } sprag_handler_sql_address_t;
 
+typedef struct {
+  uint32_t f0;
+  uint32_t f1;
+} bindings_tuple2_u32_u32_t;
+
+typedef struct {
+  bool is_some;
+  bindings_tuple2_u32_u32_t val;
+} bindings_option_tuple2_u32_u32_t;
+
+// Facts about the database. They can be 5 s old.
+typedef struct sprag_handler_sql_catalog_t {
+  // As in `server_version_num`.
+  uint32_t   version;
+  bindings_option_string_t   default_schema;
+  // The OIDs of the type `hstore` and of its array.
+  bindings_option_tuple2_u32_u32_t   hstore;
+  bool   has_deferrable_constraints;
+  // Those of them that are initially immediate, as the list of a `SET CONSTRAINTS` statement.
+  bindings_option_string_t   immediate_constraints;
+  // The functions that may change a setting.
+  bindings_list_string_t   setters;
+  // The settings that functions and policies name, in lower case.
+  bindings_list_string_t   setting_names;
+} sprag_handler_sql_catalog_t;
+
+typedef struct {
+  bool is_some;
+  sprag_handler_sql_catalog_t val;
+} sprag_handler_sql_option_catalog_t;
+
+typedef struct sprag_handler_sql_server_t {
+  // As in PostgreSQL's `ParameterStatus` messages.
+  bindings_list_tuple2_string_string_t   settings;
+  // None on the embedded engine.
+  sprag_handler_sql_option_catalog_t   catalog;
+} sprag_handler_sql_server_t;
+
 typedef struct sprag_handler_sql_driver_value_t {
   uint8_t tag;
   union {
@@ -352,15 +390,22 @@ typedef struct {
 typedef struct {
   bool is_err;
   union {
-    bindings_list_tuple2_string_string_t ok;
+    sprag_handler_sql_server_t ok;
     sprag_handler_sql_sql_error_t err;
   } val;
-} sprag_handler_sql_result_list_tuple2_string_string_sql_error_t;
+} sprag_handler_sql_result_server_sql_error_t;
 
 typedef struct {
   sprag_handler_sql_driver_parameter_t *ptr;
   size_t len;
 } sprag_handler_sql_list_driver_parameter_t;
+
+typedef struct {
+  bool is_err;
+  union {
+    sprag_handler_sql_text_error_t err;
+  } val;
+} sprag_handler_sql_result_void_text_error_t;
 
 // The message's W3C trace context, for calls to which Sprag does not add it.
 typedef struct sprag_handler_context_trace_context_t {
@@ -1120,11 +1165,18 @@ extern bool sprag_handler_sql_query_typed(bindings_string_t *database, bindings_
 extern bool sprag_handler_sql_query_text(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_text_parameter_t *parameters, sprag_handler_sql_text_rows_t *ret, sprag_handler_sql_text_error_t *err);
 // For drivers, before a connection's first statement in a run. Refuses an address that is not the store's or one of
 // its aliases. `is-only` says that the program has given its drivers no other address; edition 2026 then only warns.
-// Returns the server's settings, as in PostgreSQL's `ParameterStatus` messages.
-extern bool sprag_handler_sql_connect(sprag_handler_sql_address_t *address, bool is_only, bindings_list_tuple2_string_string_t *ret, sprag_handler_sql_sql_error_t *err);
+extern bool sprag_handler_sql_connect(sprag_handler_sql_address_t *address, bool is_only, sprag_handler_sql_server_t *ret, sprag_handler_sql_sql_error_t *err);
 // Like `query-text` on the endpoint's store. With `in-transaction`, the driver has a savepoint open, and its next
 // statement after a failure is a `ROLLBACK TO`. The statement then needs no subtransaction of its own.
 extern bool sprag_handler_sql_query_driver(bindings_string_t *statement, sprag_handler_sql_list_driver_parameter_t *parameters, bool in_transaction, sprag_handler_sql_text_rows_t *ret, sprag_handler_sql_text_error_t *err);
+// Like `query-driver`, for a driver that has one transaction at a time, and leaves its savepoints to the host.
+// 
+// The transaction is level 0, and each of its savepoints is a further level. `depth` levels are open, and the first
+// `kept` of them were open at the previous call. BEGIN, SAVEPOINT, RELEASE and COMMIT therefore need no call. After a
+// failure, `roll-back-to` must follow. `query`, `execute`, `query-typed` and `query-text` close all levels.
+extern bool sprag_handler_sql_query_in_transaction(bindings_string_t *statement, sprag_handler_sql_list_driver_parameter_t *parameters, uint32_t kept, uint32_t depth, sprag_handler_sql_text_rows_t *ret, sprag_handler_sql_text_error_t *err);
+// Undoes the statements since the start of a level, which stays open. Ignores a level that has had no statement.
+extern bool sprag_handler_sql_roll_back_to(uint32_t level, sprag_handler_sql_text_error_t *err);
 
 // Imported Functions from `sprag:handler/config@0.1.6`
 // Returns a string unchanged, and any other value as JSON.

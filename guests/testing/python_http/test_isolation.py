@@ -160,3 +160,11 @@ for url in ("http://127.0.0.1:1/a?b", "https://127.0.0.1:1/a?b"):
 """
     variables = {"ALL_PROXY": f"http://user:password@127.0.0.1:{port}", "PYTHONPATH": "sprag/testing/bindings"}
     subprocess.run([sys.executable, "-c", script], env=variables, check=True)
+
+
+@pytest.mark.parametrize("code", CLIENTS[:3])
+def test_a_blocking_request_is_one_host_call(code: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("send", "start", "wait", "cancel"):
+        monkeypatch.delattr(f"wit_world.imports.http.{name}")
+    result = run(code, Response(json={}), url="https://api.invalid/")
+    assert (result.result, len(result.requests)) == ("done", 1)

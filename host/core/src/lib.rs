@@ -30,6 +30,7 @@ pub mod seal;
 pub mod session_keys;
 pub mod session_state;
 pub mod sql;
+pub mod sql_catalog;
 pub mod sql_savepoints;
 pub mod sql_text;
 pub mod time;

@@ -15,6 +15,7 @@ use sprag_core::{
     ids::{Digest, EndpointName},
     run::Version,
     sql::{Mode, Rows, Statement, StatementError},
+    sql_catalog::{self, is_catalog_query},
     sql_savepoints::{Command, Savepoints},
     time::Timestamp,
 };
@@ -179,7 +180,11 @@ impl RunSql for Playback {
 
     async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
         let wanted = SqlStatement::from(&statement);
-        let call = self.unused_sql.lock().extract_if(.., |call| call.statement == wanted).next();
+        // The drivers of 0.5.0 read the catalog with queries of their own.
+        let is_catalog = statement.text == sql_catalog::QUERY;
+        let matches =
+            |call: &mut SqlCall| call.statement == wanted || is_catalog && is_catalog_query(&call.statement.text);
+        let call = self.unused_sql.lock().extract_if(.., matches).next();
         let recorded = call.and_then(SqlCall::into_result);
         // Savepoints read nothing, and ORMs generate their names, so they need no counterpart in the recording.
         if let Some(command) = Command::of(&statement) {
@@ -190,6 +195,9 @@ impl RunSql for Playback {
             // The recorded version may have had a driver that did not read them.
             if statement.mode == Mode::Settings {
                 return Ok(Rows::default_settings());
+            }
+            if is_catalog {
+                return Ok(Rows::default());
             }
             // A fix usually gets further than the failed run did. Letting it continue shows the rest of its effects.
             self.report(format!("SQL {} (assumed to affect one row and return none)", wanted.text));

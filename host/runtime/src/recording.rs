@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use sprag_core::{
     ids::{EndpointName, EntityName, EventId, EventType, HandlerName, MessageId, SessionId},
     sql::SETTINGS_TEXT,
+    sql_catalog::is_catalog_query,
     sql_savepoints::without_rolled_back,
     time::Timestamp,
 };
@@ -151,8 +152,9 @@ impl Recording {
 
     pub fn effects(&self) -> Effects {
         let commits = matches!(self.result.status, Status::Completed | Status::Handoff);
+        let describes_server = |text: &str| text == SETTINGS_TEXT || is_catalog_query(text);
         let committed =
-            self.sql.iter().filter(|call| commits && call.succeeded() && call.statement.text != SETTINGS_TEXT);
+            self.sql.iter().filter(|call| commits && call.succeeded() && !describes_server(&call.statement.text));
         Effects {
             result: self.result.clone(),
             state: self.writes.clone(),

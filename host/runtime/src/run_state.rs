@@ -133,7 +133,9 @@ pub(crate) struct SqlProgress {
     pub(crate) has_written: bool,
     /// The addresses that stand for [unresolved](crate::SqlAddresses::unresolved) ones.
     pub(crate) assumed_addresses: Vec<SqlAddress>,
-    pub(crate) settings: Option<Vec<(String, String)>>,
+    pub(crate) server: Option<crate::bindings::sprag::handler::sql::Server>,
+    /// The number of savepoints that the host keeps for a driver.
+    pub(crate) depth: u32,
 }
 
 /// What the run has asked for so far.

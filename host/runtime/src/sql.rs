@@ -2,12 +2,15 @@
 //!
 //! Nothing is carried out here; what a statement may be is for the database that carries it out to say (P37).
 
+mod drivers;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use sprag_core::{
     outcome::{clip, kind},
-    sql::{Mode, Rows, SETTINGS_TEXT, Statement, StatementError, Value},
+    sql::{Mode, Rows, Statement, StatementError, Value},
+    sql_catalog::is_catalog_query,
     sql_savepoints::Command,
 };
 
@@ -36,17 +39,12 @@ pub const EMBEDDED: &str = "embedded";
 type Answer<T, E = SqlError> = wasmtime::Result<Result<T, E>>;
 
 impl Host for RunState {
-    async fn connect(&mut self, address: sql::Address, is_only: bool) -> Answer<Vec<(String, String)>> {
-        let settings = match self.work.sql.settings.clone() {
-            Some(settings) => settings,
-            None => {
-                match self.carry_out(EMBEDDED, SETTINGS_TEXT.to_owned(), Vec::new(), Mode::Settings, false).await? {
-                    Ok(rows) => self.work.sql.settings.insert(to_settings(rows)).clone(),
-                    Err(error) => return Ok(Err(to_guest_error(error))),
-                }
-            }
+    async fn connect(&mut self, address: sql::Address, is_only: bool) -> Answer<sql::Server> {
+        let server = match self.describe_server().await? {
+            Ok(server) => server,
+            Err(error) => return Ok(Err(to_guest_error(error))),
         };
-        Ok(self.check_sql_address(&address, is_only).map(|()| settings).map_err(SqlError::Refused))
+        Ok(self.check_sql_address(&address, is_only).map(|()| server).map_err(SqlError::Refused))
     }
 
     async fn query_driver(
@@ -55,20 +53,30 @@ impl Host for RunState {
         parameters: Vec<sql::DriverParameter>,
         in_transaction: bool,
     ) -> Answer<sql::TextRows, sql::TextError> {
-        let mode = Mode::Text { parameter_types: parameters.iter().map(|parameter| parameter.type_oid).collect() };
-        let value = |parameter: sql::DriverParameter| match parameter.value {
-            sql::DriverValue::Null => Value::Null,
-            sql::DriverValue::Text(text) => Value::Text(text),
-            sql::DriverValue::Binary(bytes) => Value::Bytes(bytes.into()),
-        };
-        let values = parameters.into_iter().map(value).collect();
-        let result = self.carry_out(EMBEDDED, statement, values, mode, in_transaction).await?;
+        let result = self.execute_for_driver(statement, parameters, in_transaction).await?;
         Ok(result.map(to_text_rows).map_err(to_text_error))
+    }
+
+    async fn query_in_transaction(
+        &mut self,
+        statement: String,
+        parameters: Vec<sql::DriverParameter>,
+        kept: u32,
+        depth: u32,
+    ) -> Answer<sql::TextRows, sql::TextError> {
+        match self.set_depth(kept, depth).await? {
+            Ok(()) => self.query_driver(statement, parameters, depth > 0).await,
+            Err(error) => Ok(Err(to_text_error(error))),
+        }
+    }
+
+    async fn roll_back_to(&mut self, level: u32) -> Answer<(), sql::TextError> {
+        Ok(self.roll_back_to_level(level).await?.map_err(to_text_error))
     }
 
     async fn query(&mut self, database: String, statement: String, parameters: Vec<sql::Value>) -> Answer<sql::Rows> {
         let parameters = parameters.into_iter().map(from_guest).collect();
-        let result = self.carry_out(&database, statement, parameters, Mode::Untyped, false).await?;
+        let result = self.execute_outside_levels(&database, statement, parameters, Mode::Untyped).await?;
         Ok(result.map_err(to_guest_error).map(|Rows { columns, rows, .. }| sql::Rows {
             columns,
             rows: rows.into_iter().map(|row| row.into_iter().map(to_guest).collect()).collect(),
@@ -77,7 +85,7 @@ impl Host for RunState {
 
     async fn execute(&mut self, database: String, statement: String, parameters: Vec<sql::Value>) -> Answer<u64> {
         let parameters = parameters.into_iter().map(from_guest).collect();
-        let result = self.carry_out(&database, statement, parameters, Mode::Untyped, false).await?;
+        let result = self.execute_outside_levels(&database, statement, parameters, Mode::Untyped).await?;
         Ok(result.map_err(to_guest_error).map(|rows| rows.affected))
     }
 
@@ -88,7 +96,7 @@ impl Host for RunState {
         parameters: Vec<TypedValue>,
     ) -> Answer<sql::TypedRows> {
         let parameters = parameters.into_iter().map(from_typed).collect();
-        let result = self.carry_out(&database, statement, parameters, Mode::Typed, false).await?;
+        let result = self.execute_outside_levels(&database, statement, parameters, Mode::Typed).await?;
         Ok(result.map_err(to_guest_error).map(|Rows { columns, rows, affected, .. }| {
             let rows = rows.into_iter().map(|row| row.into_iter().map(to_typed).collect()).collect();
             sql::TypedRows { columns, rows, affected }
@@ -103,12 +111,26 @@ impl Host for RunState {
     ) -> Answer<sql::TextRows, sql::TextError> {
         let mode = Mode::Text { parameter_types: parameters.iter().map(|parameter| parameter.type_oid).collect() };
         let values = parameters.into_iter().map(|parameter| parameter.value.map_or(Value::Null, Value::Text)).collect();
-        let result = self.carry_out(&database, statement, values, mode, false).await?;
+        let result = self.execute_outside_levels(&database, statement, values, mode).await?;
         Ok(result.map(to_text_rows).map_err(to_text_error))
     }
 }
 
 impl RunState {
+    /// The statement may create a savepoint, which the release of a driver's ended level would remove.
+    async fn execute_outside_levels(
+        &mut self,
+        database: &str,
+        text: String,
+        parameters: Vec<Value>,
+        mode: Mode,
+    ) -> Answer<Rows, StatementError> {
+        match self.set_depth(0, 0).await? {
+            Ok(()) => self.carry_out(database, text, parameters, mode, false).await,
+            Err(error) => Ok(Err(error)),
+        }
+    }
+
     async fn carry_out(
         &mut self,
         database: &str,
@@ -139,7 +161,7 @@ impl RunState {
             return Ok(Err(StatementError::Refused(text)));
         }
         // A driver's catalog query, which it can do without.
-        let is_probe = mode.is_text() && text.ends_with("\n--sprag:cache");
+        let is_probe = mode.is_text() && is_catalog_query(&text);
         let limits = &self.shared.config.limits;
         self.clock.stopwatch.scope(sprag_clock::queued(self.input.state.wait_for_turn())).await;
         self.clock.stopwatch.scope(sprag_clock::queued(crate::waiting::enter_gate())).await;
@@ -296,11 +318,6 @@ impl RunState {
             self.sink.line(Level::Warn, &text);
         }
     }
-}
-
-fn to_settings(Rows { columns, rows, .. }: Rows) -> Vec<(String, String)> {
-    let values = rows.iter().flatten().map(|value| value.to_literal().unwrap_or_default().into_owned());
-    columns.into_iter().zip(values).collect()
 }
 
 fn to_guest_error(error: StatementError) -> SqlError {

@@ -69,6 +69,20 @@ test("in 2026, a transaction can await other connections", async () => {
   assert.deepEqual(await readNotes(), ["kept"]);
 });
 
+test("a transaction sends only its own statements, and keeps the SDK's earlier savepoint", async () => {
+  const run = await succeed(async () => {
+    await db.transaction((tx) => note("kept", tx));
+    store.execute("SAVEPOINT a");
+    await db.transaction((tx) => tx.transaction((inner) => note("undone", inner)));
+    store.execute("ROLLBACK TO a");
+  });
+  const commands = run.statements.map(({ text }) => text.split(" ")[0].toUpperCase());
+  // The suite's schema has a deferred constraint, and functions that change settings.
+  const own = commands.filter((command) => !["SET", "RESET", "SELECT"].includes(command));
+  assert.deepEqual(own, ["INSERT", "SAVEPOINT", "INSERT", "ROLLBACK"]);
+  assert.deepEqual(await readNotes(), ["kept"]);
+});
+
 test("the SDK's sql cannot wait for a transaction", async () => {
   const run = await deliver(() => db.transaction(async () => assert.throws(() => store.execute("DELETE FROM notes"))));
   assert.equal(run.kind, "sql-overlap");

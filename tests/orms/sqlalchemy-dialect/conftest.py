@@ -25,7 +25,7 @@ def query_driver(text: str, parameters: list[Any], in_transaction: bool) -> Any:
     """Commits after the last savepoint, as the end of a run would. One transaction could not hold all the locks."""
     # The suite changes the schema, which the driver takes to be constant during a run.
     if text.lstrip().upper().startswith(("CREATE", "ALTER", "DROP")):
-        vars(transactions.current()).pop("server", None)
+        transactions.current()._connected.clear()
     result = database.query_driver(text, parameters, in_transaction)
     if text == "RELEASE SAVEPOINT sprag_driver_0":
         database._connection.pgconn.exec_(b"COMMIT; BEGIN")
@@ -34,7 +34,7 @@ def query_driver(text: str, parameters: list[Any], in_transaction: bool) -> Any:
 
 if os.environ["DRIVER"] == "sprag":
     sql.query_driver = query_driver
-    sql.connect = lambda _address, _is_only: database.settings
+    sql.connect = lambda _address, _is_only: database.describe()
     # The suite uses several connections at a time.
     context.edition = lambda: 2026
     _database.check_statement = lambda text: "SAVEPOINT sprag_driver_" in text

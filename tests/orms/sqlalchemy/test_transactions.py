@@ -463,3 +463,19 @@ def test_a_waiting_task_can_time_out(server: Any, second: Callable[[], Any]) -> 
 
     succeed(code)
     assert read_counters(server) == [1, 1, 0]
+
+
+def test_a_transaction_sends_no_savepoint_and_keeps_the_earlier_one_of_sprag_sql(server: Any) -> None:
+    def job() -> None:
+        with Session.begin() as session:
+            session.execute(text(increment(0)))
+        db.execute("SAVEPOINT a")
+        with Session.begin() as session, session.begin_nested():
+            session.execute(text(increment(1)))
+        db.execute("ROLLBACK TO a")
+
+    commands = [statement.text.split()[0] for statement in succeed(job).statements]
+    # The suite's schema has a deferred constraint, and functions that change settings.
+    own = [command for command in commands if command not in ("SET", "RESET", "SELECT", "WITH")]
+    assert own == ["UPDATE", "SAVEPOINT", "UPDATE", "ROLLBACK"]
+    assert read_counters(server) == [1, 0, 0]

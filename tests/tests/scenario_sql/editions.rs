@@ -165,3 +165,44 @@ fn a_driver_gets_the_servers_own_settings() {
     let place = project_in(Edition::E2027, CONFIG, "", &[("connect", &reply("SQL, DMY\nAsia/Tokyo"))]);
     server.test(&place, server.database.url(), &[]).done();
 }
+
+#[test]
+fn the_host_keeps_a_savepoint_for_each_level_of_a_drivers_transaction() {
+    let insert = |kept: u32, depth: u32, n: u32| format!("level {kept} {depth} INSERT INTO item VALUES ({n})");
+    let keeps = |rows: &str| format!("expect.sql = [{{ query = 'SELECT n FROM item ORDER BY n', rows = {rows} }}]");
+    let cases = [
+        // A second transaction's rollback leaves the first.
+        ([insert(0, 1, 1), insert(0, 1, 2), insert(1, 1, 3), "undo 0".into()].join("\n"), keeps("[[1]]")),
+        // A released savepoint belongs to its transaction, and not to the next savepoint.
+        ([insert(0, 2, 1), insert(1, 2, 2), "undo 1".into()].join("\n"), keeps("[[1]]")),
+        ([insert(0, 2, 1), insert(1, 2, 2), "undo 0".into(), insert(1, 1, 3)].join("\n"), keeps("[[3]]")),
+        ([insert(0, 1, 1), "undo 1".into()].join("\n"), keeps("[[1]]")),
+        (
+            [insert(0, 1, 1), insert(1, 2, 1), insert(2, 2, 2), "undo 1".into(), insert(2, 2, 3)].join("\n"),
+            format!("{}\n{}", reply("ok\n23505\n25P02\nok\nok"), keeps("[[1], [3]]")),
+        ),
+        ([insert(0, 1, 1), insert(1, 1, 1)].join("\n"), failure("sql-aborted")),
+        // The handler's own savepoint outlives the next transaction.
+        (
+            [&insert(0, 1, 1), "sql embedded SAVEPOINT a", &insert(0, 1, 2), "sql embedded ROLLBACK TO a"].join("\n"),
+            keeps("[[1]]"),
+        ),
+    ];
+    let cases = Vec::from_iter(cases.iter().map(|(script, expected)| (&**script, &**expected)));
+    pass_on_both_engines(&project_in(Edition::E2027, CONFIG, "", &cases));
+}
+
+#[test]
+fn a_driver_gets_the_catalog_only_on_postgresql() {
+    project_in(Edition::E2027, CONFIG, "", &[("catalog", &reply("none"))]).sprag(&["test"]).done();
+
+    let expected = reply("true set_tenant,set_zone app.tenant,timezone");
+    let place = project_in(Edition::E2027, CONFIG, "", &[("catalog", &expected)]);
+    let schema = "CREATE TABLE pin (n bigint UNIQUE DEFERRABLE);
+        CREATE FUNCTION set_tenant() RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.tenant', 'a', true) $$;
+        CREATE FUNCTION set_zone() RETURNS void LANGUAGE plpgsql AS $$ BEGIN SET timezone = 'UTC'; END $$;
+        CREATE FUNCTION count_up() RETURNS void LANGUAGE sql AS $$ UPDATE pin SET n=pin.n + 1 $$;";
+    fs::write(place.path().join("migrations/2_functions.sql"), schema).unwrap();
+    let server = Server::start();
+    server.test(&place, server.database.url(), &[]).done();
+}

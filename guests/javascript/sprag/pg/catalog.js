@@ -2,10 +2,10 @@
 
 import { errorFields, queryText, toParameter } from "./host.js";
 
+/** @import { Catalog } from "./host.js" */
+
 /** The embedded engine has no catalogs, and reports that as an unsupported feature or an unknown name. */
 const NO_CATALOG = ["0A000", "42P01", "42883"];
-/** Excludes PostgreSQL's and Sprag's own functions. */
-export const IS_USERS = "oid >= 16384 AND proname !~ '^sprag_'";
 
 /**
  * Returns the query's only value, which is JSON. Undefined on the embedded engine.
@@ -40,30 +40,13 @@ export const listDeferredConstraints = () =>
  * @typedef {object} Schema The features that need work at the end of a transaction.
  * @property {boolean} [isEmbedded]
  * @property {boolean} [hasDeferrable]
- * @property {string[] | null} [setters] The functions that may change settings.
- * @property {string[] | null} [settingNames] The settings that functions and policies name.
+ * @property {string[]} [setters] The functions that may change settings.
+ * @property {string[]} [settingNames] The settings that functions and policies name.
  */
 
-/** The start of a SET statement in a function's source, as opposed to the SET of an UPDATE. */
-const SET = String.raw`(?:^|[;'']|\m(?:begin|then|else|loop))(?:\s|--[^\n]*\n)*set\s+`;
-const SCHEMA = String.raw`WITH functions AS (
-    SELECT proname, prosrc FROM pg_proc p WHERE ${IS_USERS}
-      AND NOT EXISTS (SELECT 1 FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e'))
-  SELECT json_build_object(
-    'hasDeferrable', EXISTS (SELECT 1 FROM pg_constraint WHERE condeferrable),
-    'setters', (SELECT json_agg(proname) FROM functions WHERE prosrc ~* '^$|set_config|${SET}'),
-    'settingNames', (
-      SELECT json_agg(DISTINCT lower(found[1]))
-      FROM (SELECT prosrc FROM functions UNION SELECT concat(qual, with_check) FROM pg_policies) sources,
-        regexp_matches(prosrc, '(?:(?:set_config|current_setting)\s*\(\s*''|${SET}(?:local\s+|session\s+)?"?)'
-          || '(\w+(?:\.\w+)+|search_path|timezone)', 'gi') found))
---sprag:cache`;
-
-/**
- * The host caches the result, so that a run needs no round trip for it.
- * @type {() => Schema}
- */
-export function readSchema() {
-  const schema = queryJson(SCHEMA);
-  return schema === undefined ? { isEmbedded: true } : (schema ?? {});
+/** @type {(catalog: Catalog | undefined) => Schema} */
+export function toSchema(catalog) {
+  if (!catalog) return { isEmbedded: true };
+  const { hasDeferrableConstraints, setters, settingNames } = catalog;
+  return { hasDeferrable: hasDeferrableConstraints, setters: setters.length > 0 ? setters : undefined, settingNames };
 }

@@ -8,7 +8,7 @@ import { splitStatements } from "./lexer.js";
 import { Session } from "./session.js";
 import { Statement } from "./statement.js";
 
-/** @import { Column, Parameter, Rows, Value } from "./host.js" */
+/** @import { Column, Parameter, Rows, Server, Value } from "./host.js" */
 /** @import { ClientParameters } from "./session.js" */
 
 /**
@@ -58,9 +58,7 @@ export class Connection extends EventEmitter {
   /** @type {object | undefined} The client's address and credentials. Only unit tests connect to it. */
   parameters;
   #DatabaseError;
-  #session = new Session((parameterName, parameterValue) => {
-    this.emit("parameterStatus", { name: "parameterStatus", parameterName, parameterValue });
-  });
+  #session = new Session((settings) => this.#reportSettings(settings));
   /** @type {Map<string, { text: string, types?: any }>} */
   #prepared = new Map();
   /** @type {Portal | undefined} Clients use one portal at a time. */
@@ -114,12 +112,14 @@ export class Connection extends EventEmitter {
   }
 
   /** @param {{ statement?: string, values?: any[], binary?: boolean, valueMapper?: (value: any) => any }} message */
-  bind({ statement, values, binary, valueMapper }) {
+  bind({ statement, values: given, binary, valueMapper }) {
+    const values = given ?? [];
     const { text = "", types } = this.#prepared.get(statement ?? "") ?? {};
-    const parameters = Array.from(values ?? [], (value, index) => ({
-      value: encodeParameter(valueMapper ? valueMapper(value) : value),
-      typeOid: types?.[index] ?? 0,
-    }));
+    const parameters = [];
+    for (let index = 0; index < values.length; index++) {
+      const value = encodeParameter(valueMapper ? valueMapper(values[index]) : values[index]);
+      parameters.push({ value, typeOid: types?.[index] ?? 0 });
+    }
     this.#portal = { statement: new Statement(text.toWellFormed()), parameters, sent: 0, isBinary: binary };
   }
 
@@ -218,6 +218,14 @@ export class Connection extends EventEmitter {
     if (command === "") this.emit("emptyQuery", {});
     else if (portal.sent - start === limit) this.emit("portalSuspended", {});
     else this.emit("commandComplete", { text: COUNTED[command] ? `${COUNTED[command]} ${count}` : command });
+  }
+
+  /** @param {Server["settings"]} settings */
+  #reportSettings(settings) {
+    if (this.listenerCount("parameterStatus") === 0) return;
+    for (const [parameterName, parameterValue] of settings) {
+      this.emit("parameterStatus", { name: "parameterStatus", parameterName, parameterValue });
+    }
   }
 
   /** @type {(error: unknown) => unknown} */

@@ -5,8 +5,8 @@ import edition2026 from "../edition2026/pg/index.js";
 import { failed, log } from "../index.js";
 import { currentSqlScope } from "../sql-scope.js";
 import { findAssignments } from "./assignments.js";
-import { readSchema } from "./catalog.js";
-import { errorFields, marks, queryText, readEdition } from "./host.js";
+import { toSchema } from "./catalog.js";
+import { connect, errorFields, marks, queryText, readEdition } from "./host.js";
 import { SavepointStack } from "./savepoint-stack.js";
 import { NO_SETTINGS } from "./settings.js";
 import { Statement } from "./statement.js";
@@ -16,7 +16,7 @@ import { Transaction } from "./transaction.js";
 /** @import { Journal } from "../edition2026/pg/journal.js" */
 /** @import { Turns } from "../edition2026/pg/turns.js" */
 /** @import { Outcome, Request } from "./executor.js" */
-/** @import { Parameter, Rows } from "./host.js" */
+/** @import { Address, Parameter, Rows, Server } from "./host.js" */
 /** @import { Scope } from "./settings.js" */
 
 /** @typedef {{ settings: Scope, isReadOnly: boolean }} Defaults A connection's state between its transactions. */
@@ -61,9 +61,19 @@ export class Driver {
     throw new Error("pg can run statements only while a handler or a step is running; is an await missing?");
   }
 
-  /** A run that only connects does not use the database. */
+  /** Every statement of a connection follows its `connect`. */
   get #journal() {
-    return (this.#lazyJournal ??= new (this.#interleaves ? edition2026.Journal : SavepointStack)(readSchema()));
+    return /** @type {SavepointStack | Journal} */ (this.#lazyJournal);
+  }
+
+  /**
+   * Returns the server's settings. Throws if the address is not the store's.
+   * @type {(address: Address, isOnly: boolean) => Server["settings"]}
+   */
+  connect(address, isOnly) {
+    const { settings, catalog } = connect(address, isOnly);
+    this.#lazyJournal ??= new (this.#interleaves ? edition2026.Journal : SavepointStack)(toSchema(catalog));
+    return settings;
   }
 
   get isEmbedded() {
@@ -130,7 +140,8 @@ export class Driver {
   /** @type {(transaction: Transaction, name: string) => void} */
   addSavepoint(transaction, name) {
     const { settings, isReadOnly } = transaction;
-    transaction.savepoints.push({ name, position: this.#journal.position, mark: marks.add(), settings, isReadOnly });
+    const position = this.#journal.findNextPosition(transaction);
+    transaction.savepoints.push({ name, position, mark: marks.add(), settings, isReadOnly });
   }
 
   /** @type {(transaction: Transaction, index: number) => void} */
@@ -155,7 +166,13 @@ export class Driver {
     const text = isReadOnly ? statement.text + READ_ONLY : statement.text;
     const assignments = findAssignments(statement, values, journal.schema);
     /** @type {Request} */
-    const request = { statement, call: (inTransaction) => queryText(text, values, inTransaction), assignments };
+    const request = {
+      statement,
+      text,
+      values,
+      call: (inTransaction) => queryText(text, values, inTransaction),
+      assignments,
+    };
     if (!owner && (assignments.length > 0 || (journal.schema.hasDeferrable && statement.mayWrite))) {
       return this.#run(owner, statement, () => this.#autocommit(defaults, request));
     }
@@ -167,13 +184,13 @@ export class Driver {
    * @type {<T>(text: string, call: () => T) => T}
    */
   queryNow(text, call) {
-    if (!this.#lazyJournal && this.#open.length === 0) return call();
+    if (!this.#lazyJournal) return call();
     const statement = new Statement(text);
     const isSavepoint = ["savepoint", "release", "rollback"].includes(statement.keyword ?? "");
     if (this.#interleaves && isSavepoint && !this.#journal.isEmpty) {
       throw failed("sql-refused", "the SDK's sql cannot use savepoints while a transaction of pg is open");
     }
-    const request = { statement, call, assignments: [], isFromSdk: true };
+    const request = { statement, text, call, assignments: [], isFromSdk: true };
     return this.#run(undefined, statement, () => this.#journal.execute(undefined, NO_SETTINGS, request));
   }
 

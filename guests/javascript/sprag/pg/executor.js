@@ -6,6 +6,7 @@ import { Settings, assign } from "./settings.js";
 
 /** @import { Assignment } from "./assignments.js" */
 /** @import { Schema } from "./catalog.js" */
+/** @import { Parameter } from "./host.js" */
 /** @import { Values } from "./settings.js" */
 /** @import { Statement } from "./statement.js" */
 /** @import { Transaction } from "./transaction.js" */
@@ -18,6 +19,8 @@ import { Settings, assign } from "./settings.js";
  *
  * @typedef {object} Request
  * @property {Statement} statement
+ * @property {string} text With the host's directives.
+ * @property {Parameter[]} [values]
  * @property {(inTransaction?: boolean) => unknown} call
  * @property {Assignment[]} assignments
  * @property {boolean} [isFromSdk] Its settings last for the SDK's following statements.
@@ -56,7 +59,8 @@ export class Executor {
 
   /**
    * Only a statement with an owner can have assignments.
-   * @type {(owner: Transaction | undefined, settings: Values, request: Request, inTransaction: boolean) => Outcome}
+   * @type {(owner: Transaction | undefined, settings: Values, request: Pick<Request, "call" | "assignments">,
+   *   inTransaction: boolean) => Outcome}
    */
   execute(owner, settings, { call, assignments }, inTransaction) {
     let previous;

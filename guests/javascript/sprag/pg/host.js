@@ -15,6 +15,8 @@ import { currentSqlScope } from "../sql-scope.js";
  * @typedef {{ host?: string, port?: number, database?: string }} Address
  * @typedef {{ name: string, typeOid: number, typeModifier: number }} Column
  * @typedef {{ columns: Column[], rows: (string | undefined)[][], affected: bigint }} Rows
+ * @typedef {{ hasDeferrableConstraints: boolean, setters: string[], settingNames: string[] }} Catalog
+ * @typedef {{ settings: [name: string, value: string][], catalog?: Catalog }} Server The embedded engine has no catalog.
  */
 
 /** @type {Record<string, string>} The SQLSTATE for each error that does not come from the database. */
@@ -30,7 +32,14 @@ export const NO_ROWS = { columns: [], rows: [], affected: 0n };
 export const queryText = (text, parameters = [], inTransaction = false) =>
   sql.queryDriver(text, parameters, inTransaction);
 
-/** @type {(address: Address, isOnly: boolean) => [name: string, value: string][]} Returns the server's settings. */
+/** @type {(text: string, parameters: Parameter[], kept: number, depth: number) => Rows} */
+export const queryInTransaction = (text, parameters, kept, depth) =>
+  sql.queryInTransaction(text, parameters, kept, depth);
+
+/** @type {(level: number) => void} */
+export const rollBackTo = (level) => void sql.rollBackTo(level);
+
+/** @type {(address: Address, isOnly: boolean) => Server} */
 export const connect = (address, isOnly) => sql.connect(address, isOnly);
 
 /** @type {() => number} */

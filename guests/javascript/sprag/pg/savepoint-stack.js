@@ -1,9 +1,7 @@
-// Maps the one open transaction and its savepoints to savepoints in the run's transaction.
-//
-// A database savepoint is created only when a statement needs it, so consecutive savepoints share one.
+// Runs the statements of the one open transaction. The host keeps a database savepoint for each of its levels.
 
 import { Executor } from "./executor.js";
-import { queryText } from "./host.js";
+import { queryInTransaction, rollBackTo } from "./host.js";
 
 /** @import { Schema } from "./catalog.js" */
 /** @import { Outcome, Request } from "./executor.js" */
@@ -11,11 +9,12 @@ import { queryText } from "./host.js";
 /** @import { Statement } from "./statement.js" */
 /** @import { Transaction } from "./transaction.js" */
 
+/** @type {(transaction: Transaction) => number} */
+const countLevels = (transaction) => transaction.savepoints.length + 1;
+
 /** If a method throws, the database no longer matches the stack, and the run must fail. */
 export class SavepointStack {
-  /** The id of the next database savepoint. */
-  position = 0;
-  /** @type {{ id: number, settings: Values }[]} */
+  /** @type {Values[]} For each level that has had a statement, the settings that a rollback to it restores. */
   #levels = [];
   /** @type {Transaction | undefined} */
   #owner;
@@ -29,6 +28,11 @@ export class SavepointStack {
     this.#executor = new Executor(schema);
   }
 
+  /** @param {Transaction} owner */
+  findNextPosition(owner) {
+    return countLevels(owner);
+  }
+
   get isEmpty() {
     return this.#levels.length === 0;
   }
@@ -36,12 +40,11 @@ export class SavepointStack {
   /** @type {(owner: Transaction | undefined, settings: Values, request: Request) => Outcome} */
   execute(owner, settings, request) {
     this.#executor.prepare(request, this.isEmpty);
-    if (owner) {
-      this.#owner = owner;
-      this.#statements.push(request.statement);
-      if (this.#levels.length === this.#countOuterLevels(owner)) this.#addLevel();
-    }
-    return this.#executor.execute(owner, settings, request, owner !== undefined);
+    if (!owner) return this.#executor.execute(owner, settings, request, false);
+    this.#owner = owner;
+    this.#statements.push(request.statement);
+    const call = () => this.#send(request, countLevels(owner));
+    return this.#executor.execute(owner, settings, { call, assignments: request.assignments }, true);
   }
 
   /** @type {(owner: Transaction) => unknown} Returns the error of a deferred constraint. */
@@ -49,39 +52,25 @@ export class SavepointStack {
     return this.#executor.checkDeferred(owner, this.#statements);
   }
 
-  /**
-   * Undoes the statements from this position on.
-   * @type {(owner: Transaction, position: number) => void}
-   */
-  rollBack(_owner, position) {
-    const index = this.#levels.findIndex(({ id }) => id >= position);
-    if (index < 0) return;
-    const { id, settings } = this.#levels[index];
-    queryText(`ROLLBACK TO SAVEPOINT sprag_driver_${id}`);
-    this.#levels.length = index + 1;
-    this.#executor.settings.applied = settings;
+  /** @type {(owner: Transaction, level: number) => void} */
+  rollBack(_owner, level) {
+    if (level >= this.#levels.length) return;
+    rollBackTo(level);
+    this.#levels.length = level + 1;
+    this.#executor.settings.applied = this.#levels[level];
   }
 
-  /** Releases the database savepoints that no rollback needs any more. */
+  /** Forgets the levels that have ended. */
   compact() {
-    const needed = this.#owner?.isOpen ? this.#countOuterLevels(this.#owner) + 1 : 0;
-    const [released] = this.#levels.splice(needed);
-    if (released) queryText(`RELEASE SAVEPOINT sprag_driver_${released.id}`);
-    if (needed === 0) this.#statements = [];
+    const open = this.#owner?.isOpen ? countLevels(this.#owner) : 0;
+    if (open < this.#levels.length) this.#levels.length = open;
+    if (open === 0) this.#statements = [];
   }
 
-  /**
-   * The number of levels that a rollback to the transaction's latest savepoint, or else to its start, would keep.
-   * @param {Transaction} owner
-   */
-  #countOuterLevels(owner) {
-    const position = owner.savepoints.at(-1)?.position ?? 0;
-    return this.#levels.findLastIndex(({ id }) => id < position) + 1;
-  }
-
-  #addLevel() {
-    const id = this.position++;
-    queryText(`SAVEPOINT sprag_driver_${id}`);
-    this.#levels.push({ id, settings: this.#executor.settings.applied });
+  /** @type {(request: Request, depth: number) => unknown} */
+  #send({ text, values = [] }, depth) {
+    const kept = this.#levels.length;
+    while (this.#levels.length < depth) this.#levels.push(this.#executor.settings.applied);
+    return queryInTransaction(text, values, kept, depth);
   }
 }

@@ -4,12 +4,12 @@ import { findAddress, isOnlyAddress } from "./address.js";
 import { isTrue, parseSet } from "./assignments.js";
 import { checkModes } from "./control.js";
 import { Driver } from "./driver.js";
-import { NO_ROWS, connect, sqlError } from "./host.js";
+import { NO_ROWS, sqlError } from "./host.js";
 import { needsUtc } from "./prisma.js";
 import { EMPTY_SCOPE, assign, parseOptions, reachesDatabase } from "./settings.js";
 
 /** @import { Control } from "./control.js" */
-/** @import { Address, Parameter, Rows } from "./host.js" */
+/** @import { Address, Parameter, Rows, Server } from "./host.js" */
 /** @import { Statement } from "./statement.js" */
 /** @import { Transaction } from "./transaction.js" */
 
@@ -40,11 +40,11 @@ export class Session {
   /** @type {Driver | undefined} That of the latest run in which the host has accepted the address. */
   #driver;
   #isServerInUtc = true;
-  #reportSetting;
+  #reportSettings;
 
-  /** @param {(name: string, value: string) => void} reportSetting */
-  constructor(reportSetting) {
-    this.#reportSetting = reportSetting;
+  /** @param {(settings: Server["settings"]) => void} reportSettings */
+  constructor(reportSettings) {
+    this.#reportSettings = reportSettings;
   }
 
   /** The end of a run closes it too. */
@@ -74,12 +74,13 @@ export class Session {
   connect() {
     const driver = Driver.current();
     if (driver !== this.#driver) {
-      for (const [name, value] of connect(this.#address, isOnlyAddress())) {
+      const settings = driver.connect(this.#address, isOnlyAddress());
+      for (const { 0: name, 1: value } of settings) {
         // The parsers of `pg` and the ORMs misread every other style. The order of day and month in input remains.
         if (name === "DateStyle" && !value.startsWith("ISO")) this.#addDefault("datestyle", "ISO");
         if (name === "TimeZone") this.#isServerInUtc = UTC.test(value);
-        this.#reportSetting(name, value);
       }
+      this.#reportSettings(settings);
       this.#driver = driver;
     }
     if (!this.#isServerInUtc && needsUtc(this.#options)) this.#addDefault("timezone", "UTC");

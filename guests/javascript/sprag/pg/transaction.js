@@ -7,7 +7,7 @@ import { Statement } from "./statement.js";
 /**
  * @typedef {object} Savepoint
  * @property {string} name
- * @property {number} position The id of the first database savepoint that follows it.
+ * @property {number} position Its level. In edition 2026, the id of the first database savepoint that follows it.
  * @property {number} mark
  * @property {Scope} settings
  * @property {boolean} isReadOnly

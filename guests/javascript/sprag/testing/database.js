@@ -123,6 +123,26 @@ export function queryInRun(run, text, values) {
   }
 }
 
+/** @type {WeakMap<Run, number>} The number of savepoints for a driver's levels. */
+const depths = new WeakMap();
+
+/** @type {(run: Run, kept: number, depth: number) => void} */
+export function setDepth(run, kept, depth) {
+  const current = depths.get(run) ?? 0;
+  if (kept < current) queryInRun(run, `RELEASE sprag_level_${kept}`, []);
+  for (let level = Math.min(kept, current); level < depth; level++) {
+    queryInRun(run, `SAVEPOINT sprag_level_${level}`, []);
+  }
+  depths.set(run, depth);
+}
+
+/** @type {(run: Run, level: number) => void} */
+export function rollBackToLevel(run, level) {
+  if (level >= (depths.get(run) ?? 0)) return;
+  queryInRun(run, `ROLLBACK TO sprag_level_${level}`, []);
+  depths.set(run, level + 1);
+}
+
 /** @type {WeakMap<object, Client>} */
 const testClients = new WeakMap();
 

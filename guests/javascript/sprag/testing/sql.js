@@ -1,18 +1,21 @@
 // The fake of the `sql` interface. It uses the test's database, or calls its stub.
 
+import { readFileSync } from "node:fs";
+
 import { toInputJson } from "../json.js";
 import { fromTyped, toTyped } from "../sql-values.js";
 import { scalarFromDatabase, toDatabase, typedFromDatabase } from "./database-values.js";
-import { queryInRun, textError } from "./database.js";
+import { queryInRun, rollBackToLevel, setDepth, textError } from "./database.js";
 import { Run } from "./run.js";
 import { checkAddress } from "./sql-address.js";
 import { fromVariant, hostError, toVariant } from "./values.js";
 
-/** @import { Address, Parameter, Rows } from "../pg/host.js" */
+/** @import { Address, Parameter, Rows, Server } from "../pg/host.js" */
 
 /** @typedef {import("./values.js").Variant} Variant */
 /** @typedef {[database: string, text: string, parameters: Variant[]]} SqlArguments */
 
+const CATALOG = readFileSync(new URL("./catalog.sql", import.meta.url), "utf8");
 const SETTINGS = [
   ...["server_version", "server_encoding", "client_encoding", "DateStyle", "IntervalStyle", "TimeZone"],
   ...["integer_datetimes", "standard_conforming_strings"],
@@ -52,6 +55,7 @@ function callStub([database, text, values], decode, encode) {
 function callDatabase([database, text, values], decode, encode) {
   const run = Run.current();
   try {
+    setDepth(run, 0, 0);
     const { columns, rows, affected } = queryInRun(run, text, values.map(toDatabase));
     run.statements.push({ database, text, parameters: values.map(decode) });
     const encoded = rows.map((row) => row.map((value, index) => encode(columns[index].typeOid, value)));
@@ -79,12 +83,18 @@ function requireDatabase(run) {
   return run.options.database ?? run.failTest(textError("refused", "pg needs the test host's `database` option"));
 }
 
-/** @type {(address: Address, isOnly: boolean) => [string, string | undefined][]} */
+/** @type {(address: Address, isOnly: boolean) => Server} */
 export function connect(address, isOnly) {
   const run = Run.current();
   checkAddress(run, requireDatabase(run), address, isOnly);
   const [values] = queryInRun(run, `SELECT ${SETTINGS.map((name) => `current_setting('${name}')`)}`, []).rows;
-  return SETTINGS.map((name, index) => [name, values[index]]);
+  const found = JSON.parse(String(queryInRun(run, CATALOG, []).rows[0][0]));
+  const catalog = {
+    hasDeferrableConstraints: found.has_deferrable_constraints,
+    setters: found.setters ?? [],
+    settingNames: found.setting_names ?? [],
+  };
+  return { settings: SETTINGS.map((name, index) => [name, String(values[index])]), catalog };
 }
 
 /** @type {(database: string, text: string, parameters: any[]) => Rows} */
@@ -99,6 +109,7 @@ function queryAsText(database, text, parameters) {
 /** @type {(database: string, text: string, values: { value?: string }[]) => Rows} */
 export function queryText(database, text, values) {
   const parameters = values.map(({ value }) => value ?? null);
+  setDepth(Run.current(), 0, 0);
   return queryAsText(database, text, parameters);
 }
 
@@ -106,4 +117,15 @@ export function queryText(database, text, values) {
 export function queryDriver(text, values) {
   const parameters = values.map(({ value }) => value.val ?? null);
   return queryAsText("embedded", text, parameters);
+}
+
+/** @type {(text: string, values: Parameter[], kept: number, depth: number) => Rows} */
+export function queryInTransaction(text, values, kept, depth) {
+  setDepth(Run.current(), kept, depth);
+  return queryDriver(text, values);
+}
+
+/** @param {number} level */
+export function rollBackTo(level) {
+  rollBackToLevel(Run.current(), level);
 }

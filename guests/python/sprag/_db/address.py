@@ -35,16 +35,14 @@ class Address:
         _registered.add(address)
         return address
 
-    def connect(self) -> dict[str, str]:
-        """Returns the server's settings by lower-case name, or raises the host's error."""
+    def connect(self) -> sql.Server:
+        """Raises the host's error if the address is not the store's."""
         own = self._resolve()
         resolved = [own, *(address._resolve() for address in _registered if address != self)]
         named = {tuple((host, port or _DEFAULT_PORT, name) for host, port, name in servers) for servers in resolved}
-        settings = {}
         # libpq could choose any of several hosts.
-        for server in own:
-            settings.update(sql.connect(sql.Address(*server), len(named) <= 1))
-        return {name.lower(): value for name, value in settings.items()}
+        accepted = [sql.connect(sql.Address(*server), len(named) <= 1) for server in own]
+        return accepted[0]
 
     def _resolve(self) -> tuple[_Server, ...]:
         given = {name: os.environ.get(variable, "") for name, variable in _VARIABLES.items()} | dict(self.parameters)

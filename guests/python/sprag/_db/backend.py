@@ -4,6 +4,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Any
 
 from componentize_py_types import Err
 from wit_world.imports import sql
@@ -16,7 +17,7 @@ from .coordinator import Coordinator, Level, Settings, Transaction
 from .effect_scopes import EffectScope
 from .exclusive import ExclusiveCoordinator
 from .options import resolve_settings
-from .server import query
+from .server import query, send
 from .statements import Effects, Statement, parse_setting_name, split, unquote
 
 #: The host refuses the writes of a statement that ends with this, also those inside functions.
@@ -207,8 +208,8 @@ class Backend:
         for name in _REPORTED:
             if name in settings and settings[name] != defaults[name]:
                 statement = split(_SET_CONFIG, [name])[0]
-                send = partial(query, _SET_CONFIG, name, settings[name])
-                settings[name] = coordinator.execute(coordinator.transaction_type({}), statement, send).rows[0][0]
+                assign = partial(query, _SET_CONFIG, name, settings[name])
+                settings[name] = coordinator.execute(coordinator.transaction_type({}), statement, assign).rows[0][0]
         self.settings = self._initial_settings = settings
         self._has_started = True
 
@@ -318,11 +319,11 @@ class Backend:
         deadline = deadlines.find() if self.is_async else None
         directive = deadline.to_directive() if deadline else ""
 
-        def send(*, in_transaction: bool = False) -> sql.TextRows:
-            return sql.query_driver(text + directive, parameters, in_transaction)
+        def send_text(**options: Any) -> sql.TextRows:
+            return send(text + directive, parameters, **options)
 
         try:
-            found = coordinator.execute(owner, statement, send)
+            found = coordinator.execute(owner, statement, send_text)
         except Err as error:
             return from_host_error(error.value)
         # Edition 2026 can repeat the statement later.

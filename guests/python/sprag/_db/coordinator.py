@@ -5,7 +5,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import partial
 from typing import Any
 
 from componentize_py_types import Err
@@ -14,7 +14,7 @@ from .. import failed, log
 from ..sql import SqlFailed
 from .address import Address
 from .effect_scopes import EffectScope
-from .server import Server, describe_server, query
+from .server import Server, query
 from .statements import Effects, Statement, split
 
 #: The built-in settings that a function can change for its connection. The host refuses to set most others.
@@ -85,6 +85,8 @@ class Coordinator(ABC):
     def __init__(self) -> None:
         self.scopes: list[EffectScope] = []
         self.effect_count = 0
+        #: The first connection replaces it.
+        self.server = Server()
         #: The server's own settings, by the addresses that the host has accepted.
         self._connected: dict[Address, dict[str, str]] = {}
         #: Owns the statements of `sprag.sql`. Its settings apply to all connections.
@@ -108,7 +110,7 @@ class Coordinator(ABC):
 
     @abstractmethod
     def execute(self, owner: Any, statement: Statement, send: Callable[..., Any]) -> Any:
-        """Returns the host's result, or raises its error. A connection's `send` takes the option `in_transaction`."""
+        """Returns the host's result, or raises its error. A connection's `send` has the options of `server.send`."""
 
     @abstractmethod
     def commit(self, transaction: Any) -> None:
@@ -133,15 +135,13 @@ class Coordinator(ABC):
     def _switch_to(self, owner: Any) -> None:
         """Separates the previous statement's transaction from the next one's."""
 
-    @cached_property
-    def server(self) -> Server:
-        """Each connection reads this before its first statement, so that no connection's settings are in it."""
-        return describe_server()
-
     def connect(self, address: Address) -> dict[str, str]:
-        """Returns the server's own settings, or raises the host's error."""
+        """Returns the server's own settings by lower-case name, or raises the host's error."""
         if address not in self._connected:
-            self._connected[address] = address.connect()
+            server = address.connect()
+            if server.catalog and not self._connected:
+                self.server = Server(has_catalogs=True, **vars(server.catalog))
+            self._connected[address] = {name.lower(): value for name, value in server.settings}
         return self._connected[address]
 
     def prepare_for_effect(self) -> None:
@@ -219,7 +219,7 @@ class Coordinator(ABC):
         for level in owner.levels:
             if level.effects:
                 level.effects.add(statement.effects)
-        # The SDK's statements must not wait for a description of the server.
+        # The SDK's statements can precede the first connection.
         if (owner is self._sdk or self.server.functions_change_settings) and statement.effects.may_write:
             self._unsaved = owner
         return outcome

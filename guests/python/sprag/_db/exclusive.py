@@ -1,4 +1,4 @@
-"""The transactions of edition 2027: one at a time, as savepoints in the run's transaction."""
+"""The transactions of edition 2027: one at a time, as savepoints that the host manages."""
 
 import gc
 from collections.abc import Callable
@@ -6,10 +6,10 @@ from functools import partial
 from typing import Any
 
 from componentize_py_types import Err
+from wit_world.imports import sql
 
 from .. import _refusals, failed
 from .coordinator import Coordinator, Level, Transaction, attempt
-from .server import query
 from .statements import Effects, Statement
 from .waiting import WaitQueue
 
@@ -19,7 +19,7 @@ class ExclusiveCoordinator(Coordinator):
         super().__init__()
         self.holder: Transaction | None = None
         self._holder_place: str | None = None
-        #: For each of the holder's levels that has a savepoint, the settings that a rollback to it restores.
+        #: For each of the holder's levels that has had a statement, the settings that a rollback to it restores.
         self._savepoints: list[dict[str, str]] = []
         self._queue = WaitQueue()
 
@@ -48,10 +48,7 @@ class ExclusiveCoordinator(Coordinator):
             self._switch_to(owner)
             self._last_owner = owner
             outcome = attempt(partial(self._apply_settings, self._sdk.settings.current | owner.settings.current))
-            for depth in range(len(self._savepoints), len(owner.levels)):
-                query(f"SAVEPOINT sprag_driver_{depth}")
-                self._savepoints.append(self._applied)
-            outcome = outcome or attempt(partial(send, in_transaction=True) if owner.levels else send)
+            outcome = outcome or attempt(partial(self._send_in, owner, send) if owner.levels else send)
             if not isinstance(outcome, Err):
                 self._read_settings(statement.settings)
         return self._record_outcome(owner, statement, outcome)
@@ -66,20 +63,23 @@ class ExclusiveCoordinator(Coordinator):
         transaction.settings = transaction.levels[depth].settings
         if depth < len(self._savepoints) and not self._failure:
             with self._exclusively():
-                query(f"ROLLBACK TO SAVEPOINT sprag_driver_{depth}")
+                sql.roll_back_to(depth)
             del self._savepoints[depth + 1 :]
             self._applied = self._savepoints[depth]
             self._unsaved = None
 
     def release(self, transaction: Transaction, depth: int) -> None:
         del transaction.levels[depth:]
-        if depth < len(self._savepoints) and not self._failure:
-            with self._exclusively():
-                query(f"RELEASE SAVEPOINT sprag_driver_{depth}")
         del self._savepoints[depth:]
         if depth == 0:
             self.holder = None
             self.wake_next()
+
+    def _send_in(self, transaction: Transaction, send: Callable[..., Any]) -> Any:
+        kept = len(self._savepoints)
+        depth = len(transaction.levels)
+        self._savepoints += [self._applied] * (depth - kept)
+        return send(levels=(kept, depth))
 
     def _close_transactions(self) -> None:
         if self.holder and not self._failure and self.has_changes(self.holder):

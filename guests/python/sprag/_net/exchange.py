@@ -31,6 +31,8 @@ else:
 _CONNECTION_HEADERS = {"host", "connection", "keep-alive", "proxy-connection", "transfer-encoding", "expect"}
 _SPELLINGS = {"etag": "ETag", "www-authenticate": "WWW-Authenticate"}
 _PHRASES = {status.value: status.phrase for status in HTTPStatus}
+#: In milliseconds. The request's own timeouts and the run's time limit end a wait earlier.
+_LONGEST_WAIT = 2**32 - 1
 _ids = itertools.count(1)
 
 
@@ -87,7 +89,7 @@ def exchange(request: Request, timeout: float | None, is_blocking: bool) -> Gene
     if not HAS_HTTP:
         text = "HTTP requests need `import wasi:http/outgoing-handler@0.2.0;` in the world in wit/world.wit"
         raise Unsupported(_refusals.report("http", text))
-    _start(request, timeout)
+    _start(request, timeout, is_blocking)
     try:
         if not is_blocking:
             # The first step only sends, because the caller may not be reading yet.
@@ -99,7 +101,7 @@ def exchange(request: Request, timeout: float | None, is_blocking: bool) -> Gene
             host.cancel(request.id)
 
 
-def _start(request: Request, timeout: float | None) -> None:
+def _start(request: Request, timeout: float | None, is_blocking: bool) -> None:
     message = request.message
     # Any other target would become a part of the URL's host.
     if not message.target.startswith(("/", "?")):
@@ -110,10 +112,13 @@ def _start(request: Request, timeout: float | None) -> None:
     timeouts = [_to_millis(seconds) if seconds else None for seconds in (request.connect_timeout, timeout)]
     try:
         outgoing = host.Request(message.method, url, fields, http._stage(body), host.Negotiation.RAW, *timeouts)
-        host.start(request.id, outgoing)
+        if is_blocking:
+            request.part = host.start_and_wait(request.id, outgoing, _LONGEST_WAIT)
+        else:
+            host.start(request.id, outgoing)
     except Err as error:
         _raise(request, error.value)
-    request.is_open = True
+    request.is_open = not (request.part and request.part.is_last)
 
 
 def _to_millis(seconds: float) -> int:

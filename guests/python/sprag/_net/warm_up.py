@@ -70,6 +70,7 @@ def _fake_host() -> Iterator[None]:
         "send": lambda _request: host.Response(head, _BODY),
         "start": lambda _id, _request: None,
         "wait": lambda ids, _timeout: [host.Part(id, head, _BODY, True, None) for id in ids],
+        "start_and_wait": lambda id, _request, _timeout: host.Part(id, head, _BODY, True, None),
         "cancel": lambda _id: None,
     }
     originals = {name: getattr(host, name) for name in fakes}

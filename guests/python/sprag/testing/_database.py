@@ -1,7 +1,9 @@
 """Executes a run's SQL in one transaction of a real PostgreSQL database."""
 
+import json
 from datetime import date
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 
@@ -23,6 +25,7 @@ _FIND_WRITE = b"""SELECT FROM pg_locks JOIN pg_class ON pg_class.oid = relation
     WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock' AND relkind <> 'S'"""
 _SHORTEN_TIMEOUT = """SELECT set_config('statement_timeout', %(time)s, true)
     WHERE current_setting('statement_timeout')::interval NOT BETWEEN '1ms' AND %(time)s::text::interval"""
+_CATALOG = Path(__file__).with_name("catalog.sql").read_text()
 _JSON_TYPES = (114, 3802)
 
 
@@ -33,7 +36,26 @@ class Database:
         self._transformer = psycopg.adapt.Transformer(self._connection)
         info = self._connection.info
         self.address = (info.host, info.port, info.dbname)
-        self.settings = [(name, info.parameter_status(name)) for name in _SETTINGS.split()]
+        self._settings = [(name, info.parameter_status(name)) for name in _SETTINGS.split()]
+        #: The number of savepoints for a driver's levels.
+        self._depth = 0
+
+    def describe(self) -> sql.Server:
+        found = json.loads(self._execute(_CATALOG, [], False, True).rows[0][0])
+        lists = {name: found[name] or [] for name in ("setters", "setting_names")}
+        return sql.Server(self._settings, sql.Catalog(**found | lists))
+
+    def set_depth(self, kept: int, depth: int) -> None:
+        if kept < self._depth:
+            self._execute(f"RELEASE sprag_level_{kept}", [], True, False)
+        for level in range(min(kept, self._depth), depth):
+            self._execute(f"SAVEPOINT sprag_level_{level}", [], True, False)
+        self._depth = depth
+
+    def roll_back_to(self, level: int) -> None:
+        if level < self._depth:
+            self._execute(f"ROLLBACK TO sprag_level_{level}", [], True, False)
+            self._depth = level + 1
 
     def has_write_locks(self) -> bool:
         return bool(self._connection.pgconn.exec_(_FIND_WRITE).ntuples)
@@ -44,6 +66,7 @@ class Database:
 
     def query_text(self, text: str, parameters: list[sql.TextParameter]) -> sql.TextRows:
         """As in the host, a failed statement leaves the transaction usable."""
+        self.set_depth(0, 0)
         values = [sql.DriverValue_Null() if it.value is None else sql.DriverValue_Text(it.value) for it in parameters]
         types = [it.type_oid for it in parameters]
         return self._execute(text, list(map(sql.DriverParameter, values, types)), check_statement(text), True)

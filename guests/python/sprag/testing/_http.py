@@ -40,6 +40,10 @@ def wait(ids: list[int], _timeout: int | None) -> list[http.Part]:
     return [_unread.pop(id) for id in ids]
 
 
+def start_and_wait(id: int, request: http.Request, _timeout: int) -> http.Part:
+    return _exchange(id, request)
+
+
 def cancel(id: int) -> None:
     _unread.pop(id, None)
 

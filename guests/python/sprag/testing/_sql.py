@@ -66,13 +66,13 @@ def _call_database(function: str, statement: Statement, *arguments: Any) -> Any:
     return result
 
 
-def connect(address: sql.Address, is_only: bool) -> list[tuple[str, str]]:
+def connect(address: sql.Address, is_only: bool) -> sql.Server:
     run = current_for("use SQL")
     if run.host.database is None:
         raise Err(sql.SqlError_Refused(_NO_DATABASE))
     database = _open_database(run)
     if any(_matches(address, *known) for known in [database.address, *map(_parse_alias, run.host.sql_aliases)]):
-        return database.settings
+        return _describe(run)
     host = f"[{address.host}]" if ":" in (address.host or "") else address.host or "localhost"
     name = f"{host}:{address.port or 5432}" + (f"/{address.database}" if address.database else "")
     text = (
@@ -81,9 +81,14 @@ def connect(address: sql.Address, is_only: bool) -> list[tuple[str, str]]:
     )
     if is_only and run.edition == 2026:
         write(log.Level.WARN, f"{text}. The store gets its statements; edition 2027 refuses them")
-        return database.settings
+        return _describe(run)
     run.refuse("sql-refused", f"sql:{name}", text)
     raise Err(sql.SqlError_Refused(text))
+
+
+def _describe(run: Run) -> sql.Server:
+    with run.calling_stub():
+        return run.database.describe()
 
 
 def _parse_alias(alias: str) -> tuple[str, int, str | None]:
@@ -107,6 +112,19 @@ def query_driver(text: str, parameters: list[sql.DriverParameter], in_transactio
     text = text[: timeout.start()] if timeout else text
     statement = Statement("embedded", text, [getattr(it.value, "value", None) for it in parameters])
     return _call_database("query_driver", statement, parameters, in_transaction, timeout and timeout[1])
+
+
+def query_in_transaction(text: str, parameters: list[sql.DriverParameter], kept: int, depth: int) -> sql.TextRows:
+    run = current_for("use SQL")
+    with run.calling_stub():
+        run.database.set_depth(kept, depth)
+    return query_driver(text, parameters, True)
+
+
+def roll_back_to(level: int) -> None:
+    run = current_for("use SQL")
+    with run.calling_stub():
+        run.database.roll_back_to(level)
 
 
 def query_text(database: str, text: str, parameters: list[sql.TextParameter]) -> sql.TextRows:

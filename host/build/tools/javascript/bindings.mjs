@@ -35,8 +35,8 @@ const REPLACEMENTS = [
     "if ($2.BYTES_PER_ELEMENT === 1) heap.set($2, $4); else { $& }",
   ],
   [/(?<=\.decode\(new Uint8Array\()\$memory\.buffer/g, "heapBuffer"],
-  // The engine has freed the previous call's arena.
-  [/^async function export_.*?\{/gm, "$& arena = 0;"],
+  // The engine has freed the previous call's arena. A request that was left over must not become one of this call.
+  [/^async function export_.*?\{/gm, "$& arena = 0; beforeImport = undefined;"],
   // An empty list needs no allocation, only an aligned address.
   [/(var result\d+ = )(\$realloc\(0, 0, (\d), (len\d+) \* \d+\))/g, "$1$4 === 0 ? $3 : $2"],
   // An address is always aligned to one byte.
@@ -52,7 +52,7 @@ const REPLACEMENTS = [
   // A synchronous handler needs no promise.
   [
     /^async (function export_handle[^]*?)let ret;\s*try \{\s*const \w+ = await handle\((\{[^}]*\})\);[^]*?getErrorPayload.*\s*\}/m,
-    "$1 return callHandler($2, arg1); }\nfunction storeResult(ret, arg1) { stopRecording();",
+    "$1 return callHandler($2, arg1); }\nfunction storeResult(ret, arg1) { beforeImport?.(); stopRecording();",
   ],
   [/^function export_handle.*\{/m, "$& if (arg0 === 0) { clearFreeMemory(); return runWarmUps(); }"],
 ];
@@ -174,6 +174,16 @@ function useArena(importFunction) {
     .replace(IMPORT_CALL, `$& ${condition} arenaUsed = ${COMMON_BYTES};`);
 }
 
+/** Lets `fetch` postpone a request without changing its place among the handler's host calls and its result. */
+const BEFORE_IMPORT = `
+  let beforeImport;
+  host.setBeforeImport = (callback) => void (beforeImport = callback);
+`;
+
+/** @type {(importFunction: string) => string} */
+const addHook = (importFunction) =>
+  importFunction.replace(/^function .*?\) \{/, "$& beforeImport?.();");
+
 /** The engine expects a promise from every export. */
 const CALL_HANDLER = `
   const FINISHED = Promise.resolve();
@@ -255,12 +265,13 @@ export function tuneBindings(bindings) {
     bindings = bindings.replace(pattern, replacement);
   }
   for (const [pattern, replacement] of FIELD_REPLACEMENTS) bindings = bindings.replace(pattern, replacement);
-  bindings = bindings.replace(IMPORT_FUNCTION, (code) => useArena(freeArguments(code)));
+  bindings = bindings.replace(IMPORT_FUNCTION, (code) => addHook(useArena(freeArguments(code))));
   // `compute` has no effects, so it is neither refused nor replaced with a fake.
   const imports = [...new Set(bindings.match(/\$import_[\w$]+/g))].filter((name) => !name.includes(COMPUTE_IMPORT));
   const destructors = new Set(bindings.match(/\$resource_import\$[\w$]+/g));
   return inFunctionScope(
     HOST +
+      BEFORE_IMPORT +
       VIEWS +
       CALL_HANDLER +
       bindings +

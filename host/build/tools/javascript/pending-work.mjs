@@ -79,6 +79,8 @@ export function finishWork(lastEarlierTimer, callback) {
   }
 
   function check() {
+    // If the host refuses the request, this check must see the rejection.
+    if (getRuntime().startPostponedRequest?.()) return queueFirstTask(check);
     isCheckQueued = false;
     takeUnhandledRejections(continueAfter);
   }

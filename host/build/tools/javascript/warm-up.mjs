@@ -24,6 +24,8 @@ function createFakes(memory, realloc, edition) {
   /** @type {(value: string) => number[]} */
   const text = (value) => [store([...value].map((character) => character.charCodeAt(0))), value.length];
   const json = () => text('{"a":1}');
+  /** @type {(id: number) => number[]} With the head and the whole body. */
+  const part = (id) => [id, 1, 200, ...text("content-type: application/json\r\n"), ...json(), 1];
   let reads = 0;
   let instructions = 0;
   // A workflow of one step: `run-step`, `resume` with its result, and `stop`.
@@ -47,11 +49,9 @@ function createFakes(memory, realloc, edition) {
     endStep: instruct,
     getTask: () => tasks[instructions++ % tasks.length](),
     edition: () => edition,
-    // One part for the first request, with the head and the whole body.
-    wait(ids) {
-      const id = new Uint32Array(memory.buffer, ids, 1)[0];
-      return words(words(id, 1, 200, ...text("content-type: application/json\r\n"), ...json(), 1), 1);
-    },
+    // Only the first request has a part.
+    wait: (ids) => words(words(...part(new Uint32Array(memory.buffer, ids, 1)[0])), 1),
+    startAndWait: (id) => words(0, 1, ...part(id)),
     outputStream$method$checkWrite: () => words(0, 0, 65536),
     futureIncomingResponse$method$get: () => words(1),
     incomingResponse$method$status: () => 200,

@@ -27,17 +27,17 @@ impl wit::Host for RunState {
         })
     }
 
-    async fn start(&mut self, id: u32, mut request: wit::Request) -> Outcome<()> {
-        // Several bodies can be waiting to be sent, so each takes its share of the budget.
-        if let Some(body) = request.body.take()
-            && let Err(error) = self.stage_body(body).await?
-        {
-            return Ok(Err(error));
-        }
-        Ok(self.dispatch_request(request)?.map(|pending| {
-            let run = self.calls().run.as_mut().expect("only a run's requests are admitted");
-            run.exchanges.start(id, pending);
-        }))
+    async fn start(&mut self, id: u32, request: wit::Request) -> Outcome<()> {
+        Ok(self.dispatch_staged(request).await?.map(|pending| self.exchanges().start(id, pending)))
+    }
+
+    async fn start_and_wait(&mut self, id: u32, request: wit::Request, timeout: u32) -> Outcome<Option<wit::Part>> {
+        let pending = match self.dispatch_staged(request).await? {
+            Ok(pending) => pending,
+            Err(error) => return Ok(Err(error)),
+        };
+        let timeout = Duration::from_millis(timeout.into());
+        Ok(Ok(Suspension::of(self).until(self.exchanges().start_and_wait(id, pending, timeout)).await))
     }
 
     async fn wait(&mut self, ids: Vec<u32>, timeout: Option<u64>) -> wasmtime::Result<Vec<wit::Part>> {
@@ -74,6 +74,20 @@ impl RunState {
     fn calls(&mut self) -> &mut Calls {
         let http = self.wasi.as_mut().and_then(|wasi| wasi.http.as_mut());
         &mut http.expect("a component that imports `http` has this state").calls
+    }
+
+    fn exchanges(&mut self) -> &mut Exchanges {
+        &mut self.calls().run.as_mut().expect("only a run's requests are admitted").exchanges
+    }
+
+    /// Several bodies can be waiting to be sent, so each takes its share of the budget.
+    async fn dispatch_staged(&mut self, mut request: wit::Request) -> Outcome<PendingResponse> {
+        if let Some(body) = request.body.take()
+            && let Err(error) = wit::Host::stage_body(self, body).await?
+        {
+            return Ok(Err(error));
+        }
+        self.dispatch_request(request)
     }
 
     fn dispatch_request(&mut self, mut request: wit::Request) -> Outcome<PendingResponse> {

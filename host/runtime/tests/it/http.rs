@@ -121,6 +121,7 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, got: &Mutex<Vec<
         // CODE/HEADER/BODY
         "status" => format!("HTTP/1.1 {}", rest.replacen('/', " Status\r\n", 1).replacen('/', "\r\n\r\n", 1)),
         "half" => "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhalf".to_owned(),
+        "chunks" => "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n2\r\nbc\r\n0\r\n\r\n".to_owned(),
         "nonsense" => "what?\r\n\r\n".to_owned(),
         "never" => String::new(),
         other => panic!("{other}"),

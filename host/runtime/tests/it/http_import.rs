@@ -131,3 +131,17 @@ async fn speculative_runs_queries_and_replays_send_no_forbidden_request() {
     assert_eq!(handler.run(RunInput { is_query: true, ..input(&get) }).await.end, End::Done);
     assert_eq!(server.got().len(), 3);
 }
+
+#[tokio::test]
+async fn one_call_returns_a_small_response_and_leaves_a_slow_one_open() {
+    let server = Server::start().await;
+    let handler = conformance("python", &[server.grant("127.0.0.1")]);
+    let code = "def first(id, path, timeout):\n \
+            part = host.start_and_wait(id, request('URL' + path), timeout)\n \
+            return part and [part.head.status, part.body.decode(), part.is_last]\n\
+        seen = [first(1, '/text', 60000), first(2, '/chunks', 60000), first(3, '/half', 60000), first(4, '/never', 0)]\n\
+        late = host.start_and_wait(5, request('URL/text'), 0) or host.wait([5], None)[0]\n\
+        return [*seen, late.head.status, host.wait([3, 4], 0)]";
+    let expected = json!([[200, "\"hello\"", true], [200, "abc", true], [200, "half", false], null, 200, []]);
+    assert_eq!(results(&handler, json!([python(&code.replace("URL", &server.url("")))])).await[0], expected);
+}

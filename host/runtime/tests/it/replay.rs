@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::json;
-use sprag_core::sql::{Rows, Statement, StatementError, Value};
+use sprag_core::sql::{Mode, Rows, Statement, StatementError, Value};
 use sprag_macros::async_trait;
 use sprag_replay::{DecodeError, Recording, Replay, Report, Sandbox, Verdict, stand_in, stub::Stubs};
 use sprag_runtime::{
@@ -172,8 +172,11 @@ async fn server_settings_replay_and_a_recording_without_them_gets_the_defaults()
             "embedded"
         }
 
-        async fn statement(&self, _: Statement) -> Result<Rows, StatementError> {
-            Ok(Rows::settings([("TimeZone", "Asia/Tokyo")]))
+        async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
+            Ok(match statement.mode {
+                Mode::Settings => Rows::settings([("TimeZone", "Asia/Tokyo")]),
+                _ => Rows::settings([("catalog", r#"{"setters": ["set_tenant"]}"#)]),
+            })
         }
     }
 
@@ -184,6 +187,13 @@ async fn server_settings_replay_and_a_recording_without_them_gets_the_defaults()
     let recording = record(&handler, with_sql(body)).await;
     assert!(recording.contains("Asia/Tokyo"), "{recording}");
     assert_reproduced(&replay(&handler, &recording, body).await);
+
+    // A driver of 0.5.0 has its own query.
+    let query = serde_json::to_string(sprag_core::sql_catalog::QUERY).unwrap();
+    assert!(recording.contains(&query), "{recording}");
+    let older = recording.replace(&query, r#""SELECT own\n--sprag:cache""#);
+    let report = replay(&handler, &older, "fail-with-catalog").await;
+    assert_eq!((&*report.after.detail, report.unrecorded.len()), ("catalog: false set_tenant", 0));
 
     let without = record(&handler, with_sql("fail on purpose")).await;
     assert_reproduced(&replay(&handler, &without, body).await);
@@ -236,8 +246,11 @@ async fn an_upload_is_refused_another_database_unless_its_address_comes_from_a_s
             "embedded"
         }
 
-        async fn statement(&self, _: Statement) -> Result<Rows, StatementError> {
-            Ok(Rows::default_settings())
+        async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
+            match statement.mode {
+                Mode::Settings => Ok(Rows::default_settings()),
+                _ => Err(StatementError::Refused("there are no catalogs".into())),
+            }
         }
     }
 

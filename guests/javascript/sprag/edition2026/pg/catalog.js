@@ -1,6 +1,9 @@
 // Asks the database which tables and locks a statement may have used.
 
-import { IS_USERS, queryJson } from "../../pg/catalog.js";
+import { queryJson } from "../../pg/catalog.js";
+
+/** Excludes PostgreSQL's and Sprag's own functions. */
+const IS_USERS = "oid >= 16384 AND proname !~ '^sprag_'";
 
 /**
  * Only differences are meaningful, because the counters can include the connection's earlier transactions. Null if

@@ -65,6 +65,10 @@ export class Journal {
     this.#settings = this.#executor.settings;
   }
 
+  findNextPosition() {
+    return this.position;
+  }
+
   get isEmpty() {
     return this.#segments.length === 0;
   }

@@ -1,6 +1,5 @@
 """A host whose database has one table with one row."""
 
-import json
 import logging
 import os
 from collections.abc import Iterator
@@ -10,23 +9,27 @@ from wit_world.imports import context, sql
 
 from ... import _editions
 from .. import address
-from ..server import DESCRIBE
 from .replacing import replacing
 
 TABLE = "sprag_warm_up"
 #: Each column's name, type and value.
 _COLUMNS = (("id", 23, "1"), ("name", 25, "a"), ("total", 1700, "1.50"), ("created", 1184, "2030-01-02 03:04:05+00"))
 _SETTINGS = [("DateStyle", "ISO, MDY"), ("IntervalStyle", "postgres"), ("TimeZone", "UTC")]
-_SERVER = {"version": 990000, "default_schema": "sprag_warm_up"}
 _REMAINING_MILLISECONDS = 3_600_000
 
 
-def _query(text: str, _parameters: object, _in_transaction: bool) -> sql.TextRows:
-    if text == DESCRIBE:
-        return sql.TextRows([sql.Column("server", 114, -1)], [[json.dumps(_SERVER)]], 1)
+def _connect(_address: sql.Address, _is_only: bool) -> sql.Server:
+    return sql.Server(_SETTINGS, sql.Catalog(990000, "sprag_warm_up", None, False, None, [], []))
+
+
+def _query(text: str, *_arguments: object) -> sql.TextRows:
     if text.startswith("SELECT"):
         return _select(len(_COLUMNS))
     return _select(1) if text.startswith("INSERT") else sql.TextRows([], [], 1)
+
+
+def _ignore(_level: int) -> None:
+    """The table never changes."""
 
 
 def _select(count: int) -> sql.TextRows:
@@ -42,7 +45,7 @@ def fake_database() -> Iterator[None]:
     logging.disable()
     try:
         with (
-            replacing(sql, connect=lambda _address, _is_only: _SETTINGS, query_driver=_query),
+            replacing(sql, connect=_connect, query_driver=_query, query_in_transaction=_query, roll_back_to=_ignore),
             replacing(context, edition=lambda: edition, remaining=lambda: _REMAINING_MILLISECONDS),
             replacing(address, _registered=set()),
             replacing(os, environ={}),

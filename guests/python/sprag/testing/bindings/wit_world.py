@@ -125,7 +125,9 @@ _add_variant(_state, "StateError", "Invalid", empty="Unavailable")
 _sql = _add_interface(
     "sql",
     "_sql",
-    "query execute query_typed query_text connect query_driver",
+    "query execute query_typed query_text connect query_driver query_in_transaction roll_back_to",
+    Server="settings catalog",
+    Catalog="version default_schema hstore has_deferrable_constraints immediate_constraints setters setting_names",
     Address="host port database",
     DriverParameter="value type_oid",
     TextParameter="value type_oid",
@@ -145,7 +147,7 @@ _add_variant(_sql, "SqlError", "Refused Failed TooMuch Over")
 _http = _add_interface(
     "http",
     "_http",
-    "send start wait cancel stage_body",
+    "send start wait start_and_wait cancel stage_body",
     Request="method url headers body negotiation connect_timeout read_timeout",
     Head="status headers",
     Response="head body",

@@ -44,6 +44,7 @@ if (host.imports["sprag:handler/http"]) {
     const response = await ownFetch("https://a/b", { method: "POST", headers: { C: "d", B: "e" }, body: "f" });
     if (response.ok && response.headers.get("content-type")) await response.json();
     await (await first).text();
+    await (await ownFetch("https://a/b")).text();
     forgetRequests();
   });
 }

@@ -1,4 +1,6 @@
 // Sends requests through the contract's `http` interface without blocking timers or other requests.
+//
+// A request starts with the handler's next host call. Usually the handler awaits it first, and one call does both.
 
 import { cancelTask, hasTasks, queueTask } from "../event-loop.mjs";
 import * as wasi from "./wasi-transport.mjs";
@@ -14,14 +16,15 @@ import * as wasi from "./wasi-transport.mjs";
  * @property {{ code: string, detail?: string } | undefined} error
  */
 
-const { imports } = Reflect.get(globalThis, Symbol.for("sprag.host"));
-const { start, wait, cancel, stageBody } = imports["sprag:handler/http"] ?? {};
+const { imports, setBeforeImport } = Reflect.get(globalThis, Symbol.for("sprag.host"));
+const { start, startAndWait, wait, cancel, stageBody } = imports["sprag:handler/http"] ?? {};
 
 /** Whether the handler's world imports HTTP. */
 export const hasHttp = Boolean(start) || wasi.hasHttp;
 
 /** The engine's event loop cannot wait for responses, so the two take turns. Timers are at most this late. */
-const TURN_MILLISECONDS = 10n;
+const TURN_MILLISECONDS = 10;
+const LONGEST_WAIT = 2 ** 32 - 1;
 /** A host call can pass only so much. */
 const PIECE_BYTES = 1 << 20;
 /** The error's `cause.code` is `HTTP-request-invalid` for these, as with `wasi:http`. */
@@ -29,29 +32,91 @@ const MALFORMED_REQUEST_CODES = ["HTTP-request-method-invalid", "HTTP-request-he
 
 /** @type {Map<number, (part: Part) => void>} The requests whose next part is awaited. */
 const waiters = new Map();
+/** @type {{ id: number, request: Outgoing } | undefined} The latest request, until the host has it. */
+let postponed;
 let isTurnQueued = false;
 let lastId = 0;
 const latestId = new Uint32Array(new ArrayBuffer(4));
 
-// For pg-event-loop.mjs.
-Reflect.get(globalThis, Symbol.for("sprag.runtime")).awaitsResponse = () => waiters.size > 0;
+// For pg-event-loop.mjs and pending-work.mjs.
+const runtime = Reflect.get(globalThis, Symbol.for("sprag.runtime"));
+runtime.awaitsResponse = () => waiters.size > 0;
+runtime.startPostponedRequest = () => {
+  const hasRequest = postponed !== undefined;
+  startPostponed();
+  return hasRequest;
+};
 
 function queueTurn() {
   if (!isTurnQueued) queueTask(takeTurn);
   isTurnQueued = true;
 }
 
+/** @type {(id: number, request: Outgoing) => void} */
+function postpone(id, request) {
+  startPostponed();
+  postponed = { id, request };
+  if (startAndWait) setBeforeImport(startPostponed);
+  else startPostponed();
+}
+
+function takePostponed() {
+  const taken = postponed;
+  postponed = undefined;
+  setBeforeImport(undefined);
+  return taken;
+}
+
+/** @param {number} [timeout] With it, the call also waits for the first part. */
+function startPostponed(timeout) {
+  if (!postponed) return;
+  const { id, request } = /** @type {NonNullable<typeof postponed>} */ (takePostponed());
+  let part;
+  try {
+    const staged = stage(request);
+    part = timeout === undefined ? start(id, staged) : startAndWait(id, staged, timeout);
+  } catch (error) {
+    const { payload } = /** @type {any} */ (error);
+    if (!payload) throw error;
+    const detail = payload.detail ?? "the request has an invalid method, URL or header";
+    const isMalformed = MALFORMED_REQUEST_CODES.includes(payload.code);
+    part = failedPart(id, isMalformed ? { code: "HTTP-request-invalid", detail } : payload);
+  }
+  if (part) deliver(part);
+}
+
+/**
+ * Passes all but the last piece of the body, and returns the host's request.
+ * @param {Outgoing} request
+ */
+function stage({ method, url, headers, body }) {
+  for (; body && body.length > PIECE_BYTES; body = body.subarray(PIECE_BYTES)) {
+    stageBody(body.subarray(0, PIECE_BYTES));
+  }
+  const fields = Array.isArray(headers) ? headers : [...headers];
+  return { method, url: url.href, headers: fields, body, negotiation: "decompress" };
+}
+
+/** @type {(id: number, error: Part["error"]) => Part} */
+const failedPart = (id, error) => ({ id, head: undefined, body: new Uint8Array(), isLast: true, error });
+
 function takeTurn() {
   isTurnQueued = false;
+  if (!postponed) waitForParts();
+  else if (waiters.size > 1) startPostponed();
+  else startPostponed(hasTasks() ? TURN_MILLISECONDS : LONGEST_WAIT);
+  if (waiters.size > 0) queueTurn();
+}
+
+function waitForParts() {
   if (waiters.size === 0) return;
   // Iterating is slow, and usually only the latest request is open.
   const isLatestOnly = waiters.size === 1 && waiters.has(lastId);
   latestId[0] = lastId;
   const ids = isLatestOnly ? latestId : new Uint32Array([...waiters.keys()]);
   /** @type {Part[]} */
-  const parts = wait(ids, hasTasks() ? TURN_MILLISECONDS : undefined);
+  const parts = wait(ids, hasTasks() ? BigInt(TURN_MILLISECONDS) : undefined);
   for (let index = 0; index < parts.length; index++) deliver(parts[index]);
-  if (waiters.size > 0) queueTurn();
 }
 
 /** @param {Part} part */
@@ -64,6 +129,7 @@ function deliver(part) {
 /** Forgets the requests that an earlier run or a workflow's step left open, without resuming its code. */
 export function abandonExchanges() {
   if (!start) return wasi.abandonExchanges();
+  takePostponed();
   if (isTurnQueued) cancelTask(takeTurn);
   isTurnQueued = false;
   if (waiters.size > 0) waiters.clear();
@@ -117,11 +183,12 @@ class ContractExchange {
   /** @returns {Promise<Head>} */
   send() {
     return new Promise((resolve, reject) => {
-      this.#start();
+      if (this.#isClosed) throw failure("connection-terminated");
       this.#await(({ head, body, isLast, error }) => {
         if (head) resolve(new Head(head, isLast && !error ? body : undefined));
         else reject(failure(String(error?.code), error?.detail));
       });
+      postpone(this.#id, this.#request);
     });
   }
 
@@ -151,27 +218,9 @@ class ContractExchange {
     if (this.#isClosed) return;
     this.#isClosed = true;
     if (this.#part?.isLast) return;
-    cancel(this.#id);
-    const error = { code: "connection-terminated" };
-    deliver({ id: this.#id, head: undefined, body: new Uint8Array(), isLast: true, error });
-  }
-
-  #start() {
-    if (this.#isClosed) throw failure("connection-terminated");
-    const { method, url, headers } = this.#request;
-    let { body } = this.#request;
-    const fields = Array.isArray(headers) ? headers : [...headers];
-    try {
-      for (; body && body.length > PIECE_BYTES; body = body.subarray(PIECE_BYTES)) {
-        stageBody(body.subarray(0, PIECE_BYTES));
-      }
-      start(this.#id, { method, url: url.href, headers: fields, body, negotiation: "decompress" });
-    } catch (error) {
-      const { payload } = /** @type {any} */ (error);
-      if (!payload) throw error;
-      if (!MALFORMED_REQUEST_CODES.includes(payload.code)) throw failure(payload.code, payload.detail);
-      throw failure("HTTP-request-invalid", payload.detail ?? "the request has an invalid method, URL or header");
-    }
+    if (postponed?.id === this.#id) takePostponed();
+    else cancel(this.#id);
+    deliver(failedPart(this.#id, { code: "connection-terminated" }));
   }
 
   /** @param {(part: Part) => void} callback */

@@ -14,6 +14,7 @@ use std::{
 use postgres_protocol::message::backend::Message;
 use sprag_core::{
     sql::{Mode, Rows, Statement, StatementError, Value},
+    sql_catalog,
     sql_savepoints::{Command, Operation, Savepoints},
 };
 use sprag_sql::sql_store::transactions::is_over;
@@ -76,6 +77,11 @@ impl<'a> Request<'a> {
         }
         if let Some(command) = Command::of(statement) {
             return Ok(Self::Savepoint(command));
+        }
+        // Every run of a driver begins with this long query, which is the host's own.
+        if statement.text == sql_catalog::QUERY {
+            let checked = Checked { text: sql_catalog::QUERY.into(), has_cte: true, ..Checked::default() };
+            return Ok(Self::Statement(statement, checked));
         }
         let checked = guard::check(&statement.text, &statement.parameters).map_err(StatementError::Refused)?;
         Ok(if checked.is_reset_all { Self::ResetAll } else { Self::Statement(statement, checked) })

@@ -4,14 +4,17 @@ use std::{collections::HashMap, time::Duration};
 
 use parking_lot::Mutex;
 use sprag_clock::Instant;
-use sprag_core::sql::{Rows, Statement};
+use sprag_core::{
+    sql::{Rows, Statement},
+    sql_catalog::is_catalog_query,
+};
 
 const LIFETIME: Duration = Duration::from_secs(5);
-/// Each version of each driver has one query. A full cache is emptied.
+/// The host has one query, and so has each driver of 0.5.0. A full cache is emptied.
 const CAPACITY: usize = 16;
 
 pub(super) fn is_requested(statement: &Statement) -> bool {
-    statement.mode.is_text() && statement.parameters.is_empty() && statement.text.ends_with("\n--sprag:cache")
+    statement.mode.is_text() && statement.parameters.is_empty() && is_catalog_query(&statement.text)
 }
 
 #[derive(Default)]

@@ -1,0 +1,1 @@
+../../../../host/core/src/sql_catalog.sql
