@@ -124,10 +124,12 @@ class Rollback(KafkaTestCase):
         self.produce(record("a", "0"), record("b", "1", ("fail", "")), record("a", "2"), record("b", "3"))
         self.ledger.wait_for(2, host)
         host.until("a record is parked", lambda: host.items("endpoints")[0]["parked"] == 1)
+        host.until("the failed record is committed", lambda: self.java.group_offsets(self.name) == {0: 1})
         host.command("endpoints", "pause", self.name, "--reason", "test")
         self.produce(record("a", "4"), record("c", "5"))
         host.until("records are queued", lambda: host.items("endpoints")[0]["active"] == 2)
-        host.until("the failed record is committed", lambda: self.java.group_offsets(self.name) == {0: 1})
+        # The host stores a commit after Kafka has it, and only then starts the survey that reports these records.
+        host.until("the commit is stored", lambda: host.offsets() == [6])
         return host
 
     def come_back(self, host: Host, overlap: str, remaining: list[str]) -> None:
