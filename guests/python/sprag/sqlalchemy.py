@@ -94,7 +94,7 @@ class Dialect(PGDialect_psycopg):
     def _get_server_version_info(self, connection: Any) -> tuple[int, int]:
         return divmod(_get_server(connection).version, 10000)
 
-    def _get_default_schema_name(self, connection: Any) -> str:
+    def _get_default_schema_name(self, connection: Any) -> str | None:
         server = _get_server(connection)
         if "search_path" in connection.connection.driver_connection.pgconn.backend.settings:
             return super()._get_default_schema_name(connection)

@@ -181,8 +181,7 @@ const BEFORE_IMPORT = `
 `;
 
 /** @type {(importFunction: string) => string} */
-const addHook = (importFunction) =>
-  importFunction.replace(/^function .*?\) \{/, "$& beforeImport?.();");
+const addHook = (importFunction) => importFunction.replace(/^function .*?\) \{/, "$& beforeImport?.();");
 
 /** The engine expects a promise from every export. */
 const CALL_HANDLER = `
