@@ -175,9 +175,9 @@ test("a run finishes its work, or fails and names the place", async (t) => {
     `expect = { events = [{ type = "${type}", outcome = "${outcome}" }], published = [], http = [] }`,
   ];
   // The run's end can cancel its request before or after it is sent.
-  const [leaving] = step("Leaving");
+  const leaving = step("Leaving", "dead-lettered").map((lines) => lines.replace(", http = []", ""));
   const scenario = [
-    ...["faults = []", "[[http]]\nurl = '*'", ...step("Abandoning", "dead-lettered"), leaving],
+    ...["faults = []", "[[http]]\nurl = '*'", ...step("Abandoning", "dead-lettered"), ...leaving],
     ...step("Following", "completed"),
   ];
   writeFileSync(join(directory, "pooled.toml"), scenario.join("\n"));
