@@ -48,6 +48,7 @@ use hyper::{
 use sprag_core::{outcome::kind, run::End};
 use sprag_http::connect::{Fault, Place, Wire};
 use tokio::sync::watch;
+use wasmtime_wasi::runtime::spawn;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpHooks};
 
 use self::{
@@ -351,8 +352,7 @@ impl Call {
         loop {
             let (mut connection, is_reused) = match outbound.pool.take(&origin) {
                 Some(connection) => (connection, true),
-                // Boxed, so that requests on idle connections do not carry the state of a TLS handshake.
-                None => (Box::pin(self.open(outbound, options.connect_timeout)).await?, false),
+                None => (self.open_in_task(options.connect_timeout).await?, false),
             };
             let sent = Timer::new(&self.clock, options.first_byte_timeout).limit(pin!(connection.send(request))).await;
             match sent.map_err(|limit| self.timed_out("no response in time", limit, Error::ConnectionReadTimeout))? {
@@ -365,7 +365,16 @@ impl Call {
         }
     }
 
-    async fn open(&self, outbound: &Outbound, timeout: Option<Duration>) -> Result<Connection, Error> {
+    /// A TLS handshake needs a deep stack. On the guest's, those pages would stay resident as long as its instance.
+    async fn open_in_task(&self, timeout: Option<Duration>) -> Result<Connection, Error> {
+        let call = self.clone();
+        let mut task = spawn(async move { call.open(timeout).await });
+        // Awaiting the wrapper itself would panic if the runtime shuts down first.
+        (&mut *task).await.map_err(|error| Error::InternalError(Some(error.to_string())))?
+    }
+
+    async fn open(&self, timeout: Option<Duration>) -> Result<Connection, Error> {
+        let outbound = self.shared.http.as_ref().ok_or(Error::HttpRequestDenied)?;
         let wire = Timer::new(&self.clock, timeout).limit(pin!(self.connect(outbound))).await;
         let wire = wire.unwrap_or_else(|limit| {
             Err(match outbound.connector.proxies().proxy_for(&self.to) {

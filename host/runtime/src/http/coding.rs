@@ -80,6 +80,8 @@ impl Coding {
     }
 
     /// Returns at most one byte more than `limit`.
+    // The decoders take 48 KiB of stack. Inlined, every recorded body would touch that much of its guest's stack.
+    #[inline(never)]
     fn decode(self, mut input: &[u8], limit: usize) -> io::Result<Vec<u8>> {
         let mut output = Vec::new();
         let mut append = |decoder: &mut dyn Read| {
