@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import * as outgoing from "sprag:handler/outgoing@0.1.6";
+import * as outgoing from "sprag:handler/outgoing@0.1.7";
 
 import * as http from "./sprag/http.js";
 import { handler, publish, transient } from "./sprag/index.js";

@@ -1,6 +1,6 @@
 // The handler's `config` table in `sprag.toml`. Needs the import in `wit/world.wit`.
 
-import * as config from 'sprag:handler/config@0.1.6';
+import * as config from 'sprag:handler/config@0.1.7';
 
 import * as check from './arguments.js';
 

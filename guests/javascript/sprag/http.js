@@ -13,7 +13,7 @@
 //
 // `fetch` also works in an `async` handler, and its uncaught errors have the same results.
 
-import { send, stageBody } from 'sprag:handler/http@0.1.6';
+import { send, stageBody } from 'sprag:handler/http@0.1.7';
 
 import * as check from './arguments.js';
 import { charsetOf, decodeText, decodeValue, encodeValue, findValues, parseLines } from './http-fields.js';

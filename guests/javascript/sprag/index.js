@@ -13,10 +13,10 @@
 // Published messages, timers, state writes and SQL take effect only if the run succeeds, in one commit with the record
 // that the message was processed. A failed run has nothing to undo, and the same message may be run again.
 
-import * as contextImport from 'sprag:handler/context@0.1.6';
-import * as envelope from 'sprag:handler/envelope@0.1.6';
-import { write } from 'sprag:handler/log@0.1.6';
-import * as outgoing from 'sprag:handler/outgoing@0.1.6';
+import * as contextImport from 'sprag:handler/context@0.1.7';
+import * as envelope from 'sprag:handler/envelope@0.1.7';
+import { write } from 'sprag:handler/log@0.1.7';
+import * as outgoing from 'sprag:handler/outgoing@0.1.7';
 
 import * as check from './arguments.js';
 import { JsonNumber } from './exact-json.js';

@@ -1,7 +1,7 @@
 // Finds the response or the cause behind an error of a library, and lets the host classify HTTP errors.
 
 // @ts-expect-error: the host provides this module.
-import { classify } from "sprag:handler/context@0.1.6";
+import { classify } from "sprag:handler/context@0.1.7";
 
 import { retryDelay } from "./http-fields.js";
 

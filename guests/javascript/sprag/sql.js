@@ -6,7 +6,7 @@
 //
 // Parameters are written `$1`, `$2`. `sql.d.ts` describes the values.
 
-import * as sql from 'sprag:handler/sql@0.1.6';
+import * as sql from 'sprag:handler/sql@0.1.7';
 
 import * as check from './arguments.js';
 import { JsonNumber } from './exact-json.js';

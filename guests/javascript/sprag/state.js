@@ -4,7 +4,7 @@
 // A run sees its own writes. If another run changes a key that this run has read, nothing commits and the run is
 // repeated. Values are bytes; a string is stored as UTF-8, and `getJson` and `setJson` convert JSON.
 
-import * as state from 'sprag:handler/state@0.1.6';
+import * as state from 'sprag:handler/state@0.1.7';
 
 import * as check from './arguments.js';
 import { answered, failed } from './index.js';

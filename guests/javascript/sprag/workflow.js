@@ -1,9 +1,9 @@
 // Workflows: functions that continue across waits, crashes and deployments. workflow.d.ts documents this module.
 
 // @ts-expect-error: the host provides this module.
-import * as context from "sprag:handler/context@0.1.6";
+import * as context from "sprag:handler/context@0.1.7";
 // @ts-expect-error: the host provides this module.
-import * as host from "sprag:handler/workflow@0.1.6";
+import * as host from "sprag:handler/workflow@0.1.7";
 
 import * as check from "./arguments.js";
 // In a project of a later edition, the build and the test host make this undefined, and the folder need not exist.

@@ -56,7 +56,7 @@ from ._net.traffic import Traffic as _Traffic
 from ._net.traffic import announce_effect as _announce_effect
 
 #: The contract that this SDK needs. `sprag build` looks for it here.
-CONTRACT = "sprag:handler@0.1.6"
+CONTRACT = "sprag:handler@0.1.7"
 
 PropertyValue = types.PropertyValue
 Property = types.Property

@@ -88,10 +88,10 @@ pub mod bindings {
         inline: "
             package sprag:sdk;
             world guest {
-                include sprag:handler/handler@0.1.6;
-                import sprag:handler/state@0.1.6;
-                import sprag:handler/sql@0.1.6;
-                import sprag:handler/config@0.1.6;
+                include sprag:handler/handler@0.1.7;
+                import sprag:handler/state@0.1.7;
+                import sprag:handler/sql@0.1.7;
+                import sprag:handler/config@0.1.7;
             }
         ",
         world: "sprag:sdk/guest",

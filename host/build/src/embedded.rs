@@ -9,11 +9,11 @@ use crate::Language;
 /// `wit/handler.wit`.
 pub(crate) const CONTRACT: &str = include_str!("../../../wit/handler.wit");
 /// How [`CONTRACT`] and the SDKs that need it spell its version.
-pub(crate) const VERSION: &str = "@0.1.6";
+pub(crate) const VERSION: &str = "@0.1.7";
 
 pub(crate) const FIRST_VERSION: &str = "@0.1.0";
 /// The first contract whose SDKs have edition 2027.
-pub(crate) const EDITIONS_VERSION: &str = "@0.1.6";
+pub(crate) const EDITIONS_VERSION: &str = "@0.1.7";
 
 /// A version and its text.
 pub(crate) type Contract = (&'static str, &'static str);

@@ -72,7 +72,7 @@ fn assert_exports(file: &Path) {
 }
 
 fn interfaces(names: &[&str]) -> BTreeSet<String> {
-    names.iter().map(|name| format!("sprag:handler/{name}@0.1.6")).collect()
+    names.iter().map(|name| format!("sprag:handler/{name}@0.1.7")).collect()
 }
 
 /// The imports of the bank sample's handlers. Each further set would prepare and compile another interpreter.
@@ -160,7 +160,7 @@ fn updating_the_sdk_replaces_its_files_and_keeps_the_authors() {
     let current = contents();
     for version in ["@0.1.0", "@0.1.1", "@0.1.2", "@0.1.3", "@0.1.4", "@0.1.5"] {
         for (file, text) in files.iter().zip(&current) {
-            fs::write(folder.join(file), text.replace("@0.1.6", version)).unwrap();
+            fs::write(folder.join(file), text.replace("@0.1.7", version)).unwrap();
         }
         update_sdk(&Project::find(&folder).unwrap()[0]).unwrap();
         assert_eq!(contents(), current);
@@ -292,7 +292,7 @@ mod variants {
                 Language::JavaScript,
                 "handler.js",
                 "import './sprag/state.js';",
-                "add `import sprag:handler/state@0.1.6;`",
+                "add `import sprag:handler/state@0.1.7;`",
             ),
             (
                 Language::JavaScript,
@@ -300,7 +300,7 @@ mod variants {
                 "import './sprag/http.js';",
                 "add `import wasi:http/outgoing-handler@",
             ),
-            (Language::Python, "handler.py", "from sprag import state", "add `import sprag:handler/state@0.1.6;`"),
+            (Language::Python, "handler.py", "from sprag import state", "add `import sprag:handler/state@0.1.7;`"),
             (Language::Python, "handler.py", "from sprag import http", "add `import wasi:http/outgoing-handler@"),
             (Language::Python, "handler.py", "from sprag import config\nconfig.get('a')", "cannot call the host"),
             (Language::Python, "pyproject.toml", poetry, "cannot install attrs from [tool.poetry.dependencies]"),

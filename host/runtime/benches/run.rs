@@ -175,9 +175,9 @@ mod bare {
         inline: "
             package sprag:bench;
             world everything {
-                include sprag:handler/handler@0.1.6;
-                import sprag:handler/state@0.1.6;
-                import sprag:handler/config@0.1.6;
+                include sprag:handler/handler@0.1.7;
+                import sprag:handler/state@0.1.7;
+                import sprag:handler/config@0.1.7;
             }
         ",
         path: "../../wit",

@@ -9,12 +9,12 @@ wasmtime::component::bindgen!({
     inline: "
         package sprag:host;
         world everything {
-            include sprag:handler/handler@0.1.6;
-            import sprag:handler/state@0.1.6;
-            import sprag:handler/sql@0.1.6;
-            import sprag:handler/config@0.1.6;
-            import sprag:handler/http@0.1.6;
-            import sprag:handler/compute@0.1.6;
+            include sprag:handler/handler@0.1.7;
+            import sprag:handler/state@0.1.7;
+            import sprag:handler/sql@0.1.7;
+            import sprag:handler/config@0.1.7;
+            import sprag:handler/http@0.1.7;
+            import sprag:handler/compute@0.1.7;
         }
     ",
     path: "../../wit",

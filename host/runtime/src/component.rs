@@ -328,7 +328,7 @@ mod tests {
         for (version, expected) in [("0.1.0", false), ("0.1.1", false), ("0.1.2", true), ("0.1.10", true)] {
             let outside = imports(&[
                 "wasi:io/poll@0.2.0",
-                "sprag:handler/compute@0.1.6",
+                "sprag:handler/compute@0.1.7",
                 &format!("sprag:handler/types@{version}"),
             ]);
             assert_eq!(outside.inherits_correlation(), expected, "{version}");
@@ -364,7 +364,7 @@ mod tests {
         let error = checked(&["sprag:handler/sql@0.1.0"], &config).unwrap_err().to_string();
         assert!(error.contains(r#"grant = ["state", "sql:NAME"]"#), "{error}");
 
-        for import in ["wasi:http/outgoing-handler@0.2.0", "sprag:handler/http@0.1.6"] {
+        for import in ["wasi:http/outgoing-handler@0.2.0", "sprag:handler/http@0.1.7"] {
             let error = checked(&[import], &config).unwrap_err().to_string();
             assert!(error.contains(r#"grant = ["state", "http:HOST"], where"#), "{error}");
             assert!(imports(&[import]).imports_http() && imports(&[import]).imports_wasi(), "{import}");

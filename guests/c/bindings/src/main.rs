@@ -11,10 +11,10 @@ use wit_component::{StringEncoding, metadata};
 const WORLD: &str = "
     package sprag:sdk;
     world bindings {
-        include sprag:handler/handler@0.1.6;
-        import sprag:handler/state@0.1.6;
-        import sprag:handler/sql@0.1.6;
-        import sprag:handler/config@0.1.6;
+        include sprag:handler/handler@0.1.7;
+        import sprag:handler/state@0.1.7;
+        import sprag:handler/sql@0.1.7;
+        import sprag:handler/config@0.1.7;
     }
 ";
 

@@ -1,11 +1,11 @@
 // The driver's calls to the host, and their errors.
 
 // @ts-expect-error: the host provides this module.
-import * as context from "sprag:handler/context@0.1.6";
+import * as context from "sprag:handler/context@0.1.7";
 // @ts-expect-error: the host provides this module.
-import * as outgoing from "sprag:handler/outgoing@0.1.6";
+import * as outgoing from "sprag:handler/outgoing@0.1.7";
 // @ts-expect-error: the host provides this module.
-import * as sql from "sprag:handler/sql@0.1.6";
+import * as sql from "sprag:handler/sql@0.1.7";
 
 import { currentSqlScope } from "../sql-scope.js";
 

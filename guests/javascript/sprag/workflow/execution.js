@@ -4,7 +4,7 @@
 // code runs during a step.
 
 // @ts-expect-error: the host provides this module.
-import * as host from "sprag:handler/workflow@0.1.6";
+import * as host from "sprag:handler/workflow@0.1.7";
 
 import { log } from "../index.js";
 import { Cancelled } from "./errors.js";

@@ -1,7 +1,7 @@
 // Keeps a workflow's execution between the host's calls, and refuses the language's races in its function.
 
 // @ts-expect-error: the host provides this module.
-import * as host from "sprag:handler/workflow@0.1.6";
+import * as host from "sprag:handler/workflow@0.1.7";
 
 import { Execution } from "./execution.js";
 import { scheduler } from "./scheduler.js";

@@ -1,7 +1,7 @@
 // Converts between the values and errors of a workflow's function, and the host's outcomes, endings and failures.
 
 // @ts-expect-error: the host provides this module.
-import * as host from "sprag:handler/workflow@0.1.6";
+import * as host from "sprag:handler/workflow@0.1.7";
 
 import { Failure, explicitSuccess, failed, failureOf } from "../index.js";
 import { toJson } from "../json.js";

@@ -1,7 +1,7 @@
 // Begins and finishes a try of a step, and classifies its error.
 
 // @ts-expect-error: the host provides this module.
-import * as host from "sprag:handler/workflow@0.1.6";
+import * as host from "sprag:handler/workflow@0.1.7";
 
 import { Failure, explicitSuccess, failed, failureOf, transient } from "../index.js";
 import { forgetStepNumbers, toStateJson, trackStepNumbers } from "../json.js";

@@ -28,7 +28,7 @@ function findPgModules(sdk, directory) {
     return [];
   }
   if (!importsSql(directory)) {
-    console.error("warning: pg cannot connect unless wit/world.wit has `import sprag:handler/sql@0.1.6;`");
+    console.error("warning: pg cannot connect unless wit/world.wit has `import sprag:handler/sql@0.1.7;`");
     return [];
   }
   return [join(sdk, "pg/index.js"), fileURLToPath(new URL("./pg-event-loop.mjs", import.meta.url))];

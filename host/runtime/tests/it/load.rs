@@ -85,7 +85,7 @@ fn another_world_is_named_by_what_it_lacks() {
 
 #[test]
 fn another_version_of_the_contract_is_named() {
-    let error = refused(&patched(&component("noop"), "@0.1.6", "@0.2.0"), HandlerConfig::default());
+    let error = refused(&patched(&component("noop"), "@0.1.7", "@0.2.0"), HandlerConfig::default());
     assert_eq!(error, LoadError::WrongVersion { found: "sprag:handler@0.2.0".into() });
     assert!(error.to_string().contains("sprag:handler@0.1.0"));
 }
