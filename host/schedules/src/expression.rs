@@ -27,8 +27,10 @@ fn day_fields(text: &str) -> (&str, &str) {
 impl Expression {
     /// Refuses a line that would mean something else to the scheduler that it was written for.
     pub fn parse(text: &str) -> Result<Self, String> {
-        dialects::check(text, |line| Self::parse_stored(line).is_ok())?;
-        Self::parse_stored(text)
+        match dialects::ambiguity(text) {
+            Some(cause) => Err(format!("{text:?} is refused: {cause}")),
+            None => Self::parse_stored(text),
+        }
     }
 
     /// Also reads the ambiguous lines that release 0.3.0 accepted, which a schedule's progress may still name.

@@ -69,26 +69,6 @@ impl Field {
         let named = self.names().iter().position(is_named).map(|index| index + self.first());
         named.or_else(|| text.parse().ok()).filter(|value| self.range().contains(value))
     }
-
-    /// A value as an expression has it. Names mean the same to every scheduler.
-    pub(crate) fn write(self, value: usize) -> String {
-        match self.names().get((value - self.first()) % self.size()) {
-            Some(name) => name[..3].to_ascii_lowercase(),
-            None => value.to_string(),
-        }
-    }
-
-    /// The shortest list that has these values.
-    pub(crate) fn write_list(self, values: &[usize]) -> String {
-        let mut values = values.to_vec();
-        values.sort_unstable();
-        values.dedup();
-        let entries = runs(&values).into_iter().map(|(first, last)| match first == last {
-            true => self.write(first),
-            false => format!("{}-{}", self.write(first), self.write(last)),
-        });
-        entries.collect::<Vec<_>>().join(",")
-    }
 }
 
 /// The first and last value of each run of three or more consecutive values. Any other value is a run of its own.
@@ -153,13 +133,5 @@ impl<'a> Entry<'a> {
         let step = if self.step.is_some() { self.step()? } else { 1 };
         let values = (first..=last).step_by(step);
         Some(values.map(|value| (value - field.first()) % field.size() + field.first()).collect())
-    }
-
-    /// The entry as a list without steps, and with names where the field has them.
-    pub(crate) fn expand(self, sunday: usize) -> Option<String> {
-        let values = self.values(sunday)?;
-        let Some(ordinal) = self.ordinal else { return Some(self.field.write_list(&values)) };
-        let entries = values.iter().map(|value| format!("{}#{}", self.field.write(*value), ordinal.to_uppercase()));
-        Some(entries.collect::<Vec<_>>().join(","))
     }
 }

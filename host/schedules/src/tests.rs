@@ -48,50 +48,46 @@ fn days_follow_crontab() {
 
 /// The readings are those of Quartz 2.5, Spring 6.2 and EventBridge's reference.
 #[test]
-fn a_line_of_another_scheduler_is_refused_with_the_lines_to_write() {
-    let cases: &[(&str, &[&str])] = &[
-        ("0 0 10 ? * 2", &["0 0 10 * * mon", "0 0 10 * * tue"]),
-        ("0 10 ? * 2-6", &["0 10 * * mon-fri", "0 10 * * tue-sat"]),
-        ("0 15 10 ? * 6L", &["0 15 10 * * fri#L", "0 15 10 * * sat#L"]),
-        ("0 0/15 10 ? * 6#3 *", &["0 */15 10 * * fri#3"]),
-        ("0 0 12 * * ? 2030", &["0 0 12 * * *"]),
-        ("0 0 12 ? * L", &["0 0 12 * * sat"]),
-        ("0 0 12 ? * MON-WED#1", &["0 0 12 * * mon#1,tue#1,wed#1"]),
-        ("0 0 12 L-3 * ?", &[]),
-        ("0 0 12 1/5 * ?", &["0 0 12 1-31/5 * *"]),
-        ("cron(0 18 ? * 2-6 *)", &["0 18 * * mon-fri"]),
-        ("0 12 * * ? *", &["0 12 * * *"]),
-        ("0 12 * * MON *", &["0 12 * * MON"]),
-        ("rate(5 minutes)", &["*/5 * * * *"]),
-        ("@every 1h30m", &[]),
-        ("0 0 9 1-7 * MON", &["0 0 9 1-7 * +MON", "0 9 1-7 * MON"]),
-        ("5 0 9 1 * MON", &["5 0 9 1 * +MON", "5 0 9 1 * *", "5 0 9 * * MON"]),
-        ("0 0 9 1-7 * */7", &["0 0 9 1-7 * +sun", "0 0 9 1-7 * +mon"]),
-        ("0 0 9 * * SUN-SUN", &["0 0 9 * * sun", "0 0 9 * * *"]),
-        ("0 0 9 ? * MON-FRI/2", &["0 0 9 * * mon,wed,fri"]),
-        ("0 9 * * mon-sun/3", &["0 9 * * sun,mon,thu"]),
-        ("H/15 H(9-16) 1-7 * 1", &["*/15 9 1-7 * +1"]),
-        ("10~20 3 $ * *", &["10 3 L * *"]),
-        ("*/90 * * * *", &["0 */3 * * *", "30 1-23/3 * * *", "0 * * * *"]),
-        ("0 */120 * * * *", &["0 0 */2 * * *", "0 0 * * * *"]),
-        ("0 */36 * * *", &["0 0 * * *"]),
-        ("0 0 */45 * mon", &["0 0 1 * +mon"]),
-        ("0 0 * * */14", &["0 0 * * sun"]),
-        ("0 9 * * 5#2L", &["0 9 * * fri#2", "0 9 * * fri#L"]),
-        ("0 22-4/2 * nov-feb fri-mon", &["0 0,2,4,22 * jan,feb,nov,dec sun,mon,fri,sat"]),
-        ("0 9 * * Monday-Friday", &["0 9 * * mon-fri"]),
-        ("0 2 * * * /usr/bin/backup --all", &["0 2 * * *"]),
-    ];
-    for (line, expected) in cases {
+fn a_line_of_another_scheduler_is_refused() {
+    for line in [
+        "0 0 10 ? * 2",
+        "0 10 ? * 2-6",
+        "0 15 10 ? * 6L",
+        "0 0/15 10 ? * 6#3 *",
+        "0 0 12 * * ? 2030",
+        "0 0 12 ? * L",
+        "0 0 12 ? * MON-WED#1",
+        "0 0 12 L-3 * ?",
+        "0 0 12 1/5 * ?",
+        "cron(0 18 ? * 2-6 *)",
+        "0 12 * * ? *",
+        "0 12 * * MON *",
+        "rate(5 minutes)",
+        "@every 1h30m",
+        "0 0 9 1-7 * MON",
+        "5 0 9 1 * MON",
+        "0 0 9 1-7 * */7",
+        "0 0 9 * * SUN-SUN",
+        "0 0 9 ? * MON-FRI/2",
+        "0 9 * * mon-sun/3",
+        "H/15 H(9-16) 1-7 * 1",
+        "10~20 3 $ * *",
+        "*/90 * * * *",
+        "0 */120 * * * *",
+        "0 */36 * * *",
+        "0 0 */45 * mon",
+        "0 0 * * */14",
+        "0 9 * * 5#2L",
+        "0 22-4/2 * nov-feb fri-mon",
+        "0 9 * * Monday-Friday",
+        "0 2 * * * /usr/bin/backup --all",
+        "CRON_TZ=Asia/Tokyo @daily",
+    ] {
         let error = Expression::parse(line).expect_err(line);
-        let advice = error.split_once("; write ").map_or("", |(_, advice)| advice);
-        assert_eq!(Vec::from_iter(advice.split('"').skip(1).step_by(2)), *expected, "{error}");
-        for line in *expected {
-            Expression::parse(line).expect(line);
-        }
+        assert!(error.contains(line), "{error}");
     }
-    let error = Expression::parse("CRON_TZ=Asia/Tokyo @daily").expect_err("it has a zone");
-    assert!(error.ends_with(r#"timezone = "Asia/Tokyo"; write "@daily""#), "{error}");
+    let error = Expression::parse("0 0 10 ? * 2").expect_err("it is Monday or Tuesday");
+    assert!(error.contains("weekday 1 is Sunday in Quartz") && error.ends_with("use names"), "{error}");
 }
 
 #[test]
