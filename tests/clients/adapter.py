@@ -3,7 +3,6 @@
 import asyncio
 import json
 import math
-import os
 import pickle
 import socket
 import sys
@@ -15,12 +14,10 @@ from datetime import datetime, timedelta
 from decimal import Decimal
 from functools import cache, partial
 from typing import Any
-from unittest.mock import patch
 
 import httpx
 import sprag_client
 from sprag_client import AsyncSprag, CallReference, JsonNumber, Message, Repeat, Reply, Sprag
-from sprag_client._proxy import select_proxy
 
 threads = ThreadPoolExecutor(64)
 VALUES: list[tuple[str | None, object]] = [
@@ -30,11 +27,10 @@ VALUES: list[tuple[str | None, object]] = [
 
 
 @cache
-def connect(url: str, token: str, env: tuple[tuple[str, str], ...], proxy: str | None) -> Sprag | AsyncSprag:
-    with patch.dict(os.environ, env):
-        if sys.argv[1] == "Sprag":
-            return Sprag(url, token, http=httpx.Client(proxy=proxy) if proxy else None)
-        return AsyncSprag(url, token, http=httpx.AsyncClient(proxy=proxy) if proxy else None)
+def connect(url: str, token: str, proxy: str | None) -> Sprag | AsyncSprag:
+    if sys.argv[1] == "Sprag":
+        return Sprag(url, token, http=httpx.Client(proxy=proxy) if proxy else None)
+    return AsyncSprag(url, token, http=httpx.AsyncClient(proxy=proxy) if proxy else None)
 
 
 async def call(client: Sprag | AsyncSprag, entity: str, message: Message) -> Reply:
@@ -93,13 +89,9 @@ async def watch(client: Sprag | AsyncSprag, command: dict[str, Any], message: Me
 
 
 async def run(command: dict[str, Any]) -> object:
-    env = command.get("env", {})
     if "addresses" in command:
         resolve_localhost_to(command["addresses"])
-    # Creating a client loads the CA certificates, which is too slow for every case of the table.
-    if command["method"] == "isProxied":
-        return select_proxy(httpx.URL(command["url"]), env) is not None
-    client = connect(command["url"], command["token"], tuple(env.items()), command.get("injectProxy"))
+    client = connect(command["url"], command["token"], command.get("injectProxy"))
     entity, messages = command["entity"], [to_message(fields) for fields in command["messages"]]
     repeats: list[Repeat] = []
     match command["method"]:

@@ -4,7 +4,6 @@ import json
 import os
 import tempfile
 import unittest
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -24,16 +23,20 @@ class Networks(unittest.TestCase):
         cls.host = Host(directory)
         cls.addClassCleanup(cls.host.kill)
         cls.host.start()
-        token = cls.host.command("token", "create", "shop", "--role=app", "--entity=orders")["token"]
+        cls.token = cls.host.command("token", "create", "shop", "--role=app", "--entity=orders")["token"]
         cls.trusted = create_certificate(directory, "trusted")
         cls.untrusted = create_certificate(directory, "untrusted")
         cls.tls_host = Listener(lambda client: relay(client, cls.host.address), cls.trusted)
         trust = dict.fromkeys(("NODE_EXTRA_CA_CERTS", "SSL_CERT_FILE"), str(directory / "trusted.pem"))
-        environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
-        cls.clients = []
-        for name, command in ADAPTERS.items():
-            cls.clients.append(Client(name, command, f"https://{NAME}", token, environment | trust))
-            cls.addClassCleanup(cls.clients[-1].kill)
+        cls.environment = {name: it for name, it in os.environ.items() if not name.lower().endswith("_proxy")} | trust
+        cls.clients = [cls.start_client(name, {}) for name in ADAPTERS]
+
+    @classmethod
+    def start_client(cls, name: str, variables: dict[str, str]) -> Client:
+        """.NET reads the proxy variables once per process."""
+        client = Client(name, ADAPTERS[name], f"https://{NAME}", cls.token, cls.environment | variables)
+        cls.addClassCleanup(client.kill)
+        return client
 
     def error_of(self, client: Client, method: str, **options: Any) -> dict[str, Any]:
         with self.assertRaises(ClientError) as raised:
@@ -56,38 +59,46 @@ class Networks(unittest.TestCase):
             error = self.error_of(client, "call", **options)
             self.assertEqual((error["error"], len(proxy.targets)), ("SpragError", 1), error["dump"])
             self.assertIn("403", error["dump"])
-            # httpcore omits the brackets of an IPv6 address.
             self.assertIn(urlsplit(case["url"]).hostname, proxy.targets[0])
 
     def test_variables_follow_the_shared_table(self) -> None:
-        with ThreadPoolExecutor(len(self.clients)) as threads:
-            for case in CASES:
-                # The HTTP libraries of the other clients support SOCKS.
-                clients = [it for it in self.clients if it.name == "typescript" or "SOCKS" not in case.get("why", "")]
-                for client, result in [(it, threads.submit(self.check_case, it, case)) for it in clients]:
-                    with self.subTest(client.name, case=case["name"]):
-                        result.result()
+        """Node.js 20 has no proxy support, so this client has Sprag's rules. The others have their library's."""
+        client = next(it for it in self.clients if it.name == "typescript")
+        for case in CASES:
+            with self.subTest(case["name"]):
+                self.check_case(client, case)
 
     @each_client
     def test_a_call_passes_through_a_tunnel(self, client: Client) -> None:
         for scheme, tls in (("http", None), ("https", self.trusted)):
             proxy = ForwardProxy(self.tls_host.address, "me:pa^ss", tls)
-            env = {"HTTPS_PROXY": f"{scheme}://me:pa^ss@{proxy.address}"}
-            self.assertEqual([client.run("call", "orders", ECHO, env=env) for _ in range(2)], [[1], [1]])
+            client = self.start_client(client.name, {"HTTPS_PROXY": f"{scheme}://me:pa%5Ess@{proxy.address}"})
+            self.assertEqual([client.run("call", "orders", ECHO) for _ in range(2)], [[1], [1]])
             self.assertEqual(proxy.targets, [f"{NAME}:443"])
-        wrong_password = {"HTTPS_PROXY": f"https://me:secret@{proxy.address}"}
-        self.assertIn("407", self.error_of(client, "call", env=wrong_password)["dump"])
+        client = self.start_client(client.name, {"HTTPS_PROXY": f"https://me:secret@{proxy.address}"})
+        self.assertIn("407", self.error_of(client, "call")["dump"])
+
+    def test_the_error_for_an_invalid_proxy_omits_its_password(self) -> None:
+        # .NET ignores an invalid variable.
+        for name in ADAPTERS.keys() - {"dotnet"}:
+            with self.subTest(name):
+                client = self.start_client(name, {"HTTPS_PROXY": "http://me:secret/x@127.0.0.1:1"})
+                self.assertIn("HTTPS_PROXY", self.error_of(client, "call")["dump"])
 
     @each_client
-    def test_a_plain_request_avoids_the_proxy(self, client: Client) -> None:
+    def test_a_plain_request_and_loopback_avoid_the_proxy(self, client: Client) -> None:
         proxy = Listener(lambda _: None)
-        env = dict.fromkeys(("http_proxy", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"), f"http://{proxy.address}")
-        options = {"url": f"http://{self.host.address}", "env": env}
-        self.assertEqual(client.run("call", "orders", ECHO, **options), [1])
+        address = f"http://{proxy.address}"
+        variables = dict.fromkeys(("http_proxy", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"), address)
+        client = self.start_client(client.name, variables)
+        url = f"http://{self.host.address}"
+        self.assertEqual(client.run("call", "orders", ECHO, url=url), [1])
         if client.name != "typescript":
-            error = self.error_of(client, "call", injectProxy=env["http_proxy"], **options)
+            error = self.error_of(client, "call", url=url, injectProxy=address)
             self.assertIn("would show the token", error["dump"])
-        self.assertEqual(proxy.connections, 0)
+        server = Listener(lambda client: relay(client, self.host.address), self.untrusted)
+        self.error_of(client, "send", url=f"https://{server.address}")
+        self.assertEqual((proxy.connections, server.connections), (0, 1))
 
     @each_client
     def test_a_rejected_certificate_is_not_retried(self, client: Client) -> None:
@@ -97,8 +108,9 @@ class Networks(unittest.TestCase):
             (f"https://other.{NAME}", self.trusted, True),
         ]:
             server = Listener(lambda client: relay(client, self.host.address), tls)
-            env = {"HTTPS_PROXY": ForwardProxy(server.address).address} if is_proxied else {}
-            error = self.error_of(client, "send", url=url.format(server.address), env=env)
+            if is_proxied:
+                client = self.start_client(client.name, {"HTTPS_PROXY": ForwardProxy(server.address).address})
+            error = self.error_of(client, "send", url=url.format(server.address))
             self.assertEqual((error["error"], server.connections), ("SpragError", 1), error["dump"])
             self.assertIn("cert", error["dump"].lower())
 
@@ -114,4 +126,4 @@ class Networks(unittest.TestCase):
                         # A test cannot replace the resolver of .NET.
                         self.assertEqual(client.run("race", "", **options), self.host.address)
                     else:
-                        self.assertEqual(client.run("call", "orders", ECHO, env={}, **options), [1])
+                        self.assertEqual(client.run("call", "orders", ECHO, **options), [1])

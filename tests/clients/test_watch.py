@@ -14,7 +14,6 @@ from fixture import (
     LIMIT,
     Client,
     ClientTestCase,
-    Fault,
     Host,
     Proxy,
     Request,
@@ -52,13 +51,6 @@ def ignore_condition(request: Request) -> Response:
     return response
 
 
-def omit_own_tag(request: Request) -> Response:
-    """The client then uses the ETag, as those of release 0.4.0 do."""
-    response = request.forward()
-    del response.headers["sprag-etag"]
-    return response
-
-
 class Watches(ClientTestCase):
     @classmethod
     def setUpClass(cls) -> None:
@@ -83,18 +75,16 @@ class Watches(ClientTestCase):
         self.assertEqual((raw["type"], json.loads(b64decode(raw["base64"]))), ("Listed", entries))
 
     def test_a_watch_waits_if_apache_changes_the_etag(self) -> None:
-        tags = self.watch_behind_apache("AddSuffix", omit_own_tag)
-        self.assertTrue(tags["typescript"].endswith('-gzip"'), tags)
+        self.watch_behind_apache("AddSuffix")
 
     def test_a_watch_waits_if_apache_removes_the_etag(self) -> None:
         self.watch_behind_apache("Remove")
 
-    def watch_behind_apache(self, alter_etag: str, *faults: Fault) -> dict[str, str]:
-        """Returns the tag with which each client has waited."""
+    def watch_behind_apache(self, alter_etag: str) -> None:
         session = new_session()
         # Apache does not compress a short reply.
         entries = [add_entry(self.clients[0], session) for _ in range(5)]
-        proxies = [Proxy(self.host, *faults or [Request.forward], end_wait_early) for _ in self.clients]
+        proxies = [Proxy(self.host, Request.forward, end_wait_early) for _ in self.clients]
         with run_apache([proxy.url for proxy in proxies], alter_etag) as urls:
             watches = {
                 it: watch_list(it, session, url=url, count=2) for it, url in zip(self.clients, urls, strict=True)
@@ -105,8 +95,6 @@ class Watches(ClientTestCase):
                 self.assertEqual([client.next_item(watch), client.next_item(watch)], [entries, [*entries, entry]])
         for proxy in proxies:
             self.assertEqual([request.query.get("wait") for request in proxy.requests], [None, "1ms", "30000ms"])
-        tags = [proxy.requests[-1].headers["if-none-match"] for proxy in proxies]
-        return {client.name: tag for client, tag in zip(self.clients, tags, strict=True)}
 
     @each_client
     def test_early_responses_are_paced_and_repeat_no_reply(self, client: Client) -> None:
@@ -164,15 +152,11 @@ class Watches(ClientTestCase):
         self.assertIn(error["error"], ("TypeError", "ValueError", "Argument"))
 
     @each_client
-    def test_a_host_without_live_queries_is_an_error(self, client: Client) -> None:
-        """The faults are fakes of release 0.3.0. A watch meets the second one during a rolling upgrade."""
-        without_etag = Response(200, {}, b"[]")
-        unknown_field = Response(400, {}, b'{"detail": "wait: unknown field `wait`"}')
-        for faults in ([lambda _: without_etag], [Request.forward, lambda _: unknown_field]):
-            proxy = Proxy(self.host, *faults)
-            error = self.error_of(watch_list(client, new_session(), url=proxy.url), "SpragError")
-            self.assertIn("newer than 0.3.0", error["dump"])
-            self.assertEqual(len(proxy.requests), len(faults))
+    def test_a_response_without_the_tag_is_an_error(self, client: Client) -> None:
+        proxy = Proxy(self.host, lambda _: Response(200, {}, b"[]"))
+        error = self.error_of(watch_list(client, new_session(), url=proxy.url), "SpragError")
+        self.assertIn("sent no Sprag-ETag", error["dump"])
+        self.assertEqual(len(proxy.requests), 1)
 
     def test_a_cancelled_watch_closes_its_connection(self) -> None:
         # Nothing can cancel a thread of the synchronous Python client.

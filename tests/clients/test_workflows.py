@@ -103,7 +103,7 @@ class Workflows(ClientTestCase):
 
     @each_client
     def test_a_cancellation_selects_its_workflow_and_can_be_forced(self, client: Client) -> None:
-        compensating = {"try": RECEIVE, "catch": {"step": "undo", "value": "undone"}}
+        compensating = {"try": RECEIVE, "catch": {"step": "undo", "value": "undone", "cancellable": False}}
         session = new_session()
         id = self.start_workflow(client, session, compensating)
         client.run("cancelWorkflow", "work", cancellation={"session": session, "workflow": "Other", "force": True})

@@ -1,4 +1,3 @@
-using System.Collections.Concurrent;
 using System.Net;
 using System.Net.Sockets;
 using System.Reflection;
@@ -10,23 +9,21 @@ internal static class HttpClients
 {
     // The Connection Attempt Delay of RFC 8305.
     private static readonly TimeSpan Stagger = TimeSpan.FromMilliseconds(250);
-    private static readonly ConcurrentDictionary<(ProxySettings? Proxy, bool UsesSystem), HttpClient> Shared = new();
+    private static readonly HttpClient Direct = Create(useProxy: false);
+    private static readonly HttpClient Proxied = Create(useProxy: true);
 
-    public static HttpClient For(Uri url)
+    /// <summary>A proxy could read the token of a plain request, and loopback would be the proxy's machine.</summary>
+    public static HttpClient For(Uri url) => url.Scheme == Uri.UriSchemeHttps && !url.IsLoopback ? Proxied : Direct;
+
+    private static HttpClient Create(bool useProxy) => new(new SocketsHttpHandler
     {
-        var proxy = ProxySettings.Select(url, Environment.GetEnvironmentVariable);
-        var usesSystem = ProxySettings.IsUnspecified(url, Environment.GetEnvironmentVariable);
-        return Shared.GetOrAdd((proxy, usesSystem), route => new(new SocketsHttpHandler
-        {
-            AllowAutoRedirect = false,
-            UseCookies = false,
-            // Picks up DNS changes.
-            PooledConnectionLifetime = TimeSpan.FromMinutes(2),
-            UseProxy = route.Proxy is not null || route.UsesSystem,
-            Proxy = route.Proxy?.ToWebProxy(),
-            ConnectCallback = ConnectAsync,
-        }));
-    }
+        AllowAutoRedirect = false,
+        UseCookies = false,
+        // Picks up DNS changes.
+        PooledConnectionLifetime = TimeSpan.FromMinutes(2),
+        UseProxy = useProxy,
+        ConnectCallback = ConnectAsync,
+    });
 
     /// <summary>Refuses a client that would send a plain request through a proxy.</summary>
     public static HttpClient Check(HttpClient http, Uri url)

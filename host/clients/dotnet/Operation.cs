@@ -131,9 +131,8 @@ internal sealed partial class Operation(
                 hasType ? contentType.ToString() : null,
                 body))
             {
-                // A compressing proxy may remove the standard header. Release 0.4.0 sends only that one.
-                ETag = received.Headers.NonValidated.TryGetValues("Sprag-ETag", out var etag)
-                    || received.Headers.NonValidated.TryGetValues("ETag", out etag) ? etag.ToString() : null,
+                // A compressing proxy may remove the standard header.
+                ETag = received.Headers.NonValidated.TryGetValues("Sprag-ETag", out var etag) ? etag.ToString() : null,
                 HasMessageId = received.Headers.Contains("Sprag-Message-Id"),
             };
             // 507 is a full queue.

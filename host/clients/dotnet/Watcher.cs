@@ -8,9 +8,6 @@ namespace Sprag.Client;
 /// <param name="startOperation">Its argument tells whether the operation is the watch's first.</param>
 internal sealed class Watcher(string url, Request query, Func<bool, Operation> startOperation)
 {
-    private const string Requirement =
-        "watch needs a host newer than 0.3.0, and proxies that pass on ETag and If-None-Match";
-
     private readonly Stopwatch clock = Stopwatch.StartNew();
     private string? etag;
     private Response? answer;
@@ -45,19 +42,12 @@ internal sealed class Watcher(string url, Request query, Func<bool, Operation> s
     private async Task<Response> PollAsync(double delayMs)
     {
         var request = query with { IfNoneMatch = etag, IsLongPoll = etag is not null };
-        Response response;
-        try
-        {
-            response = await startOperation(etag is null).RunAsync(request, delayMs).ConfigureAwait(false);
-        }
-        catch (SpragException cause) when (cause.HttpStatus == 400 && cause.Message.Contains("unknown field `wait`"))
-        {
-            throw new SpragException($"{cause.Message}; {Requirement}", cause) { HttpStatus = 400, Code = cause.Code };
-        }
+        var response = await startOperation(etag is null).RunAsync(request, delayMs).ConfigureAwait(false);
         if (response.Status == 304) return response;
         if (string.IsNullOrEmpty(response.ETag))
         {
-            throw new SpragException($"{url} sent no ETag; {Requirement}") { HttpStatus = response.Status };
+            var problem = $"{url} sent no Sprag-ETag; watch needs proxies that pass on Sprag-ETag and If-None-Match";
+            throw new SpragException(problem) { HttpStatus = response.Status };
         }
         etag = response.ETag;
         return response;

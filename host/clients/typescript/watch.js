@@ -7,7 +7,6 @@ import { MAX_BACKOFF_MS, Operation, backoffMs, checkDuration, sleep } from "./op
 /** @import { Connection, HttpRequest, HttpResponse } from "./operation.js" */
 
 const DEFAULT_RETRY_FOR_MS = 300_000;
-const REQUIREMENT = "watch needs a host newer than 0.3.0, and proxies that pass on ETag and If-None-Match";
 
 /**
  * @template T
@@ -99,19 +98,13 @@ class Watcher {
     const timeout = longPoll ? this.#options.retryFor : this.#options.timeout;
     const operation = new Operation(this.#connection, { ...this.#options, timeout }, []);
     const headers = { ...this.#request.headers, "if-none-match": this.#etag };
-    let response;
-    try {
-      response = await operation.request("POST", "query", this.#endpoint, { ...this.#request, headers, longPoll });
-    } catch (cause) {
-      const isRejected = cause instanceof SpragError && cause.httpStatus === 400;
-      if (!isRejected || !cause.message.includes("unknown field `wait`")) throw cause;
-      throw new SpragError(`${cause.message}; ${REQUIREMENT}`, { httpStatus: 400, code: cause.code, cause });
-    }
+    const response = await operation.request("POST", "query", this.#endpoint, { ...this.#request, headers, longPoll });
     if (response.status === 304) return response;
-    // A compressing proxy may remove the standard header. Release 0.4.0 sends only that one.
-    const etag = response.headers.get("sprag-etag") ?? response.headers.get("etag");
+    // A compressing proxy may remove the standard header.
+    const etag = response.headers.get("sprag-etag");
     if (!etag) {
-      throw new SpragError(`${this.#connection.url} sent no ETag; ${REQUIREMENT}`, { httpStatus: response.status });
+      const problem = "sent no Sprag-ETag; watch needs proxies that pass on Sprag-ETag and If-None-Match";
+      throw new SpragError(`${this.#connection.url} ${problem}`, { httpStatus: response.status });
     }
     this.#etag = etag;
     return response;

@@ -49,7 +49,6 @@ async Task RespondAsync(Command command, CancellationToken cancellation)
 async Task<object?> RunAsync(Command command, CancellationToken cancellation)
 {
     var client = Connect(command);
-    if (command.Method == "isProxied") return ProxySettings.Select(command.Url, command.Env!.GetValueOrDefault) != null;
     if (command.Method == "writeValues") return await WriteValuesAsync(client, command.Entity);
     if (command.Method == "race")
     {
@@ -119,17 +118,9 @@ async Task PrintItemsAsync<T>(
 
 SpragClient Connect(Command command)
 {
-    foreach (var (name, value) in command.Env ?? []) Environment.SetEnvironmentVariable(name, value);
-    try
-    {
-        var http = command.Inject ? injected : null;
-        if (command.InjectProxy is { } proxy) http = new(new HttpClientHandler { Proxy = new WebProxy(proxy) });
-        return new SpragClient(command.Url, command.Token, http);
-    }
-    finally
-    {
-        foreach (var (name, _) in command.Env ?? []) Environment.SetEnvironmentVariable(name, null);
-    }
+    var http = command.Inject ? injected : null;
+    if (command.InjectProxy is { } proxy) http = new(new HttpClientHandler { Proxy = new WebProxy(proxy) });
+    return new SpragClient(command.Url, command.Token, http);
 }
 
 static async Task<List<string?[]>> WriteValuesAsync(SpragClient client, string entity)
@@ -166,7 +157,7 @@ static object? Describe(Reply? reply) =>
 
 sealed record Command(
     int Tag, string Method, Uri Url, string Token, string Entity, Fields[] Messages, string? Id, string? Endpoint,
-    bool Raw, bool Inject, double? Timeout, string? Traceparent, Dictionary<string, string>? Env, string? InjectProxy,
+    bool Raw, bool Inject, double? Timeout, string? Traceparent, string? InjectProxy,
     string[]? Addresses, int? Count, double? RetryFor, WorkflowCancellation? Cancellation);
 
 sealed class Money(int cents)

@@ -1,36 +1,54 @@
 """Creates the default HTTP clients, and checks those that the application passes."""
 
-import os
 import socket
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import httpcore
 import httpx
-
-from ._proxy import select_proxy
 
 # A waiting call occupies a connection, so a pool limit would delay other operations behind it.
 LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=100)
 # The Connection Attempt Delay of RFC 8305, in seconds.
 STAGGER = 0.25
 PROXY_POOLS = (httpcore.HTTPProxy, httpcore.SOCKSProxy, httpcore.AsyncHTTPProxy, httpcore.AsyncSOCKSProxy)
+LOOPBACK = ("localhost", "127.0.0.1", "::1")
+
+Client = TypeVar("Client", httpx.Client, httpx.AsyncClient)
 
 
 def create_client(url: str) -> httpx.Client:
-    transport = httpx.HTTPTransport(limits=LIMITS, proxy=select_proxy(httpx.URL(url), os.environ))
+    client = create(httpx.Client, httpx.HTTPTransport, url)
     # httpx has no argument for httpcore's network backend.
+    transport: Any = client._transport_for_url(httpx.URL(url))
     transport._pool._network_backend = StaggeredBackend()
-    return httpx.Client(transport=transport)
+    return client
 
 
 def create_async_client(url: str) -> httpx.AsyncClient:
     """Its backend, AnyIO, staggers connection attempts itself."""
-    proxy = select_proxy(httpx.URL(url), os.environ)
-    return httpx.AsyncClient(transport=httpx.AsyncHTTPTransport(limits=LIMITS, proxy=proxy))
+    return create(httpx.AsyncClient, httpx.AsyncHTTPTransport, url)
+
+
+def create(client: type[Client], transport: Callable[..., Any], url: str) -> Client:
+    address = httpx.URL(url)
+    # A proxy could read the token of a plain request, and loopback would be the proxy's machine.
+    if address.scheme != "https" or address.host in LOOPBACK:
+        # With a transport, httpx ignores the proxy variables.
+        return client(transport=transport(limits=LIMITS))
+    try:
+        return client(limits=LIMITS)
+    except (httpx.InvalidURL, ValueError):
+        # httpx's error can quote the proxy's password.
+        raise ValueError(
+            "httpx cannot use HTTPS_PROXY, HTTP_PROXY, ALL_PROXY or NO_PROXY; write a proxy as "
+            "http://[USER:PASSWORD@]HOST:PORT with a percent-encoded password, and list only names and addresses "
+            "in NO_PROXY"
+        ) from None
 
 
 def check_client(http: httpx.Client | httpx.AsyncClient | None, url: str) -> None:

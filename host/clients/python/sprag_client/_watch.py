@@ -9,7 +9,6 @@ from ._protocol import FIRST_BACKOFF, MAX_BACKOFF, Connection, Operation, Steps,
 from ._types import Message, Reply, SpragError
 
 DEFAULT_RETRY_FOR = 300.0
-REQUIREMENT = "watch needs a host newer than 0.3.0, and proxies that pass on ETag and If-None-Match"
 
 
 class Watcher:
@@ -56,17 +55,13 @@ class Watcher:
         long_poll = self.etag is not None
         operation = Operation(self.connection, self.retry_for if long_poll else self.timeout, self.traceparent)
         headers = {**self.headers, "if-none-match": self.etag}
-        try:
-            response = yield from operation.request(
-                "POST", "query", self.endpoint, self.query, headers, self.body, delay, long_poll=long_poll
-            )
-        except SpragError as error:
-            if error.http_status == 400 and "unknown field `wait`" in str(error):
-                raise SpragError(f"{error}; {REQUIREMENT}", http_status=400, code=error.code) from error
-            raise
+        response = yield from operation.request(
+            "POST", "query", self.endpoint, self.query, headers, self.body, delay, long_poll=long_poll
+        )
         if response.status_code != 304:
-            # A compressing proxy may remove the standard header. Release 0.4.0 sends only that one.
-            self.etag = response.headers.get("sprag-etag") or response.headers.get("etag")
+            # A compressing proxy may remove the standard header.
+            self.etag = response.headers.get("sprag-etag")
             if not self.etag:
-                raise SpragError(f"{self.connection.url} sent no ETag; {REQUIREMENT}", http_status=response.status_code)
+                problem = "sent no Sprag-ETag; watch needs proxies that pass on Sprag-ETag and If-None-Match"
+                raise SpragError(f"{self.connection.url} {problem}", http_status=response.status_code)
         return response
