@@ -369,7 +369,7 @@ export function pages(world) {
     const file = join(host.folder, "lines.jsonl");
     writeFileSync(file, `${lines}\n`);
     const began = Date.now();
-    const sent = host.sprag("send", "bulk", "--lines", file);
+    const sent = host.sprag("send", "bulk", "--file", file);
     assert.equal(sent.code, 0, sent.stderr);
     await until("all have run", async () => (await host.get("endpoints")).items.find((it) => it.endpoint === "bulk").active === 0, process.env.SPRAG_SOAK ? 180_000 : PATIENCE);
     await host.outcome(`many-${String(COUNT - 1).padStart(6, "0")}`, "completed", "bulk");

@@ -48,7 +48,7 @@ async function stuckOrderShots({ host, carrier }) {
 try {
   await host.start();
   copyFileSync(join(shop, "events.jsonl"), join(host.folder, "events.jsonl"));
-  const sent = host.sprag("send", "orders", "--lines", "events.jsonl");
+  const sent = host.sprag("send", "orders", "--file", "events.jsonl");
   if (sent.code !== 0) throw new Error(sent.stderr);
   await host.outcome(POISONED, "failed", "orders");
   await until("the shop has nothing more to do", async () => (await host.get("endpoints")).items.every((it) => it.active === 0 && it.scheduled === 0));

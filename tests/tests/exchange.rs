@@ -76,7 +76,7 @@ fn a_failure_is_taken_to_another_endpoint() {
     let verbs: Vec<&str> =
         audit["items"].as_array().expect("lines").iter().filter_map(|line| line["verb"].as_str()).collect();
     assert_eq!(verbs[..4], ["import", "export", "export-unmasked", "export"]);
-    let sends = place.sprag(&["audit", "--verb", "send", "--json"]).done().json();
+    let sends = place.sprag(&["audit", "--action", "send", "--json"]).done().json();
     assert_eq!(sends["items"].as_array().map(Vec::len), Some(verbs.len() - 4), "a send is audited, too: {audit}");
     // `keep_bodies`: what has completed can be looked at, too.
     place.sprag(&["export", &id]).done();

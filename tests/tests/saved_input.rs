@@ -74,7 +74,7 @@ fn every_route_delivers_the_body_as_written() {
     let array = format!("[\n  {message},\n  {event}\n]\n");
     for bytes in [encodings(&format!("{message}\n{event}\n")), encodings(&array)].concat() {
         save(&place, "messages", &bytes);
-        place.sprag(&["send", "unread", "--lines", "messages"]).done();
+        place.sprag(&["send", "unread", "--file", "messages"]).done();
         assert_eq!(post(&place, &host, "/api/send/unread", &bytes), 200);
     }
     for bytes in encodings(&format!(r#"{{"Entity":"unread","Messages":{array}}}"#)) {

@@ -60,10 +60,10 @@ fn a_session_with_a_strange_state_is_mended() {
     let refused = place.sprag(&["skip-session", "s", "--reason", "r"]);
     assert!(refused.code == Some(1) && refused.stderr.contains("run `sprag repair-session` first"), "{refused:?}");
 
-    place.sprag(&["mend-session", "s", "--reason", "left by the old consumer"]).done();
+    place.sprag(&["repair-session", "s", "--reason", "left by the old consumer"]).done();
     host.outcome("second", "completed");
     host.outcome("third", "completed");
-    let again = place.sprag(&["mend-session", "s", "--reason", "once more"]);
+    let again = place.sprag(&["repair-session", "s", "--reason", "once more"]);
     assert_eq!(again.code, Some(1), "there is nothing to mend: {again:?}");
     let lines = host.items("/api/audit?verb=mend-session");
     assert_eq!(lines.len(), 1, "{lines:?}");

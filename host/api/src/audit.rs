@@ -32,7 +32,7 @@ pub struct AuditFilter {
     #[arg(long, value_name = "NAME")]
     pub by: Option<String>,
     /// Filter by action, such as resubmit.
-    #[arg(long = "action", alias = "verb", value_name = "ACTION")]
+    #[arg(long = "action", value_name = "ACTION")]
     pub verb: Option<String>,
     /// Filter by prefix of the target: an event, session, group, queue or token.
     #[arg(long, value_parser = parse_id::<String>)]

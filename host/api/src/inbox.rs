@@ -27,7 +27,7 @@ pub struct InboxFilter {
     #[arg(long)]
     pub endpoint: Option<EndpointName>,
     /// Filter by message id.
-    #[arg(long = "message", alias = "message-id", value_name = "ID", value_parser = parse_id::<MessageId>)]
+    #[arg(long = "message", value_name = "ID", value_parser = parse_id::<MessageId>)]
     pub message_id: Option<MessageId>,
     /// Recorded at or after this time.
     #[arg(long, value_name = "TIME", value_parser = ago)]

@@ -69,7 +69,7 @@ pub struct Seek {
     #[arg(long)]
     pub topic: Option<String>,
     /// Only these partitions, such as 3 or 0-3,8. Default: all that the endpoint reads
-    #[arg(long, alias = "partition", value_name = "LIST")]
+    #[arg(long, value_name = "LIST")]
     pub partitions: Option<String>,
     /// What to do with Sprag's unfinished records that another consumer's offsets have passed. Default: skip, unless
     /// release 0.4.0 has read the topic

@@ -42,7 +42,7 @@ pub struct PeekFilter {
     pub entity: EntityName,
     /// Subqueue to read.
     #[serde(default)]
-    #[arg(long = "subqueue", alias = "part", value_name = "SUBQUEUE", value_enum, default_value = "active")]
+    #[arg(long = "subqueue", value_name = "SUBQUEUE", value_enum, default_value = "active")]
     pub part: Part,
     /// Filter by session.
     #[arg(long, value_parser = parse_id::<SessionId>)]

@@ -15,7 +15,6 @@ use toml::{
 
 use crate::{
     error::ConfigFinding,
-    schema::spellings,
     secrets::{self, SecretError, SecretFile},
     variables::Variable,
 };
@@ -50,8 +49,8 @@ impl<'a> Document<'a> {
         self.text.len() + 1 + index..self.text.len() + 2 + index
     }
 
-    pub(crate) fn report(&self, offset: usize, code: &'static str, text: impl Display) {
-        self.report_verbatim(offset, code, annotate(self.text, offset, &text.to_string()));
+    pub(crate) fn report(&self, span: Range<usize>, code: &'static str, text: impl Display) {
+        self.report_verbatim(span.start, code, annotate(self.text, span, &text.to_string()));
     }
 
     pub(crate) fn report_verbatim(&self, offset: usize, code: &'static str, text: String) {
@@ -83,7 +82,7 @@ impl<'a> Document<'a> {
 pub(crate) struct Node<'a> {
     pub document: &'a Document<'a>,
     pub value: Option<&'a DeValue<'a>>,
-    pub offset: usize,
+    pub span: Range<usize>,
     pub depth: usize,
     /// How messages name it as a table: `[[queue]] "orders"`.
     pub label: String,
@@ -93,17 +92,17 @@ pub(crate) struct Node<'a> {
 
 impl<'a> Node<'a> {
     pub(crate) fn root(document: &'a Document<'a>, tree: &'a DeValue<'a>) -> Self {
-        Self { document, value: Some(tree), offset: 0, depth: 0, label: "the file".into(), subject: "the file".into() }
+        Self { document, value: Some(tree), span: 0..0, depth: 0, label: "the file".into(), subject: "the file".into() }
     }
 
     fn child(&self, value: Option<&'a Spanned<DeValue<'a>>>, label: String, subject: String) -> Self {
-        let offset = value.map_or(self.offset, |value| value.span().start);
-        Self { value: value.map(Spanned::get_ref), offset, depth: self.depth + 1, label, subject, ..*self }
+        let span = value.map_or(self.span.clone(), Spanned::span);
+        Self { value: value.map(Spanned::get_ref), span, depth: self.depth + 1, label, subject, ..*self }
     }
 
     /// Whether an environment variable supplied the value.
     pub(crate) fn is_override(&self) -> bool {
-        self.offset > self.document.text.len()
+        self.span.start > self.document.text.len()
     }
 
     pub(crate) fn table(&self) -> Option<&'a DeTable<'a>> {
@@ -121,7 +120,7 @@ impl<'a> Node<'a> {
 
     pub(crate) fn get(&self, key: &str) -> Self {
         let label = if self.depth == 0 { format!("[{key}]") } else { format!("`{key}` of {}", self.label) };
-        self.child(spellings(key).find_map(|key| self.table()?.get(key)), label, format!("`{key}` in {}", self.label))
+        self.child(self.table().and_then(|table| table.get(key)), label, format!("`{key}` in {}", self.label))
     }
 
     pub(crate) fn has(&self, key: &str) -> bool {
@@ -150,7 +149,7 @@ impl<'a> Node<'a> {
     }
 
     pub(crate) fn report(&self, code: &'static str, text: impl Display) {
-        self.document.report(self.offset, code, text);
+        self.document.report(self.span.clone(), code, text);
     }
 
     pub(crate) fn reject(&self, key: &str, text: impl Display) {

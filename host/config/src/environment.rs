@@ -13,7 +13,7 @@ use toml::{
 use crate::{
     document::{BAD_VALUE, DUPLICATE, Document, RESERVED_KEY, SYNTAX, UNKNOWN_KEY, UNKNOWN_NAME, nearest},
     file::root_key,
-    schema::{Kind, SchemaKey, spellings},
+    schema::{Kind, SchemaKey},
     secrets::is_reference,
     variables::{PREFIX, SEPARATOR, Variable, variable_part},
 };
@@ -37,7 +37,7 @@ pub(crate) fn overlay<'i>(document: &Document<'i>, root: &mut DeTable<'i>, is_se
             }
         };
         if let Err(OverrideError(code, text)) = applied {
-            document.report(span.start, code, text);
+            document.report(span.clone(), code, text);
         }
     }
 }
@@ -53,16 +53,14 @@ impl<'i> Override<'i> {
     /// `before` is the part of the variable's name that led here.
     fn set(&self, table: &mut DeTable<'i>, section: SchemaKey, before: &str, path: &[&str]) -> Applied {
         let (first, rest) = path.split_first().expect("a split gives one part at least");
-        let Some(key) = section.keys().find(|key| spellings(key.name).any(|name| variable_part(name) == **first))
-        else {
+        let Some(key) = section.keys().find(|key| variable_part(key.name) == **first) else {
             return Err(unknown_key(section, before, first, rest));
         };
         let prefix = format!("{before}{first}{SEPARATOR}");
         match (key.kind(), rest) {
             (_, []) => {
                 let value = self.value(key)?;
-                let name = spellings(key.name).find(|name| table.contains_key(*name)).unwrap_or(key.name);
-                table.insert(self.spanned(name.into()), self.spanned(value));
+                table.insert(self.spanned(key.name.into()), self.spanned(value));
                 Ok(())
             }
             (Kind::Table | Kind::TextOrTable, rest) => match self.table_of(table, key) {

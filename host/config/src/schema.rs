@@ -6,9 +6,6 @@
 use schemars::{JsonSchema, Schema, generate::SchemaSettings};
 use serde_json::{Value, json};
 
-/// A key and its earlier name, which is still accepted.
-const ALIAS: (&str, &str) = ("ca_files", "authorities");
-
 /// The schema of the TOML table that `T` is read from.
 pub(crate) fn derive<T: JsonSchema>() -> Value {
     // JSON objects are unordered, but under this contract `required` lists every field in declaration order.
@@ -43,10 +40,6 @@ fn adapt_to_toml(schema: &mut Value) -> bool {
         let properties = &mut schema["properties"];
         let names = order.iter().filter_map(Value::as_str);
         let required: Value = names.filter(|name| !adapt_to_toml(&mut properties[*name])).collect();
-        if let Some(mut alias) = properties.get(ALIAS.0).cloned() {
-            alias["description"] = json!(format!("Alias of `{}`.", ALIAS.0));
-            properties[ALIAS.1] = alias;
-        }
         schema["required"] = required;
         schema["x-order"] = order.into();
         schema["additionalProperties"] = json!(false);
@@ -279,9 +272,4 @@ impl SchemaKey {
         };
         if value.is_array() { format!("[{}]", parts.join(", ")) } else { format!("{{ {} }}", parts.join(", ")) }
     }
-}
-
-/// A key's name, followed by its alias.
-pub(crate) fn spellings(name: &str) -> impl Iterator<Item = &str> {
-    std::iter::once(name).chain((name == ALIAS.0).then_some(ALIAS.1))
 }

@@ -22,13 +22,13 @@ pub(super) fn expand<'i>(document: &Document<'i>, root: &mut DeTable<'i>) {
         let problem = format!("endpoint {text:?} has no `source`, so it needs a queue of that name");
         if tables_mut(root, "topic").any(|topic| is_named(topic, text)) {
             let fix = format!("rename the endpoint, or add source = {{ topic = {text:?}, subscription = NAME }}");
-            document.report(name.span().start, DUPLICATE, format!("{problem}, but a topic has it; {fix}"));
+            document.report(name.span(), DUPLICATE, format!("{problem}, but a topic has it; {fix}"));
         } else if let Some(other) = differing_in_case(root, text) {
             let fix = "use the same spelling for both, or give the endpoint a `source`";
-            document.report(name.span().start, DUPLICATE, format!("{problem}, but {other:?} differs in case; {fix}"));
+            document.report(name.span(), DUPLICATE, format!("{problem}, but {other:?} differs in case; {fix}"));
         } else if text.contains('/') {
             let fix = "rename the endpoint, or add source = { queue = NAME }";
-            document.report(name.span().start, MISSING, format!("{problem}, which must not contain `/`; {fix}"));
+            document.report(name.span(), MISSING, format!("{problem}, which must not contain `/`; {fix}"));
         } else {
             add_queue(root, &name);
             continue;

@@ -35,7 +35,7 @@ publish = ["invoices"]
 [handler.payment]
 config = { currency = "EUR", rate = 3 }
 grant = ["state", "http:api.example.com"]
-authorities = ["partner.pem"]
+ca_files = ["partner.pem"]
 limits = { time = "5s", memory = "64MiB", http_requests = 2 }
 "#;
 
@@ -82,7 +82,7 @@ fn a_key_of_the_other_webhook_section_names_that_section() {
         ("webhook", "entity", "it is a key of [[ingress]]"),
         ("webhook", "types", "it is a key of [[ingress]]"),
         ("ingress", "url", "it is a key of [[webhook]], which sends notifications"),
-        ("ingress", "authorities", "it is a key of [[webhook]]"),
+        ("ingress", "ca_files", "it is a key of [[webhook]]"),
         ("webhook", "signal", "did you mean `signals`?"),
         ("queue", "verify", "valid keys: "),
     ] {

@@ -10,9 +10,9 @@ use sprag_core::identity::MAX_ENDPOINT;
 use toml::de::DeValue;
 
 use super::{
-    document::{BAD_VALUE, DUPLICATE, MISSING, Node, RESERVED_KEY, SECRET, UNKNOWN_KEY, nearest, suggest},
+    document::{BAD_VALUE, MISSING, Node, RESERVED_KEY, SECRET, UNKNOWN_KEY, nearest, suggest},
     java_properties,
-    schema::{Kind, SchemaKey, spellings},
+    schema::{Kind, SchemaKey},
     secrets, units,
 };
 
@@ -42,22 +42,14 @@ pub(super) fn read_secret(node: &Node<'_>) -> Option<String> {
 
 fn validate_table(node: &Node<'_>, table: SchemaKey) -> Value {
     let known = table.strings("x-order");
-    for (name, _) in node.table().into_iter().flatten() {
-        let offset = name.span().start;
-        let name: &str = name.get_ref();
-        match known.iter().find(|key| spellings(key).any(|spelling| spelling == name)) {
-            Some(key) if *key != name && node.names().contains(key) => {
-                node.document.report(offset, DUPLICATE, format!("`{name}` is an alias of `{key}`; remove one"));
-            }
-            Some(_) => {}
-            None if table.reserved().contains(&name) => {
-                let text = format!("`{name}` in {} is not supported; remove it", node.label);
-                node.document.report(offset, RESERVED_KEY, text);
-            }
-            None => {
-                let advice = advise_on_unknown_key(name, table);
-                node.document.report(offset, UNKNOWN_KEY, format!("unknown key `{name}` in {}; {advice}", node.label));
-            }
+    for (key, _) in node.table().into_iter().flatten() {
+        let name: &str = key.get_ref();
+        if table.reserved().contains(&name) {
+            let text = format!("`{name}` in {} is not supported; remove it", node.label);
+            node.document.report(key.span(), RESERVED_KEY, text);
+        } else if !known.contains(&name) {
+            let advice = advise_on_unknown_key(name, table);
+            node.document.report(key.span(), UNKNOWN_KEY, format!("unknown key `{name}` in {}; {advice}", node.label));
         }
     }
     let field = |key: SchemaKey| {

@@ -2,10 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::{
-    hex::hex,
-    ids::{Digest, EndpointName, EventId, MessageId},
-};
+use data_encoding::HEXLOWER;
+
+use crate::ids::{Digest, EndpointName, EventId, MessageId};
 
 /// Longest message id the inbox takes, in UTF-16 units (spec 3, step 1).
 pub const MAX_MESSAGE_ID: usize = 512;
@@ -29,7 +28,7 @@ impl IdentityHash {
 
 impl std::fmt::Debug for IdentityHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&hex(&self.0))
+        f.write_str(&HEXLOWER.encode(&self.0))
     }
 }
 
@@ -107,7 +106,7 @@ pub(crate) fn derived(parts: &[&str]) -> MessageId {
         write!(text, "{}:", part.len()).expect("a String accepts all writes");
         text.push_str(part);
     }
-    MessageId::from(hex(&Digest::of(text.as_bytes()).0))
+    MessageId::from(HEXLOWER.encode(&Digest::of(text.as_bytes()).0))
 }
 
 #[cfg(test)]
@@ -115,7 +114,7 @@ mod tests {
     use super::*;
 
     fn hash(endpoint: &str, id: &str) -> String {
-        hex(&IdentityHash::of(&endpoint.into(), &id.into()).0)
+        HEXLOWER.encode(&IdentityHash::of(&endpoint.into(), &id.into()).0)
     }
 
     /// The vectors of `reference/nimbus-barewire.md` 1.15: a table shared with NimBus depends on them.

@@ -13,7 +13,6 @@ pub mod effect;
 pub mod error_summary;
 pub mod excerpt;
 pub mod format;
-mod hex;
 pub mod identity;
 pub mod ids;
 pub mod input;

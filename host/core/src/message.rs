@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 
 use crate::{
-    hex::hex,
     ids::{EntityName, EventId, EventType, MessageId, SequenceNumber, SessionId},
     named_enum::named_enum,
     time::Timestamp,
@@ -276,7 +276,7 @@ impl IdKind {
             Value::String(text) | Value::Symbol(text) => (text.to_string(), Self::String),
             Value::Ulong(n) => (n.to_string(), Self::Ulong),
             Value::Uuid(bytes) => (uuid_text(bytes), Self::Uuid),
-            Value::Binary(bytes) => (hex(bytes), Self::Binary),
+            Value::Binary(bytes) => (HEXLOWER.encode(bytes), Self::Binary),
             _ => return None,
         })
     }
@@ -294,13 +294,12 @@ impl IdKind {
 }
 
 fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes().chunks(2);
-    digits.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok().filter(|p| p.len() == 2)?, 16).ok()).collect()
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
 /// A UUID with hyphens and small letters.
 pub fn uuid_text(bytes: &[u8; 16]) -> String {
-    let all = hex(bytes);
+    let all = HEXLOWER.encode(bytes);
     format!("{}-{}-{}-{}-{}", &all[..8], &all[8..12], &all[12..16], &all[16..20], &all[20..])
 }
 

@@ -3,8 +3,9 @@
 use std::{borrow::Cow, time::Duration};
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 
-use crate::{hex::hex, time::Timestamp};
+use crate::time::Timestamp;
 
 /// A transaction that a run has opened in its endpoint's store and that a write ends, or nobody (then nothing of it takes effect).
 /// The number means something in the process that opened it, and only while it is open.
@@ -59,7 +60,7 @@ impl Value {
             Self::Text(text) | Self::Decimal(text) | Self::Uuid(text) | Self::Json(text) | Self::Date(text) => {
                 text.into()
             }
-            Self::Bytes(bytes) => format!(r"\x{}", hex(bytes)).into(),
+            Self::Bytes(bytes) => format!(r"\x{}", HEXLOWER.encode(bytes)).into(),
             Self::Timestamp(time) => Self::time_text(*time).into(),
             Self::Array(elements) => {
                 let quote = |text: Cow<'_, str>| format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\""));

@@ -2,67 +2,28 @@
 //!
 //! The TOML parser reports them as something else, such as a missing quote, in a line that looks correct.
 
-/// The offset and the text to report for a parser's error in `text`.
-pub fn explain_error(text: &str, offset: usize, message: &str) -> (usize, String) {
-    let Some((offset, character)) = find_outside_strings(text) else {
-        return (offset, annotate(text, offset, message));
-    };
-    let (name, replacement) = describe(character).unwrap_or(("character", None));
+use std::ops::Range;
+
+/// Extends a parser's error at `offset`, if its line has such a character.
+pub fn explain_error(text: &str, offset: usize, message: &str) -> String {
+    let start = text.get(..offset).and_then(|before| before.rfind('\n')).map_or(0, |newline| newline + 1);
+    let line = text[start..].lines().next().unwrap_or_default();
+    let Some((code, name, replacement)) = find(line) else { return message.to_owned() };
     let fix = replacement.map_or("delete it".to_owned(), |replacement| format!("replace it with {replacement}"));
-    (offset, format!("unexpected {name} (U+{:04X}); {fix}", u32::from(character)))
+    format!("{message} (the line contains U+{code:04X}, {name}; outside a string, {fix})")
 }
 
-/// Extends an error about the value at `offset`, if that is a string with such a character.
-pub fn annotate(text: &str, offset: usize, message: &str) -> String {
-    let string = text.get(offset..).and_then(leading_string).unwrap_or_default();
-    match string.chars().find_map(|character| Some((u32::from(character), describe(character)?.0))) {
-        Some((code, name)) => format!("{message} (the text contains U+{code:04X}, {name})"),
+/// Extends an error about the value at `span`, if that is a string with such a character.
+pub fn annotate(text: &str, span: Range<usize>, message: &str) -> String {
+    match text.get(span).filter(|value| value.starts_with(['"', '\''])).and_then(find) {
+        Some((code, name, _)) => format!("{message} (the text contains U+{code:04X}, {name})"),
         None => message.to_owned(),
     }
 }
 
-fn find_outside_strings(text: &str) -> Option<(usize, char)> {
-    let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
-    loop {
-        let offset = text.len() - rest.len();
-        let length = match rest.chars().next()? {
-            '#' => rest.find('\n')?,
-            '"' | '\'' => match leading_string(rest) {
-                Some(string) => string.len(),
-                None => return find_typographic_quote(text, offset),
-            },
-            character if describe(character).is_some() => return Some((offset, character)),
-            character => character.len_utf8(),
-        };
-        rest = &rest[length..];
-    }
-}
-
-/// Searches the line of an unclosed string for a typographic form of its opening quote.
-fn find_typographic_quote(text: &str, opening: usize) -> Option<(usize, char)> {
-    let start = text[..opening].rfind('\n').map_or(0, |newline| newline + 1);
-    let quote = &text[opening..=opening];
-    let is_quote = |character| describe(character).is_some_and(|(_, replacement)| replacement == Some(quote));
-    let (index, character) = text[start..].lines().next()?.char_indices().rfind(|(_, it)| is_quote(*it))?;
-    Some((start + index, character))
-}
-
-/// The closed string at the start of `text`, with its quotes.
-fn leading_string(text: &str) -> Option<&str> {
-    let quote = ["\"\"\"", "'''", "\"", "'"].into_iter().find(|quote| text.starts_with(quote))?;
-    let is_multiline = quote.len() > 1;
-    let mut characters = text.char_indices().skip(quote.len());
-    loop {
-        let (index, character) = characters.next()?;
-        if character == '\n' && !is_multiline {
-            return None;
-        }
-        if character == '\\' && quote.starts_with('"') {
-            characters.next();
-        } else if text[index..].starts_with(quote) && !(is_multiline && text[index + 1..].starts_with(quote)) {
-            return Some(&text[..index + quote.len()]);
-        }
-    }
+/// The code, name and replacement of the first such character.
+fn find(text: &str) -> Option<(u32, &'static str, Option<&'static str>)> {
+    text.chars().find_map(|character| describe(character).map(|(name, fix)| (character.into(), name, fix)))
 }
 
 /// A character's name and its replacement, if it is invisible or resembles an ASCII character.

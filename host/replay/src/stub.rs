@@ -106,8 +106,7 @@ impl Stubs {
         };
         let File { http } = toml::from_str(text).map_err(|error| {
             let offset = error.span().map_or(0, |span| span.start);
-            let (offset, cause) = sprag_core::typography::explain_error(text, offset, error.message());
-            at(offset, &cause)
+            at(offset, &sprag_core::typography::explain_error(text, offset, error.message()))
         })?;
         if let Some((offset, cause)) = find_rounded_number(text) {
             return Err(at(offset, &cause));

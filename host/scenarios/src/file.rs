@@ -179,8 +179,7 @@ impl Scenario {
         let parsed = toml::from_str(&text).map_err(|error| {
             let message = error.message().replace("map, expected a sequence", "table, expected an array or [[table]]");
             let Some(span) = error.span() else { return Problem::error(message) };
-            let (offset, cause) = explain_error(&text, span.start, &message);
-            Problem::error(cause).at(line_at(&text, offset))
+            Problem::error(explain_error(&text, span.start, &message)).at(line_at(&text, span.start))
         })?;
         if let Some((offset, cause)) = stub::find_rounded_number(&text) {
             return Err(Problem::error(cause).at(line_at(&text, offset)));
@@ -197,7 +196,7 @@ impl Scenario {
     }
 
     pub(crate) fn error<T>(&self, value: &Spanned<T>, cause: impl ToString) -> Problem {
-        Problem::error(annotate(&self.text, value.span().start, &cause.to_string())).at(self.line(value))
+        Problem::error(annotate(&self.text, value.span(), &cause.to_string())).at(self.line(value))
     }
 
     pub(crate) fn check_name(&self, kind: &str, name: &Spanned<String>, known: &[&str]) -> Result<(), Problem> {

@@ -5,9 +5,10 @@ use axum::{
     http::{HeaderName, HeaderValue, StatusCode, header},
     response::Response,
 };
+use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
-use crate::{body, hex};
+use crate::body;
 
 /// A larger response is sent without an ETag.
 const MAX_TAGGED: usize = 64 << 20;
@@ -64,7 +65,7 @@ pub fn original_tag(tag: &str) -> String {
 
 /// The ETag of a body, and whether `If-None-Match` lists it. Two bodies do not share half a SHA-256 by accident.
 pub fn etag(body: &[u8], if_none_match: Option<&HeaderValue>) -> (HeaderValue, bool) {
-    let tag = format!("\"{}\"", hex::encode(&Sha256::digest(body)[..16]));
+    let tag = format!("\"{}\"", HEXLOWER.encode(&Sha256::digest(body)[..16]));
     let matches = if_none_match
         .and_then(|value| value.to_str().ok())
         .is_some_and(|known| known.split(',').map(original_tag).any(|one| one == tag || one == "*"));

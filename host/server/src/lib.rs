@@ -18,7 +18,6 @@ pub mod extract;
 mod gate;
 pub mod headers;
 mod held;
-mod hex;
 mod host_names;
 pub mod idempotency;
 pub mod limit;

@@ -4,7 +4,6 @@ mod cloud_event;
 pub mod error;
 mod parse;
 pub mod reader;
-mod utf8;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -184,7 +183,7 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<Message, String> {
-        let record = reader::MessageReader::new(line.as_bytes()).unwrap().read().map_err(|error| error.to_string())?;
+        let record = reader::MessageReader::new(line.as_bytes()).read().map_err(|error| error.to_string())?;
         record.unwrap().message.map_err(|error| error.to_string())?.into_message()
     }
 

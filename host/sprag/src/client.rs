@@ -35,8 +35,8 @@ pub(crate) struct HostArgs {
     #[arg(long, env = "SPRAG_TOKEN", value_name = "TOKEN", hide_env_values = true, help_heading = "Host")]
     pub token: Option<String>,
     /// PEM file with additional CA certificates, for a host behind TLS
-    #[arg(long = "ca-file", alias = "authorities", env = "SPRAG_CA_FILE", value_name = "FILE", help_heading = "Host")]
-    pub authorities: Option<PathBuf>,
+    #[arg(long = "ca-file", env = "SPRAG_CA_FILE", value_name = "FILE", help_heading = "Host")]
+    pub ca_file: Option<PathBuf>,
     /// Look for .sprag/host.json in this directory and its parents
     #[arg(long, value_name = "DIR", default_value = ".", help_heading = "Host")]
     pub dir: PathBuf,
@@ -106,9 +106,8 @@ impl Client {
                     .help("set SPRAG_TOKEN, or use --dir to select the directory with the host's .sprag/host.json"));
             }
         };
-        let ca_file = args.authorities.clone().or_else(|| std::env::var_os("SPRAG_AUTHORITIES").map(PathBuf::from));
         let builder = match is_secure(&base) {
-            true => sprag_http::secure(TIMEOUT, ca_file.as_slice()).map_err(|error| {
+            true => sprag_http::secure(TIMEOUT, args.ca_file.as_slice()).map_err(|error| {
                 Failure::usage(error.to_string()).help("--ca-file must be a PEM file of CA certificates")
             })?,
             false => sprag_http::plain(TIMEOUT),

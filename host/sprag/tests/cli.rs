@@ -245,7 +245,7 @@ fn looking_at_nothing_is_an_empty_list() {
     let queue = entity.as_str();
     for args in [
         &["peek", queue, "--json"][..],
-        &["peek", queue, "--part", "dead-letters", "--json"],
+        &["peek", queue, "--subqueue", "dead-letters", "--json"],
         &["peek", queue, "--after", "0:999999", "--json"],
         &["events", "--json"],
         &["events", "groups", "--json"],
@@ -278,7 +278,7 @@ fn each_bad_message_has_one_clear_error_and_nothing_is_sent() {
     for (args, parts) in [
         (&["send", queue, "--session", "s", "--body", "@big"][..], &["1048576"][..]),
         (&["send", queue, "--session", "s", "--body", "@huge"][..], &["larger than 16 MiB"][..]),
-        (&["send", queue, "--session", "s", "--body", "@bytes"][..], &["not UTF-8 text (byte 1)", "--binary"][..]),
+        (&["send", queue, "--session", "s", "--body", "@bytes"][..], &["not UTF-8 text", "--binary"][..]),
         (&["send", queue, "--session", "s", "--body", "@nowhere"][..], &["cannot read the body from nowhere"][..]),
         (&["send", queue, "--session", "s", "--id", "a\u{7}b"][..], &["control characters"][..]),
         (&["send", queue, "--session", "s", "--id", long.as_str()][..], &["600 UTF-16 units"][..]),
@@ -321,7 +321,7 @@ fn lines_are_sent_in_batches_and_bad_ones_are_named() {
             br#"{"id":"4","session":"s"}"#,
         ],
     );
-    let strict = host.run(&["send", queue, "--lines", "lines"]);
+    let strict = host.run(&["send", queue, "--file", "lines"]);
     refused(&strict, 2, &["line 4: not JSON", "(2 sent)", "--keep-going"]);
     let ids = |said: support::Said| {
         said.json()["items"]
@@ -332,7 +332,7 @@ fn lines_are_sent_in_batches_and_bad_ones_are_named() {
             .collect::<Vec<_>>()
     };
     assert_eq!(ids(host.run(&["peek", queue, "--json"])), ["1", "2"]);
-    let lenient = host.run(&["send", queue, "--lines", "lines", "--keep-going"]);
+    let lenient = host.run(&["send", queue, "--file", "lines", "--keep-going"]);
     assert_eq!(lenient.exit, 1, "{lenient:?}");
     for part in ["line 4: not JSON", "line 5: not UTF-8", "line 6: ", "sent 3 to", "skipped 3 invalid"] {
         assert!(lenient.err.contains(part), "{part}: {lenient:?}");
@@ -340,7 +340,7 @@ fn lines_are_sent_in_batches_and_bad_ones_are_named() {
     assert_eq!(ids(host.run(&["peek", queue, "--json"])), ["1", "2", "1", "2", "4"]);
 
     let many: String = (0..1_234).map(|n| format!("{{\"id\":\"n{n}\",\"session\":\"s{}\"}}\n", n % 7)).collect();
-    let sent = sprag_with(&host.path(), &["send", queue, "--lines", "-", "--json"], many.as_bytes());
+    let sent = sprag_with(&host.path(), &["send", queue, "--file", "-", "--json"], many.as_bytes());
     assert_eq!((sent.exit, sent.out.lines().count()), (0, 1_234), "{}", sent.err);
     // Paging gives each once.
     let mut seen = std::collections::BTreeSet::new();
@@ -411,7 +411,7 @@ fn actions_on_what_is_not_there() {
         &["skip", "gone", "--reason", "r"],
         &["handoff", "complete", "gone"],
         &["skip-session", "gone", "--reason", "r"],
-        &["mend-session", "gone", "--reason", "r"],
+        &["repair-session", "gone", "--reason", "r"],
         &["events", "show", "gone"],
         &["resubmit", "--group", "0000000000000000"],
         &["outbox", "retry", "17"],

@@ -35,7 +35,7 @@ pub(crate) const SESSIONS: usize = 512;
 pub(crate) const BODY: usize = 1_024;
 const GUEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../guests/out/test-noop.wasm");
 const SENDERS: usize = 64;
-/// Messages in one send. `sprag send --lines` uses more.
+/// Messages in one send. `sprag send --file` uses more.
 const BATCH: usize = 16;
 
 /// Where the endpoint keeps what it remembers, if not in the engine.

@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn a_provider_is_read() {
-        let text = "[oidc]\nissuer = \"https://login.example.com/\"\naudience = [\"sprag\"]\noperator = [\"ops\", \"night\"]\nauthorities = [\"a.pem\"]\n";
+        let text = "[oidc]\nissuer = \"https://login.example.com/\"\naudience = [\"sprag\"]\noperator = [\"ops\", \"night\"]\nca_files = [\"a.pem\"]\n";
         let config = parse(text, Path::new("/etc/sprag")).expect("it is right");
         let oidc = config.oidc.expect("a provider");
         assert_eq!((oidc.name_claim.as_str(), oidc.role_claim.as_str()), ("sub", "roles"));

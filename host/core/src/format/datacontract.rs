@@ -2,8 +2,7 @@
 //! The default encoding is .NET Binary XML (MC-NBFX): one element that contains text records.
 
 use bytes::Bytes;
-
-use crate::input::text::decode_utf16_prefix;
+use encoding_rs::UTF_16LE;
 
 const NAMESPACE: &[u8] = b"http://schemas.microsoft.com/2003/10/Serialization/";
 /// A ShortElement record with its name, then the type and length of the record that holds the namespace.
@@ -65,8 +64,7 @@ fn read_text(record: u8, rest: &mut &[u8], content: &mut Vec<u8>) -> Option<()> 
             Some(width) => content.extend(take_sized(rest, width)?),
             None => {
                 let bytes = take_sized(rest, width(UTF16)?)?;
-                let (text, used) = decode_utf16_prefix(bytes, false);
-                content.extend((used == bytes.len()).then_some(text.as_bytes())?);
+                content.extend(UTF_16LE.decode_without_bom_handling_and_without_replacement(bytes)?.as_bytes());
             }
         },
     }

@@ -1,12 +1,12 @@
 //! A wire message prepared for the format readers: its body unwrapped and its properties as text.
 
-use std::cell::OnceCell;
+use std::{borrow::Cow, cell::OnceCell};
 
 use bytes::Bytes;
 
 use super::{Format, datacontract, dotnet_value, json};
 use crate::{
-    input::text::{self, Encoding},
+    input::text,
     message::{Body, Message, Trace, Value, property, uuid_text},
 };
 
@@ -18,7 +18,7 @@ pub(super) struct Input<'a> {
     pub(super) body_format: Format,
     body: Result<Bytes, String>,
     is_unwrapped: bool,
-    transcoded: OnceCell<Option<String>>,
+    transcoded: OnceCell<String>,
 }
 
 impl<'a> Input<'a> {
@@ -58,11 +58,13 @@ impl<'a> Input<'a> {
     pub(super) fn text(&self) -> Result<&str, String> {
         let body = self.body()?;
         json::check_size(body)?;
-        let text = match Encoding::detect(body) {
-            Ok((Encoding::Utf8, bom)) => str::from_utf8(&body[bom..]).ok(),
-            _ => self.transcoded.get_or_init(|| text::decode(body).ok().map(String::from)).as_deref(),
-        };
-        text.ok_or_else(|| "not UTF-8 or UTF-16 text".into())
+        if let Some(text) = self.transcoded.get() {
+            return Ok(text);
+        }
+        match text::decode(body).map_err(|_| "not UTF-8 text")? {
+            Cow::Borrowed(text) => Ok(text),
+            Cow::Owned(text) => Ok(self.transcoded.get_or_init(|| text)),
+        }
     }
 
     /// The body as one JSON envelope, which may be the only element of an array.

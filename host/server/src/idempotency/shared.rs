@@ -7,6 +7,7 @@ use axum::{
     response::Response,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use sprag_api::{Error, Result};
@@ -26,10 +27,7 @@ use super::{
     entry::{Entry, SavedResponse, capture},
     erase,
 };
-use crate::{
-    hex,
-    problem::{KEY_IN_USE, Problem},
-};
+use crate::problem::{KEY_IN_USE, Problem};
 
 const PREFIX: &str = "request/";
 /// Records per read, when all of an hour are searched.
@@ -75,7 +73,7 @@ impl EncodedResponse {
 }
 
 fn record_key(key: &str) -> String {
-    format!("{PREFIX}{}", hex::encode(&Sha256::digest(key)))
+    format!("{PREFIX}{}", HEXLOWER.encode(&Sha256::digest(key)[..]))
 }
 
 /// A key that has not been reserved, because its handler can commit it together with the request's effect.

@@ -1,14 +1,15 @@
 //! The error of reading one message.
 
-use std::str::Utf8Error;
-
-use sprag_core::{excerpt::excerpt, input::json};
+use sprag_core::{
+    excerpt::excerpt,
+    input::{json, text::DecodeError},
+};
 
 /// Why some input is neither a message nor a CloudEvent.
 #[derive(Debug, thiserror::Error)]
 pub enum ParseError {
-    #[error("not UTF-8 (byte {}); save the file as UTF-8", .0.valid_up_to() + 1)]
-    NotUtf8(#[source] Utf8Error),
+    #[error(transparent)]
+    NotUtf8(DecodeError),
     #[error("not JSON: {} at column {}", json::cause(.0), .0.column())]
     NotJson(#[source] serde_json::Error),
     #[error("not a JSON object")]

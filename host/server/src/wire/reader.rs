@@ -8,10 +8,11 @@ use std::{
     ops::Range,
 };
 
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use serde::de::IgnoredAny;
-use sprag_core::input::json;
+use sprag_core::input::{json, text};
 
-use super::{NewMessage, error::ParseError, utf8};
+use super::{NewMessage, error::ParseError};
 
 /// Leaves room for a 16 MiB body in base64.
 const MAX_RECORD: usize = 24 << 20;
@@ -66,8 +67,9 @@ pub struct MessageReader<'a> {
 }
 
 impl<'a> MessageReader<'a> {
-    pub fn new(input: impl Read + 'a) -> io::Result<Self> {
-        Ok(Self::over(utf8::reader(input)?, None))
+    /// Removes the byte order mark, and converts UTF-16 that has one.
+    pub fn new(input: impl Read + 'a) -> Self {
+        Self::over(Box::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input)), None)
     }
 
     /// Reads decoded text without copying its records.
@@ -95,8 +97,9 @@ impl<'a> MessageReader<'a> {
         self.scan_record()?;
         let record = self.record().trim_ascii_end();
         let record = record.strip_suffix(b",").unwrap_or(record);
-        let message = match str::from_utf8(record).map(serde_json::from_str) {
-            Err(error) => Err(ParseError::NotUtf8(error)),
+        let decoded = text::decode(record);
+        let message = match decoded.as_deref().map(serde_json::from_str) {
+            Err(error) => Err(ParseError::NotUtf8(*error)),
             Ok(Ok(raw)) => NewMessage::from_json(raw),
             // Reading on could mistake a nested object for the next message.
             Ok(Err(error)) if position.item.is_some() || record.iter().copied().any(is_newline) => {
@@ -207,7 +210,7 @@ mod tests {
 
     /// Each entry's id, or the position of its error.
     fn read_all(bytes: &[u8]) -> Vec<String> {
-        let mut reader = MessageReader::new(bytes).unwrap();
+        let mut reader = MessageReader::new(bytes);
         let mut entries = Vec::new();
         loop {
             match reader.read() {
@@ -252,8 +255,14 @@ mod tests {
         for padding in ["", " "] {
             let id = "𝄞".repeat(20_000);
             let text = format!("\u{feff}{padding}{{\"id\":\"{id}\"}}\n");
-            let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).chain([0]).collect();
-            assert_eq!(read_all(&bytes), [&id, "line 2: not valid UTF-16; save the file as UTF-8"]);
+            let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            assert_eq!(read_all(&bytes), [id]);
         }
+    }
+
+    #[test]
+    fn utf16_without_a_byte_order_mark_is_refused_by_naming_utf8() {
+        let bytes: Vec<u8> = "{\"id\":1}".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(read_all(&bytes), ["line 1: not UTF-8 text; save it as UTF-8"]);
     }
 }

@@ -1,6 +1,7 @@
 //! Reads a message's body and headers from arguments.
 
 use std::{
+    borrow::Cow,
     collections::BTreeMap,
     fs::File,
     io::{self, Read},
@@ -89,15 +90,12 @@ pub(crate) fn read_body(argument: &str, binary: bool) -> Result<Vec<u8>, Failure
     if binary {
         return Ok(bytes);
     }
-    let is_utf8 = str::from_utf8(&bytes).is_ok();
-    match text::decode_body(&bytes) {
-        // JSON parsers reject a byte order mark. Other UTF-8 text, such as CSV for Excel, may need it.
-        Ok(text) if !is_utf8 || serde_json::from_str::<IgnoredAny>(&text).is_ok() => Ok(text.as_bytes().to_vec()),
-        Err(error) if !is_utf8 => {
-            Err(Failure::usage(format!("invalid body: {error}")).help("add --binary to send the bytes unchanged"))
-        }
-        _ => Ok(bytes),
-    }
+    let invalid =
+        |error| Failure::usage(format!("invalid body: {error}")).help("add --binary to send the bytes unchanged");
+    let text = text::decode(&bytes).map_err(invalid)?;
+    // JSON parsers reject a byte order mark. Other UTF-8 text, such as CSV for Excel, may need it.
+    let is_converted = matches!(text, Cow::Owned(_)) || serde_json::from_str::<IgnoredAny>(&text).is_ok();
+    Ok(if is_converted { text.into_owned().into_bytes() } else { bytes })
 }
 
 fn read_limited(from: impl Read, name: &str) -> Result<Vec<u8>, Failure> {

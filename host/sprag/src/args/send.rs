@@ -46,7 +46,7 @@ pub(crate) struct SendArgs {
     #[arg(long, value_name = "TIME", value_parser = moment)]
     pub at: Option<Moment>,
     /// Send the messages in a JSON Lines file or JSON array; - for standard input
-    #[arg(long = "file", visible_alias = "lines", value_name = "FILE")]
+    #[arg(long = "file", value_name = "FILE")]
     #[arg(conflicts_with_all = ["event_type", "id", "session", "body", "binary", "content_type", "header", "at"])]
     pub lines: Option<PathBuf>,
     /// With --file: report and skip invalid messages instead of stopping

@@ -56,17 +56,4 @@ mod tests {
             assert!(text.contains(&format!("  sprag {}", command.get_name())), "{}", command.get_name());
         }
     }
-
-    #[test]
-    fn aliases_parse_like_the_current_names() {
-        let parse = |line: &str| format!("{:?}", Cli::try_parse_from(format!("sprag {line}").split(' ')).unwrap());
-        for (alias, current) in [
-            ("mend-session s --reason r --authorities a.pem", "repair-session s --reason r --ca-file a.pem"),
-            ("send q --lines f --keep-going", "send q --file f --keep-going"),
-            ("peek q --part parked", "peek q --subqueue parked"),
-            ("audit --verb skip", "audit --action skip"),
-        ] {
-            assert_eq!(parse(alias), parse(current));
-        }
-    }
 }

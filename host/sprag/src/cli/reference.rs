@@ -57,9 +57,6 @@ fn is_host_option(arg: &Arg) -> bool {
 fn section(command: &Command, parent: Option<&Command>) -> String {
     let about = command.get_long_about().or(command.get_about()).expect("a summary").to_string();
     let mut text = format!("\n## {}\n\n{}\n", full_name(command), escape(&sentence(&about)));
-    for alias in command.get_all_aliases() {
-        text += &format!("\nAlias: `{alias}`.\n");
-    }
     let usage = command.clone().render_usage().to_string();
     let usage: Vec<&str> = usage.trim_start_matches("Usage:").lines().map(str::trim).collect();
     text += &format!("\n```text\n{}\n```\n", usage.join("\n"));
@@ -123,7 +120,6 @@ fn describe(arg: &Arg) -> String {
         add_list("Default", arg.get_default_values().iter().map(|it| it.display().to_string()).collect());
     }
     add_list("Environment variable", arg.get_env().iter().map(|it| it.display().to_string()).collect());
-    add_list("Alias", arg.get_all_aliases().iter().flatten().map(|alias| format!("--{alias}")).collect());
     sentences.join(" ")
 }
 
@@ -171,7 +167,7 @@ fn cell(text: &str) -> String {
 fn the_command_reference_is_current() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/commands.md");
     let text = render();
-    for expected in ["\n## sprag events show\n", "Alias: `mend-session`", "`SPRAG_TOKEN`", "`--lines`", "Exit codes"] {
+    for expected in ["\n## sprag events show\n", "`SPRAG_TOKEN`", "`--file <FILE>`", "Exit codes"] {
         assert!(text.contains(expected), "{expected}");
     }
     if env::var_os("SPRAG_WRITE_DOCS").is_some() {

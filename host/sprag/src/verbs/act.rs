@@ -201,30 +201,14 @@ fn on_group(
     if follow.no_wait {
         return Ok(if result.refused.is_empty() { Exit::Done } else { Exit::Failed });
     }
-    let deadline = deadline(follow);
-    let ActionCounts { open, applied, conflict } = match job.await_actions(deadline)? {
-        Some(counts) => counts,
-        None => wait_singly(client, &result.actions, deadline)?,
-    };
+    let ActionCounts { open, applied, conflict } =
+        if result.accepted == 0 { ActionCounts::default() } else { job.await_actions(deadline(follow))? };
     anstream::eprintln!("{GOOD}applied {applied}{GOOD:#}, conflicts {conflict}, still open {open}");
     Ok(match (conflict + result.refused.len() as u64, open) {
         (0, 0) => Exit::Done,
         (0, _) => Exit::TryAgain,
         _ => Exit::Failed,
     })
-}
-
-/// For hosts up to 0.4.0, which have no jobs.
-fn wait_singly(client: &Client, ids: &[ActionId], deadline: Instant) -> Result<ActionCounts, Failure> {
-    let mut counts = ActionCounts::default();
-    for id in ids {
-        match wait(client, *id, deadline)?.state.as_str() {
-            "applied" => counts.applied += 1,
-            "conflict" => counts.conflict += 1,
-            _ => counts.open += 1,
-        }
-    }
-    Ok(counts)
 }
 
 fn tell_refused(result: &GroupResult) {

@@ -125,7 +125,7 @@ Edit the handler to rebuild and reload it. Press Ctrl-C to stop.
     );
     // These override SPRAG_HOST and SPRAG_TOKEN, which may name another host.
     let hidden = ["--host", &host.address, &format!("--token={}", host.token)];
-    run(dispatch, &["send", name, "--lines", MESSAGES_FILE], &hidden)
+    run(dispatch, &["send", name, "--file", MESSAGES_FILE], &hidden)
 }
 
 /// Prints a command and runs it. `hidden` arguments are not printed.

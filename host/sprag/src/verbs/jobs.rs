@@ -92,7 +92,7 @@ fn progress(job: &Job) -> String {
     format!("{}{total} {unit}{}", job.done, actions.unwrap_or_default())
 }
 
-/// Names the job of one request, and prints its progress. Hosts up to 0.4.0 ignore the name, and have no jobs.
+/// Names the job of one request, and prints its progress.
 pub(crate) struct JobFollower<'a> {
     client: &'a Client,
     id: String,
@@ -135,18 +135,16 @@ impl<'a> JobFollower<'a> {
         }
     }
 
-    /// The counts when no action is open, or at the deadline. `None`: the host does not have them.
-    pub(crate) fn await_actions(&mut self, deadline: Instant) -> Result<Option<ActionCounts>, Failure> {
+    /// The counts when no action is open, or at the deadline.
+    pub(crate) fn await_actions(&mut self, deadline: Instant) -> Result<ActionCounts, Failure> {
         let mut backoff = Backoff::new(Duration::from_millis(20), POLL_INTERVAL);
         loop {
-            let job = match fetch(self.client, &self.id, false) {
-                Ok(job) => job,
-                Err(failure) if failure.exit == Exit::TryAgain => return Err(failure.help(self.advice())),
-                Err(_) => return Ok(None),
-            };
+            let job = fetch(self.client, &self.id, false).map_err(|failure| failure.help(self.advice()))?;
+            let uncounted = || Failure::failed(format!("the host cannot count the actions of job {}", self.id));
+            let counts = job.actions.ok_or_else(uncounted)?;
             let left = deadline.saturating_duration_since(instant());
-            if job.actions.is_none_or(|counts| counts.open == 0) || left.is_zero() {
-                return Ok(job.actions);
+            if counts.open == 0 || left.is_zero() {
+                return Ok(counts);
             }
             self.print(&job);
             thread::park_timeout(backoff.next_delay().min(left));

@@ -267,7 +267,7 @@ fn show_message(message: &MessageView) -> Result<(), Failure> {
 fn body_text(message: &MessageView) -> Option<String> {
     let bytes =
         message.body.clone().map(String::into_bytes).or_else(|| base64_decode(message.body_base64.as_ref()?))?;
-    text::decode_body(&bytes).ok().map(Into::into)
+    text::decode(&bytes).ok().map(Into::into)
 }
 
 /// What the event came from, where else it is, and what left with it.

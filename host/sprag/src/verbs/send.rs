@@ -63,16 +63,8 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
     let client = Client::connect(&args.host)?;
     let waiter = args.wait.then(|| Waiter::new(&client, &args)).transpose()?;
     let tracked = waiter.as_ref().map(|waiter| waiter.track(&message)).transpose()?;
-    let post = |message: &NewMessage| {
-        let input = SendRequest { entity: &args.entity, messages: vec![message], reason: args.reason.as_deref() };
-        client.post::<AllSent>("send", &input)
-    };
-    let sent = match post(&message) {
-        // Hosts up to 0.2.0 accept only `at`.
-        Err(failure) if failure.text.contains("unknown field `delay_ms`") => post(&message.sent_at(sprag_clock::now())),
-        result => result,
-    };
-    let sent = sent.map_err(|failure| {
+    let input = SendRequest { entity: &args.entity, messages: vec![&message], reason: args.reason.as_deref() };
+    let sent = client.post::<AllSent>("send", &input).map_err(|failure| {
         if failure.text.contains("has no session id") { failure.help("add --session ID") } else { failure }
     })?;
     output::unaudited(sent.audit_error.as_deref());
@@ -138,8 +130,8 @@ fn send_file(args: &SendArgs, file: &Path) -> Outcome {
         unmatched: None,
         progress: SendProgress::new(size),
     };
-    let reader = MessageReader::new(sender.progress.bar.wrap_read(input)).map_err(unreadable);
-    let ended = reader.and_then(|reader| sender.send_all(reader));
+    let reader = MessageReader::new(sender.progress.bar.wrap_read(input));
+    let ended = sender.send_all(reader);
     sender.progress.bar.finish_and_clear();
     let sent = sender.sent;
     let invalid = sender.invalid;

@@ -98,11 +98,7 @@ fn list_tokens(args: &PlainArgs) -> Outcome {
             let names = Vec::from_iter(token.entities.iter().map(|entity| entity.as_str()));
             Cell::from((!names.is_empty()).then(|| names.join(", ")))
         }),
-        ("RATE", |token| {
-            // A host of release 0.2.0 reports no rate.
-            let rate = token.rate.or(token.role.default_rate());
-            rate.map_or_else(|| cell("unlimited"), |rate| cell(format!("{rate}/s")))
-        }),
+        ("RATE", |token| token.rate.map_or_else(|| cell("unlimited"), |rate| cell(format!("{rate}/s")))),
         ("CREATED", |token| time(token.created_at)),
         ("BY", |token| cell(&token.created_by)),
         ("EXPIRES", |token| time(token.expires_at)),
@@ -119,7 +115,6 @@ fn create(args: &CreateArgs) -> Outcome {
         "entities": args.entities,
         "rate": args.rate,
     });
-    // A host of release 0.2.0 rejects `entities` and `rate` even when they are null, so `submit` omits them.
     let made: NewToken = Client::connect(&args.plain.host)?.submit("tokens", &input)?;
     if args.plain.json {
         output::json(&made)?;

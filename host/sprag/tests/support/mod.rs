@@ -13,7 +13,6 @@ pub(crate) fn command() -> Command {
         .envs([("IDENTITY_ENDPOINT", "http://127.0.0.1:0/"), ("IDENTITY_HEADER", "unused")])
         .env_remove("SPRAG_HOST")
         .env_remove("SPRAG_TOKEN")
-        .env_remove("SPRAG_AUTHORITIES")
         .env_remove("SPRAG_LOG")
         .env_remove("SPRAG_CONFIG")
         .stdin(Stdio::null());

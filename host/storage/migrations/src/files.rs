@@ -200,11 +200,7 @@ fn choose(mut candidates: Vec<Candidate>, dialect: Dialect) -> Result<Option<Can
 fn read(file: &Path) -> Result<String, MigrationError> {
     let bytes = fs::read(file).map_err(|error| unreadable(file, error))?;
     let text = text::decode(&bytes).map_err(|source| MigrationError::Encoding { path: file.to_owned(), source })?;
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    if text.contains('\0') {
-        return Err(invalid(file, "the file contains a NUL character; save it as UTF-8"));
-    }
-    Ok(text)
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 fn read_settings(file: &Path) -> Result<BTreeMap<String, String>, MigrationError> {

@@ -1,8 +1,7 @@
 //! Keys and ids are any bytes in Kafka, but short texts in Sprag. Different bytes get different texts.
 
-use std::fmt::Write as _;
-
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use sprag_core::{identity::utf16_len, ids::Digest, limits::MAX_ID};
 
 const HEX: &str = "hex:";
@@ -15,10 +14,7 @@ pub(super) fn from_bytes(bytes: &[u8]) -> String {
     if HEX.len() + 2 * bytes.len() > MAX_ID {
         return format!("sha256:{}", Digest::of(bytes));
     }
-    bytes.iter().fold(HEX.to_owned(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string accepts every write");
-        text
-    })
+    format!("{HEX}{}", HEXLOWER.encode(bytes))
 }
 
 /// Undoes the `hex:` form, so that a message that keeps its session also keeps its key.

@@ -22,7 +22,7 @@ const MAX_LENGTH: usize = 1_024;
 
 /// The placeholder as each type of column has it in JSON.
 static FORMS: LazyLock<Vec<Value>> = LazyLock::new(|| {
-    let hex = String::from_iter(PLACEHOLDER.bytes().map(|byte| format!("{byte:02x}")));
+    let hex = data_encoding::HEXLOWER.encode(PLACEHOLDER.as_bytes());
     let hstore = json!({ PLACEHOLDER: PLACEHOLDER });
     let mut forms = vec![json!(PLACEHOLDER.as_bytes()), json!([PLACEHOLDER_UUID]), json!(hstore.to_string()), hstore];
     for text in [PLACEHOLDER, &BASE64_STANDARD.encode(PLACEHOLDER), &hex] {

@@ -7,10 +7,9 @@ use crate::{message::uuid_of, time::Timestamp};
 fn structured_cloudevents_in_any_encoding_and_with_any_content_type() {
     let event = cloud_event(&format!(r#""traceid":"{TRACE}","correlationid":"c","n":5,"unset":null,"data":{ORDER}"#));
     let marked = format!("\u{feff}{event}");
-    let bodies: [Vec<u8>; 7] = [
+    let bodies: [Vec<u8>; 6] = [
         marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        event.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         format!("\r\n[{event}]").into(),
         event.replace("specversion", "SpecVersion").replace("\"type", "\"Type").into(),
         marked.into(),
