@@ -1,10 +1,9 @@
 // Interprets headers (RFC 9110). The host passes a value as a byte string, in which each character stands for one byte.
 
-const MONTHS = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 // Longer delays are read as this one (RFC 9111, section 1.2.2).
 const MAX_DELAY = 2 ** 31 * 1000;
-const DATE = /^\w+, (?<day>\d\d?)[ -](?<month>\w{3})[ -](?<year>\d{4}|\d\d) (?<time>\d\d:\d\d:\d\d) GMT$/;
-const ASCTIME = /^\w+ (?<month>\w{3}) +(?<day>\d\d?) (?<time>\d\d:\d\d:\d\d) (?<year>\d{4})$/;
+/** The shape of the three formats of section 5.6.7. `Date.parse` would also accept other text, such as `+5`. */
+const HTTP_DATE = /^\w+,? .+ \d\d:\d\d:\d\d (GMT|\d{4})$/;
 const PARAMETER = /;\s*([^\s;=]+)=("(?:[^"\\]|\\.)*"|[^\s;]*)/g;
 const NOT_ASCII = /[\x80-\uffff]/;
 
@@ -51,15 +50,10 @@ export function findValues(lines, name) {
  * @param {Uint8Array} bytes
  */
 export function decodeValue(bytes) {
-  return strictUtf8(bytes) ?? toByteString(bytes);
-}
-
-/** @param {Uint8Array} bytes */
-function strictUtf8(bytes) {
   try {
     return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
   } catch {
-    return undefined;
+    return toByteString(bytes);
   }
 }
 
@@ -75,19 +69,12 @@ export function retryDelay(value = "", date = "") {
   return Math.min(Math.max(time - (parseDate(date) ?? Date.now()), 0), MAX_DELAY);
 }
 
-/**
- * Reads the three formats of section 5.6.7. `Date.parse` would take the last one for local time.
- * @param {string} text
- */
+/** @param {string} text */
 function parseDate(text) {
-  const { day, month, year, time } = (DATE.exec(text) ?? ASCTIME.exec(text))?.groups ?? {};
-  if (!MONTHS.includes(month)) return undefined;
-  const [hour, minute, second] = time.split(":").map(Number);
-  if (Number(day) > 31 || hour > 23 || minute > 59 || second > 60) return undefined;
-  // Two digits mean the latest such year that is at most 50 years ahead.
-  const latest = new Date().getUTCFullYear() + 50;
-  const fullYear = year.length === 2 ? latest - ((latest - Number(year)) % 100) : Number(year);
-  return Date.UTC(fullYear, MONTHS.indexOf(month), Number(day), hour, minute, second);
+  if (!HTTP_DATE.test(text)) return undefined;
+  // The asctime format names no zone, and would be read as local time.
+  const time = Date.parse(text.endsWith("GMT") ? text : `${text} GMT`);
+  return Number.isNaN(time) ? undefined : time;
 }
 
 /**
@@ -111,8 +98,7 @@ export function charsetOf(contentType = "") {
 
 /** @type {(bytes: Uint8Array, charset?: string) => string} */
 export function decodeText(bytes, charset = "utf-8") {
-  // Servers often put their default charset on UTF-8, and other text is hardly ever valid UTF-8.
-  const text = /^(utf-16|utf-32|iso-2022)/.test(charset) ? undefined : strictUtf8(bytes);
+  // The charset utf-16 takes its byte order from the mark (RFC 2781), which `TextDecoder` does not consider.
   const isBigEndian = charset === "utf-16" && bytes[0] === 0xfe && bytes[1] === 0xff;
-  return text ?? new TextDecoder(isBigEndian ? "utf-16be" : charset).decode(bytes);
+  return new TextDecoder(isBigEndian ? "utf-16be" : charset).decode(bytes);
 }

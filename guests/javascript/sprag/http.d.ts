@@ -30,7 +30,7 @@ export class Answer {
   headerValues(name: string): string[];
   /** The body in the charset of its `Content-Type`, which can be any that `TextDecoder` has; by default UTF-8. */
   text(): string;
-  /** The body as JSON. Invalid JSON fails the run as `http-answer`. */
+  /** The body as JSON in UTF-8, whatever its charset. Any other body fails the run as `http-answer`. */
   json(): any;
   /**
    * Returns the response if its status is 2xx. Statuses 408, 425, 429 and 5xx throw a transient failure that honours

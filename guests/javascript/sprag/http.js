@@ -88,11 +88,8 @@ export class Answer {
   }
 
   json() {
-    // JSON's own first bytes tell UTF-8 from UTF-16 more reliably than the header does.
-    const charset = charsetOf(this.header('content-type')) || 'utf-8';
-    const text = charset.startsWith('utf') ? undefined : this.text();
     try {
-      return parseJson(text ?? this.body);
+      return parseJson(this.body);
     } catch (error) {
       throw failed('http-answer', `${this.host}: ${error.message}`);
     }

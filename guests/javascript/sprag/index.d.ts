@@ -97,8 +97,8 @@ export class Message {
   /** The payload as UTF-8 text. */
   text(): string;
   /**
-   * The payload as JSON, from UTF-8 or UTF-16, with or without a byte order mark. Keys keep their case, and `parseJson`
-   * describes numbers. Invalid JSON dead-letters the message as `bad-body`.
+   * The payload as JSON, from UTF-8 with or without a byte order mark. Keys keep their case, and `parseJson` describes
+   * numbers. Any other payload dead-letters the message as `bad-body`.
    */
   json<T = any>(): T;
   /**

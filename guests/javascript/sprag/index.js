@@ -31,12 +31,7 @@ export { JsonNumber, parseJson };
 export const stringifyJson = (value) => check.toJson('value', value);
 
 // `sprag build` provides Node's formatting and detects unhandled rejections. Other toolchains get the fallback.
-const provided = globalThis[Symbol.for('sprag.runtime')];
-const runtime = provided ?? { format: (...values) => values.join(' '), run: (f) => f() };
-// An earlier SDK's test host, which has neither field, loads this SDK beside its own and misreads this one's results.
-if (provided && !provided.warmUps && !provided.resolvesOneSdk) {
-  throw new Error("the handler's copy of the SDK is too old to test code that imports sprag-handler; run `sprag build --update-sdk`");
-}
+const runtime = globalThis[Symbol.for('sprag.runtime')] ?? { format: (...values) => values.join(' '), run: (f) => f() };
 
 // The base of what `workflow()` returns. A handler without workflows bundles none of their code.
 export class WorkflowDefinition {}

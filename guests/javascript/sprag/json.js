@@ -2,8 +2,7 @@
 
 import { parse, stringify } from "./exact-json.js";
 
-const STRICT = { fatal: true };
-const utf8Decoder = new TextDecoder("utf-8", STRICT);
+const utf8Decoder = new TextDecoder("utf-8", { fatal: true });
 
 // Consumers rely on getting a handler's own large BigInts as strings, and -0 as 0. But a value that arrived as a JSON
 // number must leave as one. Primitives cannot be marked, so the run remembers those that it has read. A Set stores -0
@@ -36,16 +35,17 @@ export function forgetStepNumbers() {
 }
 
 /**
- * Reads text, or bytes as producers write them: UTF-8 or UTF-16, with or without a byte order mark.
+ * Reads text, or UTF-8 with or without a byte order mark.
  * @type {(json: string | Uint8Array) => any}
  */
 export function parseJson(json) {
   if (typeof json === "string") return parseText(json);
-  // JSON starts with an ASCII character, so a zero among the first two bytes gives UTF-16 away.
-  let decoder = utf8Decoder;
-  if (json[1] === 0 || (json[0] === 0xff && json[1] === 0xfe)) decoder = new TextDecoder("utf-16le", STRICT);
-  else if (json[0] === 0 || (json[0] === 0xfe && json[1] === 0xff)) decoder = new TextDecoder("utf-16be", STRICT);
-  return parseText(decoder.decode(json));
+  try {
+    return parseText(utf8Decoder.decode(json));
+  } catch (/** @type {any} */ error) {
+    // UTF-16 without a byte order mark is often valid UTF-8, and the parser then reports only an unexpected character.
+    throw Object.assign(error, { message: `not valid UTF-8 JSON: ${error.message}` });
+  }
 }
 
 /** A counter is the most common state, and needs no parser. @type {(text: string) => any} */

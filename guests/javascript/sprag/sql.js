@@ -38,9 +38,7 @@ export const json = (value) => new Json(value);
 function callHost(hostFunction, call) {
   const driver = currentSqlScope()?.driver;
   if (!driver) return answered('sql', () => hostFunction(...call));
-  // The driver may repeat the call after the caller has changed a byte array.
-  const copy = structuredClone(call);
-  return answered('sql', () => driver.queryNow(call[1], () => hostFunction(...copy)));
+  return answered('sql', () => driver.queryNow(call[1], () => hostFunction(...call)));
 }
 
 /** @type {(columns: string[], rows: any[][], convert: (value: any) => unknown) => Record<string, unknown>[]} */

@@ -17,8 +17,6 @@
  * the same values in every replay, and state, SQL, HTTP, publishing and timers fail. A step's code does not run in a
  * replay, so it passes values to the function only by returning them. Its other changes to memory are undone.
  *
- * This file describes edition 2027. docs/reference/workflows-2026.md has the rules of a project without that edition.
- *
  * @module
  */
 

@@ -1,13 +1,9 @@
 // Workflows: functions that continue across waits, crashes and deployments. workflow.d.ts documents this module.
 
 // @ts-expect-error: the host provides this module.
-import * as context from "sprag:handler/context@0.1.7";
-// @ts-expect-error: the host provides this module.
 import * as host from "sprag:handler/workflow@0.1.7";
 
 import * as check from "./arguments.js";
-// In a project of a later edition, the build and the test host make this undefined, and the folder need not exist.
-import edition2026 from "./edition2026/workflow/index.js";
 import { Message, WorkflowDefinition, failed, handler } from "./index.js";
 import { parseJson, toInputJson, toStateJson } from "./json.js";
 import { captureArguments } from "./workflow/arguments.js";
@@ -15,7 +11,7 @@ import { Cancelled, TimedOut } from "./workflow/errors.js";
 import { handleTask } from "./workflow/instance.js";
 import { Restart, toDocument } from "./workflow/results.js";
 
-/** @import { Definition, Engine } from "./workflow/execution.js" */
+/** @import { Definition, Execution } from "./workflow/execution.js" */
 /** @import { Document, Variant } from "./workflow/results.js" */
 /** @import { Scope } from "./workflow/scope.js" */
 /** @typedef {(w: WorkflowContext, message: Message) => unknown} WorkflowFunction */
@@ -78,10 +74,9 @@ class Workflow extends WorkflowDefinition {
 
   /** @type {(readMessage: () => Message, fail: (error: unknown) => never) => unknown} */
   execute(readMessage, fail) {
-    /** @type {(engine: Engine, message: Message, scope?: Scope) => unknown} */
-    const run = (engine, message, scope) =>
-      this.#run.call(undefined, new WorkflowContext(engine, this.receives, scope), message);
-    if (edition2026 && context.edition() < 2027) return edition2026.execute(run, readMessage(), fail);
+    /** @type {(execution: Execution, message: Message, scope: Scope) => unknown} */
+    const run = (execution, message, scope) =>
+      this.#run.call(undefined, new WorkflowContext(execution, this.receives, scope), message);
     return handleTask(run, readMessage, fail);
   }
 }
@@ -92,9 +87,9 @@ class WorkflowContext {
   #scope;
 
   /**
-   * @param {Engine} execution
+   * @param {Execution} execution
    * @param {string[]} receives
-   * @param {any} scope The scope of its operations. Edition 2026 has none.
+   * @param {Scope} scope The scope of its operations.
    */
   constructor(execution, receives, scope) {
     this.#execution = execution;
@@ -118,8 +113,6 @@ class WorkflowContext {
   /** @type {(milliseconds: number, options?: { cancellable?: unknown }) => Promise<void>} */
   sleep(milliseconds, options) {
     const operation = { tag: "sleep", val: check.toDuration("milliseconds", milliseconds) };
-    // Edition 2026 accepts any second argument.
-    if (!this.#scope) return this.#open({ operation, cancellable: options?.cancellable !== false });
     const { cancellable } = check.toOptions("options", options ?? {}, ["cancellable"]);
     return this.#open({ operation, cancellable: toCancellable(cancellable) });
   }
@@ -299,6 +292,6 @@ const WARM_UPS = [
 const warmUps = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.warmUps;
 for (const run of WARM_UPS) {
   const { handle } = handler({ "": workflow(run) });
-  // The three tasks of edition 2027: the start, the step's try and its outcome.
-  warmUps?.push(...(edition2026 ? [handle] : [handle, handle, handle]));
+  // The three tasks: the start, the step's try and its outcome.
+  warmUps?.push(handle, handle, handle);
 }

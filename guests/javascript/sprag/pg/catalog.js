@@ -11,7 +11,7 @@ const NO_CATALOG = ["0A000", "42P01", "42883"];
  * Returns the query's only value, which is JSON. Undefined on the embedded engine.
  * @type {(query: string, ...values: string[]) => any}
  */
-export function queryJson(query, ...values) {
+function queryJson(query, ...values) {
   try {
     return JSON.parse(queryText(query, values.map(toParameter)).rows[0]?.[0] ?? "null");
   } catch (error) {

@@ -1,20 +1,16 @@
 // The state that all connections share during one run or step.
 
-// In a project of a later edition, the build and the test host make this undefined, and the folder need not exist.
-import edition2026 from "../edition2026/pg/index.js";
-import { failed, log } from "../index.js";
+import { failed } from "../index.js";
 import { currentSqlScope } from "../sql-scope.js";
 import { findAssignments } from "./assignments.js";
 import { toSchema } from "./catalog.js";
-import { connect, errorFields, marks, queryText, readEdition } from "./host.js";
+import { connect, errorFields, marks, queryText } from "./host.js";
 import { SavepointStack } from "./savepoint-stack.js";
 import { NO_SETTINGS } from "./settings.js";
 import { Statement } from "./statement.js";
 import { TransactionLock } from "./transaction-lock.js";
 import { Transaction } from "./transaction.js";
 
-/** @import { Journal } from "../edition2026/pg/journal.js" */
-/** @import { Turns } from "../edition2026/pg/turns.js" */
 /** @import { Outcome, Request } from "./executor.js" */
 /** @import { Address, Parameter, Rows, Server } from "./host.js" */
 /** @import { Scope } from "./settings.js" */
@@ -23,29 +19,20 @@ import { Transaction } from "./transaction.js";
 
 /** Makes the host run a statement in read-only mode. */
 const READ_ONLY = "\n--sprag:read-only";
-const STILL_OPEN = "a transaction was still open at the end of the run or step";
+const STILL_OPEN =
+  "a transaction was still open at the end of the run or step; commit it or roll it back, and check for a missing await";
 
 export class Driver {
   /** @type {{ forgetBorrowers(): void }[]} The pools that the run has used. */
   pools = [];
-  /** @type {TransactionLock | Turns} Decides when a connection's statement may run. */
-  scheduler;
-  /** Whether the rules of edition 2026 apply, which let transactions overlap. */
-  #interleaves;
-  /** @type {SavepointStack | Journal | undefined} */
-  #lazyJournal;
-  /** @type {Transaction[]} */
-  #open = [];
+  /** Decides when a connection's statement may run. */
+  lock = new TransactionLock((error) => (this.#failure ??= error));
+  /** @type {SavepointStack | undefined} */
+  #lazyStack;
+  /** @type {Transaction | undefined} */
+  #open;
   /** @type {Error | undefined} Fails the run, even if the handler catches it. */
   #failure;
-
-  constructor() {
-    this.#interleaves = readEdition() < 2027;
-    if (this.#interleaves && !edition2026) throw new Error("pg has the rules of edition 2026 only in a 2026 project");
-    this.scheduler = this.#interleaves
-      ? new edition2026.Turns()
-      : new TransactionLock((error) => (this.#failure ??= error));
-  }
 
   /** Undefined outside a run or a step. */
   static find() {
@@ -62,22 +49,22 @@ export class Driver {
   }
 
   /** Every statement of a connection follows its `connect`. */
-  get #journal() {
-    return /** @type {SavepointStack | Journal} */ (this.#lazyJournal);
+  get #stack() {
+    return /** @type {SavepointStack} */ (this.#lazyStack);
   }
 
   /**
    * Returns the server's settings. Throws if the address is not the store's.
-   * @type {(address: Address, isOnly: boolean) => Server["settings"]}
+   * @type {(address: Address) => Server["settings"]}
    */
-  connect(address, isOnly) {
-    const { settings, catalog } = connect(address, isOnly);
-    this.#lazyJournal ??= new (this.#interleaves ? edition2026.Journal : SavepointStack)(toSchema(catalog));
+  connect(address) {
+    const { settings, catalog } = connect(address);
+    this.#lazyStack ??= new SavepointStack(toSchema(catalog));
     return settings;
   }
 
   get isEmbedded() {
-    return this.#journal.schema.isEmbedded ?? false;
+    return this.#stack.schema.isEmbedded ?? false;
   }
 
   /**
@@ -85,19 +72,19 @@ export class Driver {
    * @type {(owner: Transaction | undefined, statement: Statement, resume: () => void) => boolean}
    */
   acquire(owner, statement, resume) {
-    return this.#guard(() => this.scheduler.acquire(owner, statement, resume));
+    return this.#guard(() => this.lock.acquire(owner, statement, resume));
   }
 
   /** @type {(statement: Statement, resume: () => void) => boolean} */
   acquireForBegin(statement, resume) {
-    return this.#guard(() => this.scheduler.acquireForBegin(statement, resume));
+    return this.#guard(() => this.lock.acquireForBegin(statement, resume));
   }
 
   /** @param {Defaults} defaults */
   begin({ settings, isReadOnly }) {
     const transaction = new Transaction(settings, isReadOnly, marks.add());
-    this.#open.push(transaction);
-    this.scheduler.begin(transaction);
+    this.#open = transaction;
+    this.lock.begin(transaction);
     return transaction;
   }
 
@@ -120,8 +107,8 @@ export class Driver {
     if (dropsMessages) marks.rollBack(transaction.mark);
     this.#close(transaction);
     this.#guard(() => {
-      this.#journal.rollBack(transaction, 0);
-      this.#journal.compact();
+      this.#stack.rollBack(0);
+      this.#stack.compact();
     });
   }
 
@@ -140,43 +127,36 @@ export class Driver {
   /** @type {(transaction: Transaction, name: string) => void} */
   addSavepoint(transaction, name) {
     const { settings, isReadOnly } = transaction;
-    const position = this.#journal.findNextPosition(transaction);
-    transaction.savepoints.push({ name, position, mark: marks.add(), settings, isReadOnly });
+    transaction.savepoints.push({ name, mark: marks.add(), settings, isReadOnly });
   }
 
   /** @type {(transaction: Transaction, index: number) => void} */
   releaseSavepoint(transaction, index) {
     for (const { mark } of transaction.savepoints.splice(index)) marks.release(mark);
-    this.#guard(() => this.#journal.compact());
+    this.#guard(() => this.#stack.compact());
   }
 
   /** @type {(transaction: Transaction, index: number) => void} */
   rollBackToSavepoint(transaction, index) {
-    const { position, mark, settings, isReadOnly } = transaction.savepoints[index];
+    const { mark, settings, isReadOnly } = transaction.savepoints[index];
     marks.rollBack(mark);
-    this.#guard(() => this.#journal.rollBack(transaction, position));
+    this.#guard(() => this.#stack.rollBack(index + 1));
     this.releaseSavepoint(transaction, index + 1);
     Object.assign(transaction, { settings, isReadOnly, isFailed: false });
   }
 
   /** @type {(owner: Transaction | undefined, defaults: Defaults, statement: Statement, values: Parameter[]) => Rows} */
   query(owner, defaults, statement, values) {
-    const journal = this.#journal;
+    const stack = this.#stack;
     const { settings, isReadOnly } = owner ?? defaults;
     const text = isReadOnly ? statement.text + READ_ONLY : statement.text;
-    const assignments = findAssignments(statement, values, journal.schema);
+    const assignments = findAssignments(statement, values, stack.schema);
     /** @type {Request} */
-    const request = {
-      statement,
-      text,
-      values,
-      call: (inTransaction) => queryText(text, values, inTransaction),
-      assignments,
-    };
-    if (!owner && (assignments.length > 0 || (journal.schema.hasDeferrable && statement.mayWrite))) {
+    const request = { statement, text, values, call: () => queryText(text, values), assignments };
+    if (!owner && (assignments.length > 0 || (stack.schema.hasDeferrable && statement.mayWrite))) {
       return this.#run(owner, statement, () => this.#autocommit(defaults, request));
     }
-    return this.#run(owner, statement, () => journal.execute(owner, settings.current, request));
+    return this.#run(owner, statement, () => stack.execute(owner, settings.current, request));
   }
 
   /**
@@ -184,46 +164,31 @@ export class Driver {
    * @type {<T>(text: string, call: () => T) => T}
    */
   queryNow(text, call) {
-    if (!this.#lazyJournal) return call();
+    if (!this.#lazyStack) return call();
     const statement = new Statement(text);
-    const isSavepoint = ["savepoint", "release", "rollback"].includes(statement.keyword ?? "");
-    if (this.#interleaves && isSavepoint && !this.#journal.isEmpty) {
-      throw failed("sql-refused", "the SDK's sql cannot use savepoints while a transaction of pg is open");
-    }
     const request = { statement, text, call, assignments: [], isFromSdk: true };
-    return this.#run(undefined, statement, () => this.#journal.execute(undefined, NO_SETTINGS, request));
+    return this.#run(undefined, statement, () => this.#stack.execute(undefined, NO_SETTINGS, request));
   }
 
   /**
-   * Rolls back the open transactions. Returns an error if the run must not commit. A transaction without writes is no
+   * Rolls back an open transaction. Returns an error if the run must not commit. A transaction without writes is no
    * exception, because it may have been cut off before its first one.
    * @param {boolean} hasFailed The handler's own error then explains any unfinished work.
    */
   finish(hasFailed) {
     this.pools.forEach((pool) => pool.forgetBorrowers());
-    const waiters = this.scheduler.takeWaiters();
-    const lost = waiters.find(({ owner, statement }) => !this.#interleaves || (!owner && statement.mayWrite));
+    const [lost] = this.lock.takeWaiters();
     if (lost && !hasFailed) {
       const text =
         `the handler ended while a statement (${lost.statement.summary}) was waiting for an open transaction; ` +
         "is an await missing?";
       this.#failure ??= failed("sql-overlap", text);
     }
-    while (this.#open.length > 0) {
-      const transaction = this.#open[this.#open.length - 1];
-      if (!hasFailed) this.#reportOpenTransaction();
-      this.abandon(transaction, false);
+    if (this.#open) {
+      if (!hasFailed) this.#failure ??= failed("sql-aborted", STILL_OPEN);
+      this.abandon(this.#open, false);
     }
     return this.#failure;
-  }
-
-  #reportOpenTransaction() {
-    if (this.#interleaves) {
-      log.warn(`${STILL_OPEN}, so its SQL was rolled back; edition 2027 fails such a run`);
-    } else {
-      const advice = "commit it or roll it back, and check for a missing await";
-      this.#failure ??= failed("sql-aborted", `${STILL_OPEN}; ${advice}`);
-    }
   }
 
   /** @param {Transaction} transaction */
@@ -231,21 +196,20 @@ export class Driver {
     transaction.isOpen = false;
     for (const { mark } of transaction.savepoints) marks.release(mark);
     marks.release(transaction.mark);
-    this.#open.splice(this.#open.indexOf(transaction), 1);
-    this.scheduler.release(transaction);
+    this.#open = undefined;
+    this.lock.release();
   }
 
   /** @type {(transaction: Transaction, defaults: Defaults) => unknown} */
   #tryCommit(transaction, defaults) {
-    const journal = this.#journal;
-    const error =
-      journal.schema.hasDeferrable && this.scheduler.isAlone(transaction) && journal.checkDeferred(transaction);
+    const stack = this.#stack;
+    const error = stack.schema.hasDeferrable && stack.checkDeferred(transaction);
     if (error) {
       this.rollBack(transaction);
       return error;
     }
     this.#close(transaction);
-    journal.compact();
+    stack.compact();
     const { session } = transaction.settings;
     if (session !== defaults.settings.session) defaults.settings = { current: session, session };
     return undefined;
@@ -257,7 +221,7 @@ export class Driver {
    */
   #autocommit(defaults, request) {
     const transaction = this.begin(defaults);
-    const outcome = this.#journal.execute(transaction, transaction.settings.current, request);
+    const outcome = this.#stack.execute(transaction, transaction.settings.current, request);
     if (!outcome.error) return { result: outcome.result, error: this.#tryCommit(transaction, defaults) };
     this.rollBack(transaction);
     return outcome;
@@ -265,7 +229,7 @@ export class Driver {
 
   /** @type {(owner: Transaction | undefined, statement: Statement, execute: () => Outcome) => any} */
   #run(owner, statement, execute) {
-    const { result, error } = this.#guard(() => this.scheduler.run(owner, statement, execute));
+    const { result, error } = this.#guard(() => this.lock.run(owner, statement, execute));
     if (error) throw error;
     return result;
   }

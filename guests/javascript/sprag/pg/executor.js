@@ -15,19 +15,18 @@ import { Settings, assign } from "./settings.js";
  * @typedef {object} Outcome
  * @property {any} [result]
  * @property {unknown} [error]
- * @property {boolean} [isUnsent] The error comes from the connection's settings.
  *
  * @typedef {object} Request
  * @property {Statement} statement
  * @property {string} text With the host's directives.
  * @property {Parameter[]} [values]
- * @property {(inTransaction?: boolean) => unknown} call
+ * @property {() => unknown} call
  * @property {Assignment[]} assignments
  * @property {boolean} [isFromSdk] Its settings last for the SDK's following statements.
  */
 
 /** @type {(call: () => unknown) => Outcome} */
-export function attempt(call) {
+function attempt(call) {
   try {
     return { result: call() };
   } catch (error) {
@@ -59,18 +58,18 @@ export class Executor {
 
   /**
    * Only a statement with an owner can have assignments.
-   * @type {(owner: Transaction | undefined, settings: Values, request: Pick<Request, "call" | "assignments">,
-   *   inTransaction: boolean) => Outcome}
+   * @type {(owner: Transaction | undefined, settings: Values, request: Pick<Request, "call" | "assignments">)
+   *   => Outcome}
    */
-  execute(owner, settings, { call, assignments }, inTransaction) {
+  execute(owner, settings, { call, assignments }) {
     let previous;
     try {
       this.settings.apply(settings);
       if (assignments.length > 0) previous = this.settings.read(assignments.map(({ name }) => name));
     } catch (error) {
-      return { error, isUnsent: true };
+      return { error };
     }
-    const outcome = attempt(() => call(inTransaction));
+    const outcome = attempt(call);
     if (owner && previous && !outcome.error) this.#recordAssignments(owner, assignments, previous);
     return outcome;
   }

@@ -25,12 +25,8 @@ const CODES = { refused: "0A000", "too-much": "54000", over: "40000" };
 /** @type {Rows} */
 export const NO_ROWS = { columns: [], rows: [], affected: 0n };
 
-/**
- * With `inTransaction`, an error undoes everything since the innermost savepoint, and ROLLBACK TO must follow.
- * @type {(text: string, parameters?: Parameter[], inTransaction?: boolean) => Rows}
- */
-export const queryText = (text, parameters = [], inTransaction = false) =>
-  sql.queryDriver(text, parameters, inTransaction);
+/** @type {(text: string, parameters?: Parameter[]) => Rows} */
+export const queryText = (text, parameters = []) => sql.queryDriver(text, parameters, false);
 
 /** @type {(text: string, parameters: Parameter[], kept: number, depth: number) => Rows} */
 export const queryInTransaction = (text, parameters, kept, depth) =>
@@ -39,11 +35,8 @@ export const queryInTransaction = (text, parameters, kept, depth) =>
 /** @type {(level: number) => void} */
 export const rollBackTo = (level) => void sql.rollBackTo(level);
 
-/** @type {(address: Address, isOnly: boolean) => Server} */
-export const connect = (address, isOnly) => sql.connect(address, isOnly);
-
-/** @type {() => number} */
-export const readEdition = () => context.edition();
+/** @type {(address: Address) => Server} */
+export const connect = (address) => sql.connect(address, false);
 
 /** @type {() => number} */
 export const remainingMilliseconds = () => Number(context.remaining());

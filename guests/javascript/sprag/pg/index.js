@@ -2,32 +2,12 @@
 // package's classes; values, results, pools and errors remain the package's.
 
 import { beginSqlScope, endSqlScope } from "../sql-scope.js";
-import { addAddress, findAddress, withoutAddingAddresses } from "./address.js";
 import { Connection } from "./connection.js";
 import { Driver } from "./driver.js";
 
 export { adaptPrisma } from "./prisma.js";
 
 /** @typedef {new (...values: any[]) => any} Class */
-
-/** @type {Class | undefined} The package's own class, which resolves connection strings and variables. */
-let PlainClient;
-
-/**
- * A pool counts from its creation, since a run may use only the second of two pools.
- * @param {unknown} options
- */
-function addPoolAddress(options) {
-  if (!PlainClient) return;
-  let parameters;
-  try {
-    parameters = new PlainClient(options).connectionParameters;
-  } catch {
-    // As on Node.js, invalid options fail the pool's first connection instead.
-    return;
-  }
-  addAddress(findAddress(parameters, options));
-}
 
 /** @type {(DatabaseError: Class) => Class} */
 export const createConnectionClass = (DatabaseError) =>
@@ -38,16 +18,14 @@ export const createConnectionClass = (DatabaseError) =>
   };
 
 /** @type {(Base: Class) => Class} */
-export function adaptClient(Base) {
-  PlainClient = Base;
-  return class Client extends Base {
+export const adaptClient = (Base) =>
+  class Client extends Base {
     #options;
 
     /** @param {unknown} options */
     constructor(options) {
       super(options);
       this.#options = options;
-      addAddress(findAddress(this.connectionParameters, options));
     }
 
     /** @param {(error?: Error) => void} callback */
@@ -63,7 +41,6 @@ export function adaptClient(Base) {
       return super._connect(callback);
     }
   };
-}
 
 /** @type {(Base: Class) => Class} */
 export const adaptPool = (Base) =>
@@ -73,7 +50,6 @@ export const adaptPool = (Base) =>
       super(...values);
       // Idle connections cost nothing, and their timers would outlive the run.
       Object.assign(this.options, { idleTimeoutMillis: 0, maxLifetimeSeconds: 0, connectionTimeoutMillis: 0 });
-      addPoolAddress(this.options);
     }
 
     /** @param {Function} [callback] */
@@ -109,6 +85,6 @@ export function addWarmUp(pg) {
       endSqlScope();
     }
   }
-  Reflect.get(globalThis, Symbol.for("sprag.runtime")).warmUps?.push(() => withoutAddingAddresses(transact));
+  Reflect.get(globalThis, Symbol.for("sprag.runtime")).warmUps?.push(transact);
   return pg;
 }

@@ -28,23 +28,14 @@ export class SavepointStack {
     this.#executor = new Executor(schema);
   }
 
-  /** @param {Transaction} owner */
-  findNextPosition(owner) {
-    return countLevels(owner);
-  }
-
-  get isEmpty() {
-    return this.#levels.length === 0;
-  }
-
   /** @type {(owner: Transaction | undefined, settings: Values, request: Request) => Outcome} */
   execute(owner, settings, request) {
-    this.#executor.prepare(request, this.isEmpty);
-    if (!owner) return this.#executor.execute(owner, settings, request, false);
+    this.#executor.prepare(request, this.#levels.length === 0);
+    if (!owner) return this.#executor.execute(owner, settings, request);
     this.#owner = owner;
     this.#statements.push(request.statement);
     const call = () => this.#send(request, countLevels(owner));
-    return this.#executor.execute(owner, settings, { call, assignments: request.assignments }, true);
+    return this.#executor.execute(owner, settings, { call, assignments: request.assignments });
   }
 
   /** @type {(owner: Transaction) => unknown} Returns the error of a deferred constraint. */
@@ -52,8 +43,8 @@ export class SavepointStack {
     return this.#executor.checkDeferred(owner, this.#statements);
   }
 
-  /** @type {(owner: Transaction, level: number) => void} */
-  rollBack(_owner, level) {
+  /** @param {number} level 0 for the transaction's start, and 1 for its first savepoint. */
+  rollBack(level) {
     if (level >= this.#levels.length) return;
     rollBackTo(level);
     this.#levels.length = level + 1;

@@ -1,6 +1,6 @@
 // One connection's transaction state, with the rules and errors of a PostgreSQL session.
 
-import { findAddress, isOnlyAddress } from "./address.js";
+import { findAddress } from "./address.js";
 import { isTrue, parseSet } from "./assignments.js";
 import { checkModes } from "./control.js";
 import { Driver } from "./driver.js";
@@ -74,7 +74,7 @@ export class Session {
   connect() {
     const driver = Driver.current();
     if (driver !== this.#driver) {
-      const settings = driver.connect(this.#address, isOnlyAddress());
+      const settings = driver.connect(this.#address);
       for (const { 0: name, 1: value } of settings) {
         // The parsers of `pg` and the ORMs misread every other style. The order of day and month in input remains.
         if (name === "DateStyle" && !value.startsWith("ISO")) this.#addDefault("datestyle", "ISO");
@@ -119,7 +119,7 @@ export class Session {
 
   /** @param {() => void} resume */
   close(resume) {
-    Driver.find()?.scheduler.cancel(resume);
+    Driver.find()?.lock.cancel(resume);
     if (this.#transaction) Driver.find()?.abandon(this.#transaction);
   }
 

@@ -7,9 +7,7 @@ import { tokenize } from "./lexer.js";
 /**
  * @typedef {object} Effects
  * @property {string[]} targets The tables of INSERT, UPDATE, DELETE and MERGE.
- * @property {boolean} updates Whether the outcome of a write depends on existing rows.
  * @property {string[]} functions The unknown functions that it calls, which may do anything.
- * @property {boolean} isSimpleWrite Whether it is an INSERT or UPDATE that names no other table and no such function.
  */
 
 const wordSet = (/** @type {string} */ words) => new Set(words.split(/\s+/));
@@ -52,16 +50,10 @@ function findEffects(tokens) {
     else if (isCall && !HARMLESS.has(name)) functions.push(name);
     else target = findTarget(tokens, index) ?? target;
   }
-  const hasAny = (/** @type {string[]} */ ...words) => tokens.some(({ text }) => words.includes(text));
-  const isSimpleWrite = targets.length === 1 && functions.length === 0 && !hasAny("from", "using", "table");
-  return { targets, updates: hasAny("update", "delete", "merge", "conflict"), functions, isSimpleWrite };
+  return { targets, functions };
 }
 
 export class Statement {
-  /** The number of statements that the handler has submitted. */
-  static count = 0;
-
-  number = ++Statement.count;
   /** @type {Token[] | undefined} */
   #tokens;
   /** @type {Effects | undefined} */

@@ -10,7 +10,7 @@ import { remainingMilliseconds } from "./host.js";
 /** @import { Statement } from "./statement.js" */
 /** @import { Transaction } from "./transaction.js" */
 
-/** @typedef {{ owner?: undefined, statement: Statement, resume(): void }} Waiter */
+/** @typedef {{ statement: Statement, resume(): void }} Waiter */
 
 /** The event loop does not report when its last timer or response is done, so a wait checks that at this interval. */
 const CHECK_MILLISECONDS = 50;
@@ -44,13 +44,13 @@ export class TransactionLock {
   }
 
   /** @param {Transaction | undefined} owner */
-  isAlone(owner) {
+  #isAlone(owner) {
     return this.#holder === undefined || this.#holder === owner;
   }
 
   /** @type {(owner: Transaction | undefined, statement: Statement, resume: () => void) => boolean} */
   acquire(owner, statement, resume) {
-    return this.isAlone(owner) || this.#wait({ statement, resume });
+    return this.#isAlone(owner) || this.#wait({ statement, resume });
   }
 
   /** @type {(statement: Statement, resume: () => void) => boolean} */
@@ -68,7 +68,7 @@ export class TransactionLock {
    * @type {<T>(owner: Transaction | undefined, statement: Statement, execute: () => T) => T}
    */
   run(owner, statement, execute) {
-    if (this.isAlone(owner)) return execute();
+    if (this.#isAlone(owner)) return execute();
     const text = `the SDK's sql cannot run a statement (${statement.summary}) while a transaction of pg is open`;
     throw failed("sql-overlap", `${text}; ${ADVICE}`);
   }

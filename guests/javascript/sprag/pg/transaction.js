@@ -1,13 +1,10 @@
 // A connection's transaction, which is a part of the run's.
 
-import { Statement } from "./statement.js";
-
 /** @import { Scope } from "./settings.js" */
 
 /**
  * @typedef {object} Savepoint
  * @property {string} name
- * @property {number} position Its level. In edition 2026, the id of the first database savepoint that follows it.
  * @property {number} mark
  * @property {Scope} settings
  * @property {boolean} isReadOnly
@@ -16,7 +13,6 @@ import { Statement } from "./statement.js";
 export class Transaction {
   isOpen = true;
   isFailed = false;
-  number = Statement.count;
   /** @type {Savepoint[]} */
   savepoints = [];
 

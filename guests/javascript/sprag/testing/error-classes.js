@@ -1,8 +1,5 @@
 // The fake of `context.classify`. The conformance tests compare it with the host's table.
 
-import { findEdition } from "./edition.js";
-import { Run } from "./run.js";
-
 const THROTTLING = /throttl|ratelimit|toomanyrequests|throughputexceeded|requestlimitexceeded/;
 const RETRY_HEADERS = ["x-should-retry: true", "stripe-should-retry: true", "x-ratelimit-remaining: 0"];
 
@@ -17,16 +14,13 @@ function kindOfFault(code, detail) {
 }
 
 /** @type {(response: any) => boolean} */
-function isTransient({ status, retryAfter, headers, codes, text, isRetryable, isFromLibrary }) {
+function isTransient({ status, retryAfter, headers, codes, text, isRetryable }) {
   if (status < 400 || status > 499) return status >= 500;
-  if ([408, 425, 429].includes(status) || retryAfter !== undefined || isRetryable) return true;
+  if ([401, 408, 409, 425, 429].includes(status) || retryAfter !== undefined || isRetryable) return true;
   const fields = new Map(headers);
   if ([...fields].some((field) => RETRY_HEADERS.includes(field.join(": ")))) return true;
   const names = [...codes, fields.get("x-amzn-errortype") ?? "", status === 403 ? text : ""];
-  if (names.some((name) => THROTTLING.test(normalize(name)))) return true;
-  const run = Run.active();
-  const isRetried = (run?.edition ?? findEdition()) >= 2027 || (isFromLibrary && run?.turn !== undefined);
-  return isRetried && (status === 401 || status === 409);
+  return names.some((name) => THROTTLING.test(normalize(name)));
 }
 
 /** @type {(error: import("./values.js").Variant) => import("./values.js").Variant} */

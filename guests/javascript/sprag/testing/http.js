@@ -17,7 +17,7 @@ const SAFE_METHODS = ["GET", "HEAD", "OPTIONS", "TRACE"];
 
 /** @type {(run: Run, method: string) => void} Unlike the host, this does not see the writes of functions. */
 function refuseRequestAfterWrite(run, method) {
-  if (run.edition < 2027 || run.options.allowRequestsAfterWrites || SAFE_METHODS.includes(method)) return;
+  if (run.options.allowRequestsAfterWrites || SAFE_METHODS.includes(method)) return;
   if (!run.statements.some(({ text }) => new Statement(text).effects.targets.length > 0)) return;
   const text =
     `a ${method} request after a SQL write was not sent. Send the request first, use two steps of a workflow, or ` +

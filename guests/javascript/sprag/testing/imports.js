@@ -63,7 +63,6 @@ export const imports = {
     deliveryCount: () => Run.current().message.deliveryCount ?? 1,
     remaining: () => 5000n,
     trace,
-    edition: () => Run.current().edition,
     /** @type {(name: string, text: string) => void} */
     refuse: (name, text) => Run.active()?.refuse("refused", name, text),
     classify,

@@ -19,13 +19,15 @@ export class TestHost<Messages = unknown> {
   readonly state: State;
   /** Pending timers, earliest first. */
   timers: Timer[];
+  /** The warnings about workflows so far, such as a compensation that lacks its shield. They are also printed. */
+  readonly warnings: string[];
   /**
    * Runs one message, and commits its effects if the result is `done` or `handoff`.
    *
    * A workflow's start message, a signal or `CANCEL_WORKFLOW` freezes the clock, and runs the workflow until it waits
    * or ends. The result has the effects of those steps, and is the function's failure if it failed. The function is
-   * replayed after every step, and fails as `nondeterministic` if it does not repeat its operations; in edition 2026,
-   * the promise then rejects. Edition 2027 needs the program `sprag`, on the PATH or in the variable SPRAG.
+   * replayed after every step, and fails as `nondeterministic` if it does not repeat its operations. Workflows need
+   * the program `sprag`, on the PATH or in the variable SPRAG.
    */
   deliver(...delivery: DeliveryArguments<Messages>): Promise<RunResult>;
   /**
@@ -54,14 +56,12 @@ export interface HostOptions {
   /** The queues and topics that the handler may publish to. Default: any. */
   destinations?: string[];
   limits?: Partial<Record<"body" | "outgoing" | "outgoingBytes" | "httpRequests" | "httpBytes", number>>;
-  /** In edition 2027, a workflow's call to this queue runs the handler instead of the `call` stub. */
+  /** A workflow's call to this queue runs the handler instead of the `call` stub. */
   endpoint?: string;
   /** Answers a workflow's call. Return undefined to leave it unanswered; `Call.respond` can then answer it later. */
   call?: (call: Call) => CallResponse | undefined;
   /** Crashes once in every step: drops the result and effects of its first try, replays, and runs it again. */
   crashSteps?: boolean;
-  /** Default: the edition in the package.json that is nearest to the test's file. */
-  edition?: 2026 | 2027;
   /** As `ignore_refusals` in sprag.toml. */
   ignoreRefusals?: string[];
   /** As `sql_aliases` in sprag.toml: further addresses that mean `database`. */

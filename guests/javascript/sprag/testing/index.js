@@ -3,8 +3,6 @@
 import { toBody, toDuration, toOptions } from "../arguments.js";
 import { toInputJson } from "../json.js";
 import { closeTransaction, commitTransaction } from "./database.js";
-import { findEdition } from "./edition.js";
-import { edition2026 } from "./edition2026.js";
 import { DEFAULT_LIMITS, Run } from "./run.js";
 import { State, toProperties } from "./values.js";
 import { WorkflowRelay } from "./workflow-relay.js";
@@ -22,7 +20,6 @@ const HOST_OPTIONS = [
   "endpoint",
   "call",
   "crashSteps",
-  "edition",
   "ignoreRefusals",
   "sqlAliases",
   "allowRequestsAfterWrites",
@@ -38,13 +35,14 @@ export class TestHost {
   state = new State();
   /** @type {Timer[]} */
   timers = [];
+  /** @type {string[]} */
+  warnings = [];
   /** @type {Date | undefined} */
   now;
   /** @type {Map<string, number>} */
   #expiries = new Map();
   #handler;
-  #relay;
-  #workflows2026;
+  #workflows;
   #deliveries = 0;
   /** @type {Promise<unknown>} */
   #previous = Promise.resolve();
@@ -56,16 +54,17 @@ export class TestHost {
   constructor(handler, options = {}) {
     if (!handler?.handle) throw new TypeError("pass the handler's module: import * as handler from './handler.js'");
     this.#handler = handler;
-    /** @type {import("./workflow-relay.js").Host} */
-    const parts = {
+    this.#workflows = new WorkflowRelay({
       options: /** @type {HostOptions} */ (this),
       handler,
       createRun: (message) => this.#createRun(message),
       commit: (run) => this.#commit(run),
       enqueue: (task) => this.#enqueue(task),
-    };
-    this.#relay = new WorkflowRelay(parts);
-    this.#workflows2026 = edition2026 && new edition2026.Workflows(parts);
+      warn: (text) => {
+        this.warnings.push(text);
+        console.warn(text);
+      },
+    });
     Object.assign(this, toOptions("options", options, HOST_OPTIONS));
     toOptions("limits", options.limits ?? {}, Object.keys(DEFAULT_LIMITS));
   }
@@ -106,17 +105,7 @@ export class TestHost {
    * @type {(file: string, config: string) => Promise<void>}
    */
   [Symbol.for("sprag.runScenario")](file, config) {
-    return this.#relay.runScenario(file, config);
-  }
-
-  get #isEdition2026() {
-    const { edition = findEdition() } = /** @type {HostOptions} */ (this);
-    return edition < 2027;
-  }
-
-  /** Without the code of 2026, the relay still describes the handler. */
-  get #workflows() {
-    return (this.#isEdition2026 && this.#workflows2026) || this.#relay;
+    return this.#workflows.runScenario(file, config);
   }
 
   /**
@@ -154,9 +143,6 @@ export class TestHost {
     if (options.now !== undefined && !(options.now instanceof Date)) throw new TypeError("now must be a Date");
     const eventTypes = this.#workflows.describeHandler();
     const isForWorkflow = this.#workflows.claims(eventType);
-    if (isForWorkflow && this.#isEdition2026 && !edition2026) {
-      throw new Error("a workflow of edition 2026 needs that edition in package.json, and sprag build --update-sdk");
-    }
     if (isForWorkflow) this.now ??= new Date();
     if (!isForWorkflow && !eventTypes.includes(eventType) && !eventTypes.includes("*")) {
       throw new Error(`the handler does not claim ${eventType}; it claims ${eventTypes.join(", ")}`);
@@ -183,7 +169,7 @@ export class TestHost {
     this.#expireKeys();
     const run = new Run(/** @type {HostOptions} */ (this), this.state, message);
     run.timers = [...this.timers];
-    run.getProgress = (eventType) => this.#workflows.find(eventType, message.sessionId)?.progress();
+    run.getProgress = (eventType) => this.#workflows.findProgress(eventType, message.sessionId);
     return run;
   }
 

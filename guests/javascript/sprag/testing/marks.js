@@ -25,7 +25,7 @@ export function mark() {
 export function rollBack(id) {
   const run = Run.current();
   const saved = run.marks.get(id);
-  if (!saved || run.edition < 2027) return;
+  if (!saved) return;
   Object.assign(run, copy(saved));
   for (const later of run.marks.keys()) if (later > id) run.marks.set(later, saved);
 }

@@ -20,8 +20,7 @@ function refuseInRun(api, values) {
   const advice = "Use fetch or sprag/http.js, or the library's fetch client; those requests reach host.http.";
   const error = new Error(`the handler used ${api}, which handlers do not have. ${advice}`);
   const name = findEffect(api, values);
-  // In edition 2026, the handler could catch the error, and the test would not notice.
-  if (name === undefined || (run.edition < 2027 && !run.ignoresRefusal(name))) return run.failTest(error);
+  if (name === undefined) return run.failTest(error);
   run.refuse("refused", name, error.message);
   throw error;
 }

@@ -1,8 +1,6 @@
 // Makes a run or a step wait for its due timers, and drops its later ones, as in a component. Stubbed requests and
 // statements need only promise jobs.
 
-import { format } from "node:util";
-
 import { Run } from "./run.js";
 
 /**
@@ -14,8 +12,6 @@ import { Run } from "./run.js";
  */
 
 const DUE_MILLISECONDS = 1;
-/** As in a component of edition 2026. */
-const MAX_TURNS = 1000;
 
 // Kept here because they are replaced below, and a test may mock them.
 const node = { setImmediate, setTimeout, clearTimeout };
@@ -102,10 +98,7 @@ export function finishWork(takeErrors, callback) {
   const run = Run.current();
   const work = workOf(run);
   const warn = (/** @type {string} */ text) => run.logs.push({ level: "warn", text });
-  let turns = 0;
-  let isFirstCheck = true;
   let isCheckQueued = true;
-  const isOverdue = () => run.edition < 2027 && turns > MAX_TURNS;
 
   /** @param {unknown[]} errors */
   function finish(errors) {
@@ -121,20 +114,11 @@ export function finishWork(takeErrors, callback) {
   function check() {
     isCheckQueued = false;
     const errors = takeErrors();
-    if (errors.length > 0 && (isFirstCheck || run.edition >= 2027)) return finish(errors);
-    isFirstCheck = false;
-    for (const error of errors) {
-      warn(format("work that the handler did not await has failed. In edition 2027, that fails the run:", error));
-    }
-    if (work.due.size === 0) return finish([]);
-    if (!isOverdue()) return;
-    warn("work that the handler did not await was dropped, because it took too long. Edition 2027 waits for it");
-    finish([]);
+    if (errors.length > 0 || work.due.size === 0) finish(errors);
   }
 
   work.onProgress = () => {
-    turns++;
-    if (isCheckQueued || (work.due.size > 0 && !isOverdue())) return;
+    if (isCheckQueued || work.due.size > 0) return;
     isCheckQueued = true;
     node.setImmediate(check);
   };

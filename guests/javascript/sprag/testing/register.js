@@ -4,7 +4,6 @@ import { register } from "node:module";
 import { format } from "node:util";
 
 import { testConnections } from "./database.js";
-import { loadsEdition2026 } from "./edition2026.js";
 import { fetchClient } from "./http.js";
 import { imports } from "./imports.js";
 import { isolateRuns } from "./network.js";
@@ -22,13 +21,12 @@ function moduleUrl(name, members) {
 }
 
 const interfaces = new Map(Object.entries(imports).map(([name, members]) => [name, moduleUrl(name, members)]));
-register("./resolve.js", import.meta.url, { data: { interfaces, nodeOptions: process.execArgv, loadsEdition2026 } });
+register("./resolve.js", import.meta.url, { data: { interfaces, nodeOptions: process.execArgv } });
 // A test that was bundled with its handler has a source map.
 process.setSourceMapsEnabled(true);
 
 Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   format,
-  resolvesOneSdk: true,
   scheduler,
   eventLoop: {
     afterJobs,
@@ -73,7 +71,7 @@ for (const method of /** @type {const} */ (["debug", "log", "info", "warn", "err
   // The host logs standard output as info and standard error as warn.
   const level = method === "warn" || method === "error" ? "warn" : "info";
   console[method] = (...values) => {
-    if (Run.isolated()?.turn?.isReplay) return;
+    if (Run.isolated()?.instance?.isReplay) return;
     Run.active()?.logs.push({ level, text: format(...values) });
     print(...values);
   };

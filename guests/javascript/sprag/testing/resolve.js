@@ -5,10 +5,7 @@ import { fileURLToPath, pathToFileURL } from "node:url";
 
 import { EXTERNAL, bundleWithHandler, resolveSdkImport } from "./bundle.js";
 
-const EDITION_2026 = new URL("../edition2026/", import.meta.url).href;
-const OMITTED_MODULE = "data:text/javascript,export default undefined";
-
-/** @type {{ interfaces: Map<string, string>, nodeOptions: string[], loadsEdition2026: boolean }} */
+/** @type {{ interfaces: Map<string, string>, nodeOptions: string[] }} */
 let settings;
 
 /** @type {import("node:module").InitializeHook} */
@@ -22,9 +19,6 @@ export const resolve = (specifier, context, next) => {
     const [original, parentURL] = JSON.parse(specifier.slice(EXTERNAL.length));
     return next(original, { ...context, parentURL });
   }
-  const isFrozen =
-    specifier.includes("./edition2026/") && new URL(specifier, context.parentURL).href.startsWith(EDITION_2026);
-  if (isFrozen && !settings.loadsEdition2026) return { url: OMITTED_MODULE, format: "module", shortCircuit: true };
   const importer = context.parentURL?.startsWith("file:") && fileURLToPath(context.parentURL);
   const sdkModule = importer && resolveSdkImport(specifier, dirname(importer));
   if (sdkModule) return next(pathToFileURL(sdkModule).href, context);

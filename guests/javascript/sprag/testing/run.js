@@ -2,9 +2,8 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-import { findEdition } from "./edition.js";
-
 /** @import { Delivery, HostOptions, RunResult, Timer } from "./index.js" */
+/** @import { Instance } from "./workflow-instance.js" */
 /** @typedef {Pick<Run, "published" | "timers" | "writes" | "expiries" | "outputBytes">} Effects */
 
 export const DEFAULT_LIMITS = {
@@ -50,8 +49,8 @@ export class Run {
   refusal;
   /** @type {Map<number, Effects>} The effects at the start of each open transaction or savepoint. */
   marks = new Map();
-  /** @type {any} In a workflow's function or step: its `Instance`, or in edition 2026 its `Turn`. */
-  turn;
+  /** @type {Instance | undefined} Set in a workflow's function or step. */
+  instance;
   /** @type {(eventType: string) => object | undefined} Looks up a workflow in the run's session. */
   getProgress = () => undefined;
   /** @type {unknown[]} */
@@ -65,7 +64,6 @@ export class Run {
   constructor(options, state, message) {
     this.options = options;
     this.limits = { ...DEFAULT_LIMITS, ...options.limits };
-    this.edition = options.edition ?? findEdition();
     this.state = state;
     this.message = message;
   }
@@ -74,7 +72,7 @@ export class Run {
   static active() {
     const run = storage.getStore();
     // A step's code runs in the asynchronous context of its workflow's function.
-    return run?.turn?.stepRun ?? run;
+    return run?.instance?.stepRun ?? run;
   }
 
   /** The run that the calling code belongs to, unless that code is one of the test's stubs. */
@@ -91,7 +89,7 @@ export class Run {
 
   /** Whether this is the run of a workflow's function, which must be deterministic. */
   get isOutsideStep() {
-    return this.turn?.run === this;
+    return this.instance?.run === this;
   }
 
   /**
@@ -99,33 +97,18 @@ export class Run {
    * @param {string} action
    */
   refuseOutsideStep(action, advice = "move that code into a step") {
-    if (!this.turn || !this.isOutsideStep) return;
+    if (!this.instance || !this.isOutsideStep) return;
     const text = `a workflow cannot ${action} outside a step; ${advice}`;
-    this.turn.problem ??= { kind: "needs-step", text };
+    this.instance.problem ??= { kind: "needs-step", text };
     throw new Error(text);
-  }
-
-  /** @param {string} name */
-  ignoresRefusal(name) {
-    /** @param {string} pattern */
-    const matches = (pattern) => (pattern.endsWith("*") ? name.startsWith(pattern.slice(0, -1)) : name === pattern);
-    return this.options.ignoreRefusals?.some(matches) ?? false;
   }
 
   /** @type {(kind: string, name: string, text: string) => void} */
   refuse(kind, name, text) {
-    if (this.ignoresRefusal(name)) return;
+    /** @param {string} pattern */
+    const matches = (pattern) => (pattern.endsWith("*") ? name.startsWith(pattern.slice(0, -1)) : name === pattern);
+    if (this.options.ignoreRefusals?.some(matches)) return;
     if (!this.refusal || (isLimit(kind) && !isLimit(this.refusal.kind))) this.refusal = { kind, text };
-  }
-
-  /**
-   * The failure that replaces a result with this tag because of a refusal.
-   * @type {(tag: string) => import("./values.js").Variant | undefined}
-   */
-  failureOfRefusal(tag) {
-    if (!this.refusal) return undefined;
-    const hidesLimit = isLimit(this.refusal.kind) && (tag === "failed" || tag === "transient");
-    return this.edition >= 2027 || hidesLimit ? { tag: "failed", val: { ...this.refusal } } : undefined;
   }
 
   /**
@@ -180,8 +163,7 @@ export class Run {
     await new Promise(nextTurn);
     if (this.testErrors.length > 0) throw this.testErrors[0];
     if (this.exceededLimit) return { tag: "failed", val: { kind: "output-limit", text: this.exceededLimit } };
-    const refused = this.failureOfRefusal(result.tag);
-    if (refused) return refused;
+    if (this.refusal) return { tag: "failed", val: { ...this.refusal } };
     if (this.deniedDestination && ["done", "discard", "handoff"].includes(result.tag)) {
       return { tag: "failed", val: { kind: "component-error", text: this.deniedDestination } };
     }

@@ -30,18 +30,14 @@ const matches = ({ host, port, database }, known) =>
   (port === undefined || port === known.port) &&
   (database === undefined || database === known.database);
 
-/** @type {(run: Run, storeUrl: string, given: Address, isOnly: boolean) => void} */
-export function checkAddress(run, storeUrl, given, isOnly) {
+/** @type {(run: Run, storeUrl: string, given: Address) => void} */
+export function checkAddress(run, storeUrl, given) {
   const known = run.callStub(() => [resolveUrl(storeUrl), ...(run.options.sqlAliases ?? []).map(parseAlias)]);
   if (known.some((address) => matches(given, address))) return;
   const address = `${given.host ?? "localhost"}:${given.port ?? 5432}${given.database ? `/${given.database}` : ""}`;
   const text =
     `the database ${address} is not the endpoint's store, and a handler can use no other. If that address means the ` +
     `store, add it to sql_aliases in sprag.toml, and to the test host's options: sqlAliases: ["${address}"]`;
-  if (isOnly && run.edition < 2027) {
-    run.logs.push({ level: "warn", text: `${text}. The store gets its statements; edition 2027 refuses them` });
-    return;
-  }
   run.refuse("sql-refused", `sql:${address}`, text);
   throw textError("refused", text);
 }

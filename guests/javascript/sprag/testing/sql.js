@@ -83,10 +83,10 @@ function requireDatabase(run) {
   return run.options.database ?? run.failTest(textError("refused", "pg needs the test host's `database` option"));
 }
 
-/** @type {(address: Address, isOnly: boolean) => Server} */
-export function connect(address, isOnly) {
+/** @type {(address: Address) => Server} */
+export function connect(address) {
   const run = Run.current();
-  checkAddress(run, requireDatabase(run), address, isOnly);
+  checkAddress(run, requireDatabase(run), address);
   const [values] = queryInRun(run, `SELECT ${SETTINGS.map((name) => `current_setting('${name}')`)}`, []).rows;
   const found = JSON.parse(String(queryInRun(run, CATALOG, []).rows[0][0]));
   const catalog = {

@@ -2,11 +2,11 @@
 
 import { webcrypto } from "node:crypto";
 
-import { edition2026 } from "./edition2026.js";
 import { finishWork } from "./pending-work.js";
 import { Run } from "./run.js";
+import { currentInstance } from "./workflow-instance.js";
 
-/** @import { Turn } from "../edition2026/testing/workflow-turn.js" */
+/** @import { Instance } from "./workflow-instance.js" */
 
 // Kept here because they are replaced below, and a test may mock them.
 const node = { setImmediate, setTimeout };
@@ -14,23 +14,27 @@ const node = { setImmediate, setTimeout };
 /**
  * @typedef {object} Tasks
  * @property {Map<object, unknown>} rejections The errors of the rejected promises that have no handler.
- * @property {object} instance Holds the SDK's state.
+ * @property {object} sdkState Holds the SDK's state.
  * @property {boolean} hasNewTimer Whether the function has started a timer since the last idle check.
  * @property {(() => void)[]} clearTimers Those of the running step.
  */
 
-/** @type {WeakMap<Turn, Tasks>} */
-const tasksByTurn = new WeakMap();
+/** @type {WeakMap<Instance, Tasks>} */
+const tasksByInstance = new WeakMap();
 
 /** @type {WeakMap<object, Tasks>} */
 const tasksByRejectedPromise = new WeakMap();
 
 /** @type {() => Tasks} */
 function currentTasks() {
-  const { turn } = Run.current();
-  if (!turn) throw new Error("this run is not a workflow's");
-  const tasks = tasksByTurn.get(turn) ?? { instance: {}, rejections: new Map(), hasNewTimer: false, clearTimers: [] };
-  tasksByTurn.set(turn, tasks);
+  const instance = currentInstance();
+  const tasks = tasksByInstance.get(instance) ?? {
+    sdkState: {},
+    rejections: new Map(),
+    hasNewTimer: false,
+    clearTimers: [],
+  };
+  tasksByInstance.set(instance, tasks);
   return tasks;
 }
 
@@ -43,18 +47,16 @@ function takeRejections({ rejections }) {
 
 /** @type {import("../workflow/scheduler.js").Scheduler} */
 export const scheduler = {
-  promiseHooks: edition2026?.promiseHooks,
-  whenIdle(callback) {
+  whenBlocked(callback) {
     node.setImmediate(() => {
       const tasks = currentTasks();
       if (!tasks.hasNewTimer) return callback();
       tasks.hasNewTimer = false;
-      node.setTimeout(() => scheduler.whenIdle(callback), 0);
+      node.setTimeout(() => scheduler.whenBlocked(callback), 0);
     });
   },
-  whenBlocked: (callback) => scheduler.whenIdle(callback),
   collectRejections: (callback) => callback(takeRejections(currentTasks())),
-  findInstance: () => Run.isolated()?.turn && currentTasks().instance,
+  findInstance: () => Run.isolated()?.instance && currentTasks().sdkState,
   afterJobs: (callback) => void node.setImmediate(callback),
   afterWork(callback) {
     const tasks = currentTasks();
@@ -75,17 +77,17 @@ function replace(owner, name, replacement) {
     apply(target, receiver, values) {
       const run = Run.isolated();
       const original = () => Reflect.apply(target, receiver, values);
-      return run?.turn ? replacement(run, original, values) : original();
+      return run?.instance ? replacement(run, original, values) : original();
     },
   });
 }
 
-/** @type {(owner: any, name: string, derive: (turn: Turn, ...values: any[]) => unknown) => void} */
+/** @type {(owner: any, name: string, derive: (instance: Instance, ...values: any[]) => unknown) => void} */
 function replaceRandom(owner, name, derive) {
-  replace(owner, name, ({ turn, isOutsideStep }, original, values) => {
+  replace(owner, name, ({ instance, isOutsideStep }, original, values) => {
     // The original also checks the arguments.
     const value = original();
-    return turn && isOutsideStep ? derive(turn, ...values) : value;
+    return instance && isOutsideStep ? derive(instance, ...values) : value;
   });
 }
 
@@ -101,14 +103,14 @@ export function installWorkflowGlobals() {
     });
   }
 
-  replaceRandom(Math, "random", (turn) => turn.draw().readUIntBE(0, 6) / 2 ** 48);
-  replaceRandom(webcrypto, "randomUUID", (turn) => {
-    const digits = turn.draw().toString("hex");
+  replaceRandom(Math, "random", (instance) => instance.draw().readUIntBE(0, 6) / 2 ** 48);
+  replaceRandom(webcrypto, "randomUUID", (instance) => {
+    const digits = instance.draw().toString("hex");
     return digits.replace(/^(.{8})(.{4})(.{3})(.{3})(.{12}).*/, "$1-$2-4$3-8$4-$5");
   });
-  replaceRandom(webcrypto, "getRandomValues", (turn, array) => {
+  replaceRandom(webcrypto, "getRandomValues", (instance, array) => {
     const bytes = new Uint8Array(array.buffer, array.byteOffset, array.byteLength);
-    for (let filled = 0; filled < bytes.length;) filled += turn.draw().copy(bytes, filled);
+    for (let filled = 0; filled < bytes.length;) filled += instance.draw().copy(bytes, filled);
     return array;
   });
 

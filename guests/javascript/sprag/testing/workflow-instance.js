@@ -1,9 +1,8 @@
-// An instance of a workflow's function in edition 2027, and the fake of sprag:handler/workflow.
+// An instance of a workflow's function, and the fake of sprag:handler/workflow.
 
 import { createHash } from "node:crypto";
 
 import { parse } from "../exact-json.js";
-import { edition2026 } from "./edition2026.js";
 import { Run } from "./run.js";
 
 /** @import { Variant } from "./values.js" */
@@ -64,18 +63,16 @@ export function describeHandler(handler) {
 }
 
 /** @type {() => Instance} */
-function currentInstance() {
-  const { turn } = Run.current();
-  if (!turn) throw new Error("this run is not a workflow's");
-  return turn;
+export function currentInstance() {
+  const { instance } = Run.current();
+  if (!instance) throw new Error("this run is not a workflow's");
+  return instance;
 }
 
 export const workflowImport = {
-  ...edition2026?.workflowImport,
   /** @type {(eventType: string, receives: string[]) => void} */
   declare(eventType, receives) {
     declarations?.set(eventType, receives);
-    edition2026?.workflowImport.declare(eventType, receives);
   },
   getTask: () => currentInstance().task,
   /** @param {Variant[]} requests */

@@ -1,4 +1,4 @@
-// The workflows of a test host in edition 2027. `sprag` decides everything, and this file runs the tasks that it sends.
+// The workflows of a test host. `sprag` decides everything, and this file runs the tasks that it sends.
 // The protocol is in host/scenarios/src/test_host/wire.rs of Sprag's repository.
 
 import { toBody, toOptions } from "../arguments.js";
@@ -19,6 +19,7 @@ import { Instance, describeHandler } from "./workflow-instance.js";
  * @property {(message: Run["message"]) => Run} createRun
  * @property {(run: Run) => void} commit
  * @property {<T>(task: () => Promise<T>) => Promise<T>} enqueue
+ * @property {(text: string) => void} warn
  *
  * @typedef {{ message: Run["message"], raw: any }} Input A message for its run, and for `handle`.
  * @typedef {Pick<TestWorkflow, "tries" | "calls" | "deadLetters" | "published" | "statements">} History
@@ -71,10 +72,9 @@ export class WorkflowRelay {
     );
   }
 
-  /** @type {(eventType: string, sessionId?: string) => { progress(): any } | undefined} */
-  find(eventType, sessionId) {
-    const progress = this.#workflows.find((it) => it.eventType === eventType && it.sessionId === sessionId);
-    return progress && { progress: () => progress };
+  /** @type {(eventType: string, sessionId?: string) => any} */
+  findProgress(eventType, sessionId) {
+    return this.#workflows.find((it) => it.eventType === eventType && it.sessionId === sessionId);
   }
 
   /** @type {(message: Run["message"], raw: any) => Promise<RunResult>} */
@@ -98,9 +98,9 @@ export class WorkflowRelay {
 
   /** @type {(eventType: string, sessionId?: string) => TestWorkflow} */
   inspect(eventType, sessionId) {
-    const found = this.find(eventType, sessionId);
+    const found = this.findProgress(eventType, sessionId);
     if (!found) throw new Error(`no workflow ${eventType} has started in the session ${sessionId ?? "without an id"}`);
-    const { number, phase, status, output, problem, waitingFor } = found.progress();
+    const { number, phase, status, output, problem, waitingFor } = found;
     const { tries, calls, deadLetters, published, statements } = this.#historyOf(number);
     return {
       phase,
@@ -157,10 +157,11 @@ export class WorkflowRelay {
   }
 
   /** @param {any} report */
-  #applyReport({ workflows, wakeAt = Infinity, cancelledCalls, deadSignals }) {
+  #applyReport({ workflows, wakeAt = Infinity, cancelledCalls, deadSignals, warnings = [] }) {
     this.#instance = undefined;
     this.#workflows = workflows;
     this.#wakeAt = wakeAt;
+    for (const text of warnings) this.#host.warn(text);
     for (const number of cancelledCalls) this.#calls[number].cancelled = true;
     for (const { workflow, message, reason } of deadSignals) {
       const { body, eventType, messageId } = this.#toInput(message).raw;
@@ -241,7 +242,7 @@ export class WorkflowRelay {
     const input = tag === "start" ? this.#toInput(message) : undefined;
     if (input) {
       this.#instance = new Instance(this.#host.createRun(input.message), seed);
-      this.#instance.run.turn = this.#instance;
+      this.#instance.run.instance = this.#instance;
       this.#runs.push(this.#instance.run);
     }
     const instance = /** @type {Instance} */ (this.#instance);
@@ -260,7 +261,7 @@ export class WorkflowRelay {
   async #runStep({ id, key, name, attempt, workflow, crashes }) {
     const instance = /** @type {Instance} */ (this.#instance);
     const run = this.#host.createRun({ ...instance.run.message, eventId: key, attempt, deliveryCount: attempt });
-    run.turn = instance;
+    run.instance = instance;
     this.#runs.push(run);
     Object.assign(instance, { task: { tag: "run-step", val: { id, key } }, isReplay: false, stepRun: run });
     let { result, isRaised } = await this.#execute(run, withOnlyType(run));

@@ -42,9 +42,6 @@ import { beginTry, finishTry, nestedOperation, reportProgress } from "./tries.js
  * @property {any} promise
  * @property {(value: unknown) => void} resolve
  * @property {(error: unknown) => void} reject
- *
- * @typedef {Pick<Execution, "openOperation" | "openScope" | "wait" | "setStatus" | "reportProgress" | "refuseInStep">}
- *   Engine The methods behind `w`.
  */
 
 const NativePromise = globalThis.Promise;

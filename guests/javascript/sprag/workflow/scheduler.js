@@ -3,8 +3,8 @@
 /**
  * @typedef {object} Scheduler
  * @property {() => boolean} [isIdle] Whether no promise job, timer or unhandled rejection is left.
- * @property {(callback: () => void) => void} whenIdle Waits until no promise job or timer without a delay is left.
- * @property {(callback: () => void) => void} whenBlocked As `whenIdle`, but the code can still handle its rejections.
+ * @property {(callback: () => void) => void} whenBlocked Waits until no promise job or timer without a delay is left.
+ *   The code can still handle its rejections.
  * @property {(callback: (errors: unknown[]) => void) => void} collectRejections After `whenBlocked`: passes on the
  *   errors of the rejections that have no handler by now, and forgets them.
  * @property {(callback: () => void) => void} afterJobs Waits until no promise job is left.
@@ -15,12 +15,10 @@
  * @property {() => void} clearStep Drops the timers and HTTP requests that a step has left behind.
  * @property {() => object | undefined} [findInstance] In unit tests, where the instances of several workflows share the
  *   SDK's modules: an object for the SDK's state in the instance that the calling code belongs to.
- * @property {any} [promiseHooks] For edition 2026.
  */
 
 /** @type {Scheduler} `sprag build` and the test host provide one. Other toolchains get the fallback. */
 export const scheduler = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.scheduler ?? {
-  whenIdle: (callback) => void setTimeout(callback, 0),
   whenBlocked: (callback) => void setTimeout(callback, 0),
   collectRejections: (callback) => callback([]),
   afterJobs: (callback) => void setTimeout(callback, 0),

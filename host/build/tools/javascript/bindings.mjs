@@ -52,7 +52,7 @@ const REPLACEMENTS = [
   // A synchronous handler needs no promise.
   [
     /^async (function export_handle[^]*?)let ret;\s*try \{\s*const \w+ = await handle\((\{[^}]*\})\);[^]*?getErrorPayload.*\s*\}/m,
-    "$1 return callHandler($2, arg1); }\nfunction storeResult(ret, arg1) { beforeImport?.(); stopRecording();",
+    "$1 return callHandler($2, arg1); }\nfunction storeResult(ret, arg1) { beforeImport?.(); allocations.length = 0;",
   ],
   [/^function export_handle.*\{/m, "$& if (arg0 === 0) { clearFreeMemory(); return runWarmUps(); }"],
 ];
@@ -87,20 +87,9 @@ const COMPUTE_IMPORT = "import_sprag_handler_compute_";
 const SMALL_BYTES = 256;
 const BYTES_ALLOCATION = /^\s*var (ptr\d+) = \$realloc\(0, 0, 1, (len\d+) \* 1\);/gm;
 
-// The engine frees an import's arguments only when `handle` returns, which for a workflow can be after thousands of
-// signals. A workflow therefore frees all arguments after each call. A plain handler frees only large ones.
+// The engine frees an import's arguments only when `handle` returns, so large ones are freed after each call.
 const ARGUMENTS = `
-  const engineRealloc = $realloc;
   const allocations = [];
-  function recordAllocation(old, oldSize, alignment, size) {
-    const address = engineRealloc(old, oldSize, alignment, size);
-    if (size > 0) allocations.push(address);
-    return address;
-  }
-  function stopRecording() {
-    $realloc = engineRealloc;
-    allocations.length = 0;
-  }
   function freeAllocations() {
     while (allocations.length > 0) $dealloc(allocations.pop());
   }
@@ -110,8 +99,7 @@ const ARGUMENTS = `
 function freeArguments(importFunction) {
   if (!importFunction.includes("$realloc")) return importFunction;
   return importFunction
-    .replace(/^function import_sprag_handler_workflow\w+\$(?:next|report)\(.*\{/, "$& $$realloc = recordAllocation;")
-    .replace(BYTES_ALLOCATION, `$& if ($2 > ${SMALL_BYTES} && $$realloc === engineRealloc) allocations.push($1);`)
+    .replace(BYTES_ALLOCATION, `$& if ($2 > ${SMALL_BYTES}) allocations.push($1);`)
     .replace(IMPORT_CALL, "$& if (allocations.length > 0) freeAllocations();");
 }
 
@@ -121,8 +109,8 @@ const SLOT_BYTES = 24;
 const COMMON_BYTES = COMMON_STRINGS.length * SLOT_BYTES;
 const ARENA_BYTES = 1024;
 
-// Small arguments share one allocation, which starts with the common strings. A workflow reuses it after each import.
-// Any handler does after `compute`, which it may call in a long loop.
+// Small arguments share one allocation, which starts with the common strings. It is reused after `compute`, which a
+// handler may call in a long loop.
 const ARENA = `
   const commonStrings = ${JSON.stringify(COMMON_STRINGS)};
   const commonBytes = TEXT_ENCODER_UTF8.encode(commonStrings.map((text) => text.padEnd(${SLOT_BYTES})).join(""));
@@ -130,7 +118,7 @@ const ARENA = `
   let arenaUsed = 0;
   let storedLength = 0;
   function createArena() {
-    arena = engineRealloc(0, 0, 8, ${ARENA_BYTES});
+    arena = $realloc(0, 0, 8, ${ARENA_BYTES});
     arenaUsed = ${COMMON_BYTES};
     ${UPDATE_VIEWS}
     heap.set(commonBytes, arena);
@@ -167,11 +155,11 @@ const STRING_ARGUMENT = /var encodeRes = _utf8AllocateAndEncode\((\w+),.*\s+var 
 /** @type {(importFunction: string) => string} */
 function useArena(importFunction) {
   if (!importFunction.includes("$realloc")) return importFunction;
-  const condition = importFunction.includes(COMPUTE_IMPORT) ? "" : "if ($$realloc !== engineRealloc)";
-  return importFunction
+  const rewritten = importFunction
     .replace(STRING_ARGUMENT, "var $2 = storeString($1), $3 = storedLength;")
-    .replace(/\$realloc\(0, 0, (.*)/g, (_, rest) => `allocate(${rest.replace(UPDATE_VIEWS, "")}`)
-    .replace(IMPORT_CALL, `$& ${condition} arenaUsed = ${COMMON_BYTES};`);
+    .replace(/\$realloc\(0, 0, (.*)/g, (_, rest) => `allocate(${rest.replace(UPDATE_VIEWS, "")}`);
+  if (!importFunction.includes(COMPUTE_IMPORT)) return rewritten;
+  return rewritten.replace(IMPORT_CALL, `$& arenaUsed = ${COMMON_BYTES};`);
 }
 
 /** Lets `fetch` postpone a request without changing its place among the handler's host calls and its result. */

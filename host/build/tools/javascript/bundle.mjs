@@ -1,7 +1,7 @@
 // Bundles a handler and its packages into one module, because the engine in the component cannot load files.
 
 import { readFile, writeFile } from "node:fs/promises";
-import { SourceMap, isBuiltin } from "node:module";
+import { SourceMap } from "node:module";
 import { dirname, relative, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 
@@ -17,10 +17,9 @@ import { node } from "./node/extension.mjs";
 import { keepNodeEnv } from "./node/globals-plugin.mjs";
 import { rejectSecondSdk, sdkPlugin } from "./one-sdk.mjs";
 import { prismaPlugin } from "./prisma/plugin.mjs";
-import { hasWorkflows, hookAsyncFunctions, promisePlugin } from "./promise-plugin.mjs";
+import { promisePlugin } from "./promise-plugin.mjs";
 import { RESOLUTION, SDK_DIRECTORY, buildWithMissingExports, resolutionPlugin } from "./resolution.mjs";
 import { NO_SOURCE, encodeForHost, encodeSource } from "./source-lines.mjs";
-import { compileAsyncFunctions } from "./top-level/compile-async.mjs";
 import { checkTsconfig } from "./tsconfig.mjs";
 import { wasm } from "./wasm/extension.mjs";
 import { zodPlugin } from "./zod/plugin.mjs";
@@ -30,7 +29,7 @@ const TOOLS = dirname(fileURLToPath(import.meta.url));
 const TOOLBOX = resolve(TOOLS, "../..");
 /** Matches the name of a module that a plugin generates. */
 const GENERATED = /^sprag-[\w-]+:/;
-const SDK_FILE = String.raw`${SDK_DIRECTORY}/(edition2026/)?((pg|workflow)/)?[\w-]+\.js$`;
+const SDK_FILE = String.raw`${SDK_DIRECTORY}/((pg|workflow)/)?[\w-]+\.js$`;
 const LIBRARY_FILE = new RegExp(`(^|/)(node_modules/|${SDK_FILE})`);
 const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?${SDK_DIRECTORY}/\w+\.js"`);
 
@@ -38,14 +37,14 @@ const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?$
  * An addition to the engine. A directory with a package.json and a lock file gets its own node_modules.
  * @typedef {object} Extension
  * @property {object[]} [plugins] esbuild plugins.
- * @property {(code: string, edition: number) => string[] | Promise<string[]>} [polyfills] Given the bundled code,
- *   returns the modules to evaluate before the handler. The bundle is rebuilt until no extension names a new one.
+ * @property {(code: string) => string[] | Promise<string[]>} [polyfills] Given the bundled code, returns the modules
+ *   to evaluate before the handler. The bundle is rebuilt until no extension names a new one.
  */
 
 /** @type {Extension[]} */
 const EXTENSIONS = [
   // Polyfills are evaluated in this order. The scheduler needs the engine's own timers, which `node` may replace.
-  { polyfills: (code) => (hasWorkflows(code) ? ["./workflow-scheduler.mjs"] : []) },
+  { polyfills: (code) => (code.includes('"sprag:handler/workflow@') ? ["./workflow-scheduler.mjs"] : []) },
   { plugins: [promisePlugin, jsxPlugin(keepNodeEnv), prismaPlugin, zodPlugin] },
   intl,
   node,
@@ -55,33 +54,32 @@ const EXTENSIONS = [
 
 /**
  * Writes the bundle. Returns its input files, and the table from its lines to the author's.
- * @type {(entry: string, outfile: string, sdk: string, withPrelude: boolean, edition: number) =>
- *   Promise<[string[], SourceLines]>}
+ * @type {(entry: string, outfile: string, sdk: string) => Promise<[string[], SourceLines]>}
  */
-export async function bundle(entry, outfile, sdk, withPrelude, edition) {
+export async function bundle(entry, outfile, sdk) {
   const directory = dirname(entry);
+  const util = await readFile(resolve(TOOLS, "../node_modules/node-inspect-extracted/dist/inspect.js"), "utf8");
+  const banner = `var Promise = globalThis.Promise, SPRAG_UTIL_SOURCE = ${JSON.stringify(util)};\n${ARRAY_LOOP_HELPER}`;
   const options = {
-    entryPoints: [entry],
     absWorkingDir: directory,
     outfile,
     bundle: true,
     format: "esm",
-    platform: "neutral",
-    mainFields: ["module", "main"],
     target: "es2023",
     keepNames: true,
     external: ["sprag:*", "wasi:*"],
-    plugins: [sdkPlugin(sdk, edition)],
+    banner: { js: banner },
+    plugins: [sdkPlugin(sdk), ...EXTENSIONS.flatMap((extension) => extension.plugins ?? []), resolutionPlugin],
     logLevel: "silent",
     metafile: true,
     sourcemap: "external",
     sourcesContent: false,
     write: false,
+    ...RESOLUTION,
   };
-  const result = await (withPrelude ? buildWithPrelude(options, edition) : build(options)).catch(explain);
-  const { outputFiles, metafile, warnings } = result;
+  const { outputFiles, metafile, warnings } = await buildWithPolyfills(entry, options).catch(explain);
   const map = new SourceMap(JSON.parse(outputFiles[0].text));
-  const mapped = withPrelude ? rewriteArrayLoops(outputFiles[1].text, map) : outputFiles[1].text;
+  const mapped = rewriteArrayLoops(outputFiles[1].text, map);
   const table = sourceLines(mapped, map, dirname(outfile), directory);
   const code = removeNameHelper(mapped);
   await writeFile(resolve(outfile, "../source-lines.json"), encodeForHost(table, LIBRARY_FILE));
@@ -89,60 +87,12 @@ export async function bundle(entry, outfile, sdk, withPrelude, edition) {
   const files = Object.keys(metafile.inputs).filter((input) => !GENERATED.test(input));
   const inputs = files.map((file) => resolve(directory, file.replace(/(?<=\.wasm)\?\w+$/, "")));
   rejectSecondSdk(inputs);
-  inputs.push(...(await checkTsconfig(inputs, warnings, directory, edition)));
+  inputs.push(...(await checkTsconfig(inputs, warnings, directory)));
   return [inputs, table];
 }
 
-/** @type {(base: { entryPoints: string[], plugins: object[] }, edition: number) => Promise<any>} */
-async function buildWithPrelude({ entryPoints: [entry], ...base }, edition) {
-  const util = await readFile(resolve(TOOLS, "../node_modules/node-inspect-extracted/dist/inspect.js"), "utf8");
-  const options = {
-    ...base,
-    ...RESOLUTION,
-    plugins: [...base.plugins, ...EXTENSIONS.flatMap((extension) => extension.plugins ?? []), resolutionPlugin],
-  };
-  /** @type {(hasNativeAsync: boolean) => Promise<any>} */
-  const buildAs = (hasNativeAsync) => {
-    const constants = [
-      `SPRAG_EDITION = ${edition}`,
-      `SPRAG_HAS_NATIVE_ASYNC = ${hasNativeAsync}`,
-      `SPRAG_UTIL_SOURCE = ${JSON.stringify(util)}`,
-    ].join(", ");
-    const banner = { js: `var Promise = globalThis.Promise, ${constants};\n${ARRAY_LOOP_HELPER}` };
-    return buildWithPolyfills(entry, { ...options, banner, supported: { "async-await": hasNativeAsync } }, edition);
-  };
-  if (edition >= 2027) return buildAs(true);
-  try {
-    // A compiled async function creates its promise with `new Promise`, so it counts as pending work.
-    return await buildAs(false);
-  } catch (error) {
-    if (!String(error).includes("Top-level await")) throw error;
-    console.error(
-      "warning: with top-level await, an async function that nobody awaits may be cut off without a warning",
-    );
-    const result = await buildAs(true);
-    return hasWorkflows(result.outputFiles[1].text) ? withCompiledAsync(result) : result;
-  }
-}
-
-/** @type {(result: any) => Promise<any>} */
-async function withCompiledAsync(result) {
-  const [map, code] = result.outputFiles;
-  const compiled = await compileAsyncFunctions(
-    code.text.replace(/(SPRAG_HAS_NATIVE_ASYNC = )true/, "$1false"),
-    map.text,
-  );
-  if (compiled)
-    return { ...result, outputFiles: [{ text: compiled.map }, { text: hookAsyncFunctions(compiled.code) }] };
-  console.error(
-    "warning: with a top-level `for await`, a workflow cannot suspend a race's loser behind `then` or an async " +
-      "function; move that loop into an async function, and await the function",
-  );
-  return result;
-}
-
-/** @type {(entry: string, options: Record<string, any>, edition: number) => Promise<any>} */
-async function buildWithPolyfills(entry, options, edition) {
+/** @type {(entry: string, options: Record<string, any>) => Promise<any>} */
+async function buildWithPolyfills(entry, options) {
   const polyfills = EXTENSIONS.map(() => new Set());
   const list = () => polyfills.flatMap((modules) => [...modules]);
   for (;;) {
@@ -152,7 +102,7 @@ async function buildWithPolyfills(entry, options, edition) {
     const result = await buildWithMissingExports(build, { ...options, stdin });
     const code = result.outputFiles[1].text.slice(options.banner.js.length);
     for (const [index, extension] of EXTENSIONS.entries()) {
-      for (const module of (await extension.polyfills?.(code, edition)) ?? []) polyfills[index].add(module);
+      for (const module of (await extension.polyfills?.(code)) ?? []) polyfills[index].add(module);
     }
     if (list().length === included.length) return result;
   }
@@ -165,13 +115,10 @@ async function explain(failure) {
     if (MISSING_SDK_EXPORT.test(error.text)) {
       error.notes.push({ text: "If a newer SDK has this export, run `sprag build --update-sdk`." });
     }
-    const name = /^Could not resolve "([^.].*)"/.exec(error.text)?.[1];
-    if (name === undefined) continue;
     // esbuild's own advice names options that `sprag build` does not have.
-    const text = isBuiltin(name)
-      ? "This project's copy of the SDK predates Node.js modules in handlers. Update the copy in sprag/."
-      : "Add the package to the dependencies in package.json.";
-    error.notes = [{ text }];
+    if (/^Could not resolve "[^.]/.test(error.text)) {
+      error.notes = [{ text: "Add the package to the dependencies in package.json." }];
+    }
   }
   throw new Error((await formatMessages(failure.errors, { kind: "error" })).join(""));
 }

@@ -6,7 +6,7 @@ export const engine = Reflect.get(globalThis, Symbol.for("sprag.host")).engine;
 
 const { hasJobs, hasTimers, isCalled } = engine;
 const startTimer = setTimeout;
-// Bound before the SDK's workflows replace `then`.
+// Bound before a package can replace `then`.
 const queueJob = Promise.prototype.then.bind(Promise.resolve());
 
 /** @type {(() => void)[]} */

@@ -6,7 +6,13 @@ import { fileURLToPath } from "node:url";
 
 import { isSdkDirectory, parseSdkImport, pgPlugin, sdkFile } from "./resolution.mjs";
 
-/** The SDK reaches its frozen code only through the default exports of these modules. */
+/** The engine's bindings have this version. They also serve code that imports another patch version. */
+const CONTRACT_VERSION = "0.1.7";
+const HOST_INTERFACE = /^(sprag:handler\/[\w-]+)@0\.1\.\d+$/;
+/**
+ * The SDK of release 0.6.0 imports these modules, which its projects of edition 2027 lack. Their default exports must
+ * be undefined. Remove this once the build refuses that SDK.
+ */
 const EDITION_2026_ENTRY = /^\.\.?\/edition2026\/\w+\/index\.js$/;
 
 /** @type {(directory: string) => boolean} Whether the world of the project around this directory imports SQL. */
@@ -23,12 +29,14 @@ function importsSql(directory) {
  * @type {(sdk: string | undefined, directory: string) => string[]}
  */
 function findPgModules(sdk, directory) {
-  if (!sdk || !existsSync(join(sdk, "pg/index.js"))) {
-    console.error("warning: pg cannot connect with this copy of the SDK; run `sprag build --update-sdk`");
+  if (!sdk) {
+    console.error("warning: pg cannot connect in a handler that does not import the SDK");
     return [];
   }
   if (!importsSql(directory)) {
-    console.error("warning: pg cannot connect unless wit/world.wit has `import sprag:handler/sql@0.1.7;`");
+    console.error(
+      `warning: pg cannot connect unless wit/world.wit has \`import sprag:handler/sql@${CONTRACT_VERSION};\``,
+    );
     return [];
   }
   return [join(sdk, "pg/index.js"), fileURLToPath(new URL("./pg-event-loop.mjs", import.meta.url))];
@@ -36,9 +44,9 @@ function findPgModules(sdk, directory) {
 
 /**
  * Resolves every import of an SDK in this directory. If it is empty, the first copy that is imported by path is used.
- * @type {(directory: string, edition: number) => object}
+ * @type {(directory: string) => object}
  */
-export function sdkPlugin(directory, edition) {
+export function sdkPlugin(directory) {
   let sdk = directory ? realpathSync(directory) : undefined;
   /** @type {string[] | undefined} */
   let pgModules;
@@ -46,12 +54,13 @@ export function sdkPlugin(directory, edition) {
     name: "one-sdk",
     setup(/** @type {any} */ build) {
       pgPlugin(() => (pgModules ??= findPgModules(sdk, build.initialOptions.absWorkingDir))).setup(build);
-      build.onResolve({ filter: EDITION_2026_ENTRY }, (/** @type {any} */ { path, resolveDir }) => {
-        if (!isSdkDirectory(join(resolveDir, path, "../../.."))) return undefined;
-        if (edition >= 2027) return { path: "edition2026", namespace: "sprag-omitted" };
-        if (existsSync(join(resolveDir, path))) return undefined;
-        return { errors: [{ text: "This copy of the SDK lacks edition 2026; run `sprag build --update-sdk`." }] };
-      });
+      build.onResolve({ filter: HOST_INTERFACE }, (/** @type {any} */ { path }) => ({
+        path: path.replace(HOST_INTERFACE, `$1@${CONTRACT_VERSION}`),
+        external: true,
+      }));
+      build.onResolve({ filter: EDITION_2026_ENTRY }, (/** @type {any} */ { path, resolveDir }) =>
+        isSdkDirectory(join(resolveDir, path, "../../..")) ? { path: "module", namespace: "sprag-omitted" } : undefined,
+      );
       build.onLoad({ filter: /^/, namespace: "sprag-omitted" }, () => ({ contents: "export default undefined;" }));
       build.onResolve({ filter: /sprag/ }, (/** @type {any} */ { path, resolveDir }) => {
         const imported = parseSdkImport(path, resolveDir);

@@ -1,25 +1,20 @@
 // Runs inside the component before the handler's code, and brings the engine's behaviour closer to Node's.
 
-/* global SPRAG_EDITION, SPRAG_HAS_NATIVE_ASYNC, SPRAG_UTIL_SOURCE, spragSourceLines */
+/* global SPRAG_UTIL_SOURCE, spragSourceLines */
 
 import "./dates.mjs";
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 import { runHandler } from "./pending-work.mjs";
 import { findSource } from "./source-lines.mjs";
 
-// @ts-expect-error: the driver defines this constant.
-const edition = SPRAG_EDITION;
-
-// These captures are most of a promise's cost. Only the stack traces of native async functions use them, which
-// edition 2026 has with top-level await.
-// @ts-expect-error: the driver defines this constant.
-if (edition >= 2027 || !SPRAG_HAS_NATIVE_ASYNC) engine.disableAsyncStacks();
+// These captures are most of a promise's cost. Only the stack traces of async functions use them.
+engine.disableAsyncStacks();
 
 // With its own thresholds, the engine would reach the default memory limit before it collected any garbage.
 engine.setCollectionThreshold(8 << 20);
 
 /**
- * Node's own formatter. It is evaluated from source because it inspects native async functions, which bundling removes.
+ * Node's own formatter. It is evaluated from source because bundling it would add polyfills to every handler.
  * @type {() => { format(...values: unknown[]): string }}
  */
 function loadUtil() {
@@ -47,7 +42,6 @@ const warmUps = [];
 
 // The SDK and the bindings look for these.
 Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
-  edition,
   format: util.format,
   util,
   run: runHandler,

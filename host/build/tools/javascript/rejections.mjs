@@ -1,8 +1,7 @@
 // Finds the promises that were rejected without a handler, and counts those that are pending.
 //
 // The engine tracks rejections. To count pending promises, promise-plugin.mjs sends each `new Promise` through this
-// module, including those of the async functions that edition 2026 compiles. A promise from `then` only waits for one
-// of those.
+// module. A promise from `then` or from an async function only waits for one of those.
 
 /* global spragOfferPromiseClass */
 
@@ -15,9 +14,6 @@ const { then } = Promise.prototype;
 let pending = 0;
 
 export const countPromises = () => pending;
-
-/** @type {any} The SDK's edition2026/workflow/hooks.js documents these, and adds the remaining members. */
-export const promiseHooks = { isActive: false };
 
 /** @typedef {ConstructorParameters<PromiseConstructor>[0]} Executor */
 
@@ -51,28 +47,15 @@ function countPending(executor) {
 }
 
 /** @type {(executor: Executor) => Promise<unknown>} */
-function createCountedPromise(executor) {
-  if (!promiseHooks.isActive || typeof executor !== "function") return new NativePromise(countPending(executor));
-  const tracked = promiseHooks.trackExecutor(executor);
-  const promise = new NativePromise(tracked.executor);
-  tracked.bind(promise);
-  return promise;
-}
-
-/** @type {(type: PromiseConstructor, executor: Executor) => Promise<unknown>} For the bundler's own helpers. */
-promiseHooks.construct = (type, executor) =>
-  promiseHooks.isActive && type === NativePromise ? createCountedPromise(executor) : new type(executor);
+const createCountedPromise = (executor) => new NativePromise(countPending(executor));
 
 Object.defineProperty(globalThis, "spragNewPromise", { value: createCountedPromise });
-Object.defineProperty(globalThis, "spragPromiseHooks", { value: promiseHooks });
 
 /** @extends {NativePromise<any>} */
 class CountedPromise extends NativePromise {
   /** @param {Executor} executor */
   constructor(executor) {
-    const tracked = promiseHooks.isActive && typeof executor === "function" && promiseHooks.trackExecutor(executor);
-    super(tracked ? tracked.executor : countPending(executor));
-    if (tracked) tracked.bind(this);
+    super(countPending(executor));
   }
 
   /** @param {any} value */

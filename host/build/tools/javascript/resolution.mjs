@@ -191,12 +191,12 @@ function adaptPgFile(path) {
 
 const PRISMA_ADAPTER = /\/node_modules\/@prisma\/adapter-pg\/dist\/index\.m?js$/;
 
-/** @type {(path: string) => string} An older copy of the SDK has no `adaptPrisma`. */
+/** @type {(path: string) => string} */
 function adaptPrismaFile(path) {
   const findClass = path.endsWith(".mjs")
     ? 'import { PrismaPg as spragPrismaPg } from "./index.mjs";'
     : "const spragPrismaPg = module.exports.PrismaPg;";
-  return `${readFileSync(path, "utf8")}\n;${findClass} require("sprag-pg").adaptPrisma?.(spragPrismaPg);`;
+  return `${readFileSync(path, "utf8")}\n;${findClass} require("sprag-pg").adaptPrisma(spragPrismaPg);`;
 }
 
 /**

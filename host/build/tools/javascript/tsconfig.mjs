@@ -141,10 +141,10 @@ function explainWarning({ id, text, location }) {
 }
 
 /**
- * Throws in edition 2027, and warns in 2026. Returns the files that it has read.
- * @type {(inputs: string[], warnings: Warning[], directory: string, edition: number) => Promise<string[]>}
+ * Throws if the build would ignore an option. Returns the files that it has read.
+ * @type {(inputs: string[], warnings: Warning[], directory: string) => Promise<string[]>}
  */
-export async function checkTsconfig(inputs, warnings, directory, edition) {
+export async function checkTsconfig(inputs, warnings, directory) {
   /** @type {Map<string, string[]>} */
   const sourcesByConfig = new Map();
   for (const input of inputs.filter((file) => /\.([cm]?ts|[jt]sx)$/.test(file) && !file.includes("/node_modules/"))) {
@@ -160,7 +160,6 @@ export async function checkTsconfig(inputs, warnings, directory, edition) {
     files.push(...config.files, ...config.references);
     for (const problem of await findIgnoredOptions(config, sources, name)) problems.push(`${name(file)}: ${problem}`);
   }
-  if (edition >= 2027 && problems.length > 0) throw new Error(problems.join("\n"));
-  for (const problem of problems) console.error(`warning: ${problem}. In edition 2027, this fails the build`);
+  if (problems.length > 0) throw new Error(problems.join("\n"));
   return files;
 }

@@ -9,10 +9,9 @@ const WASM_PAGE = 65536;
 
 /**
  * Returns the fake for an import, by its name in the bindings. Runs in the engine, so it can use only its arguments.
- * @type {(memory: { buffer: ArrayBuffer }, realloc: (...layout: number[]) => number, edition: number) =>
- *   (name: string) => Function}
+ * @type {(memory: { buffer: ArrayBuffer }, realloc: (...layout: number[]) => number) => (name: string) => Function}
  */
-function createFakes(memory, realloc, edition) {
+function createFakes(memory, realloc) {
   /** @type {(bytes: ArrayLike<number>, size?: number) => number} */
   const store = (bytes, size = 256) => {
     const address = realloc(0, 0, 8, size);
@@ -26,16 +25,8 @@ function createFakes(memory, realloc, edition) {
   const json = () => text('{"a":1}');
   /** @type {(id: number) => number[]} With the head and the whole body. */
   const part = (id) => [id, 1, 200, ...text("content-type: application/json\r\n"), ...json(), 1];
-  let reads = 0;
-  let instructions = 0;
-  // A workflow of one step: `run-step`, `resume` with its result, and `stop`.
-  const workflow = [
-    () => words(1, 0, 0, ...text("key")),
-    () => words(0, 0, 0, 0, 0, 0, 1, 1, ...text("application/json"), ...json()),
-    () => words(2),
-  ];
-  const instruct = () => workflow[instructions++ % workflow.length]();
-  // The same workflow in edition 2027: `start`, `run-step`, and `resume` with its result.
+  let taskCount = 0;
+  // A workflow of one step: `start`, `run-step`, and `resume` with its result.
   const tasks = [
     () => words(0),
     () => words(2, 0, 1, ...text("key")),
@@ -44,24 +35,14 @@ function createFakes(memory, realloc, edition) {
   // In the canonical ABI, zeros are an empty message, and a successful result with an empty value.
   /** @type {Record<string, (...values: number[]) => number>} */
   const responses = {
-    next: instruct,
-    report: instruct,
-    endStep: instruct,
-    getTask: () => tasks[instructions++ % tasks.length](),
-    edition: () => edition,
+    getTask: () => tasks[taskCount++ % tasks.length](),
+    // The SDK of release 0.6.0 asks for this.
+    edition: () => 2027,
     // Only the first request has a part.
     wait: (ids) => words(words(...part(new Uint32Array(memory.buffer, ids, 1)[0])), 1),
     startAndWait: (id) => words(0, 1, ...part(id)),
-    outputStream$method$checkWrite: () => words(0, 0, 65536),
-    futureIncomingResponse$method$get: () => words(1),
-    incomingResponse$method$status: () => 200,
-    fields$method$entries: () => words(words(...text("content-type"), ...text("application/json; charset=utf-8")), 1),
-    // The body, and then the error `closed`.
-    inputStream$method$blockingRead: () => (reads++ % 2 ? words(1, 1) : words(0, ...json())),
   };
-  // The setters of a request return their result directly, not its address.
-  const fallback = (/** @type {string} */ name) => (name.includes("$method$set") ? () => 0 : () => words());
-  return (name) => responses[name.slice(name.indexOf("$", 1) + 1)] ?? fallback(name);
+  return (name) => responses[name.slice(name.indexOf("$", 1) + 1)] ?? (() => words());
 }
 
 /**
@@ -81,7 +62,7 @@ export const warmUpScript = (imports) => `
   }
   async function runWarmUps() {
     const runtime = contentGlobal[Symbol.for("sprag.runtime")];
-    const fake = (${createFakes})($memory, $realloc, runtime?.edition ?? 2026);
+    const fake = (${createFakes})($memory, $realloc);
     const zeros = fake("");
     // Free heap space spares most messages from growing the memory, which makes their restore slower.
     $dealloc($realloc(0, 0, 8, 3 << 20));

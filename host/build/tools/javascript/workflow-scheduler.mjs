@@ -2,11 +2,9 @@
 //
 // Timer ids are consecutive, which reveals the timers that other code has started.
 
-/* global SPRAG_HAS_NATIVE_ASYNC */
-
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 import { finishWork } from "./pending-work.mjs";
-import { beforeEachRun, forgetUnhandledRejections, promiseHooks, takeUnhandledRejections } from "./rejections.mjs";
+import { beforeEachRun, forgetUnhandledRejections, takeUnhandledRejections } from "./rejections.mjs";
 import { clearTimersOfLastRun } from "./timers.mjs";
 
 const { hasJobs, hasTimers, rejectedPromises } = engine;
@@ -20,14 +18,6 @@ engine.setCollectionThreshold(4 << 20);
 let lastTimer = 0;
 /** @type {unknown[]} The errors of unhandled rejections, as they were when the current callback started. */
 let rejections = [];
-
-/** @type {(callback: () => void) => void} */
-function callWithRejections(callback) {
-  takeUnhandledRejections((errors) => {
-    rejections = errors;
-    callback();
-  });
-}
 
 /**
  * Waits until a timer without a delay has run and no other was started meanwhile.
@@ -46,9 +36,6 @@ function afterTimers(callback) {
 
 // The SDK's workflow/scheduler.js documents these functions.
 Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
-  // @ts-expect-error: the driver defines this constant.
-  promiseHooks: SPRAG_HAS_NATIVE_ASYNC ? undefined : promiseHooks,
-
   isIdle: () => !hasJobs() && !hasTasks() && rejectedPromises.size === 0,
 
   takeUnhandledRejections() {
@@ -56,11 +43,6 @@ Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
     rejections = [];
     forgetUnhandledRejections();
     return errors;
-  },
-
-  /** @param {() => void} callback */
-  whenIdle(callback) {
-    queueTask(() => (hasTimers() ? afterTimers(() => callWithRejections(callback)) : callWithRejections(callback)));
   },
 
   /** @param {() => void} callback */
@@ -72,7 +54,12 @@ Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
 
   /** @param {() => void} callback */
   afterJobs(callback) {
-    queueTask(() => callWithRejections(callback));
+    queueTask(() =>
+      takeUnhandledRejections((errors) => {
+        rejections = errors;
+        callback();
+      }),
+    );
   },
 
   /** @param {(errors: unknown[]) => void} callback */

@@ -14,8 +14,7 @@
  *   Undefined at its end.
  * @property {() => void} close
  *
- * @typedef {{ code: string, detail?: string, kind?: string, text: string }} HttpFailure The host classifies its
- *   wasi:http code. SDKs up to 0.5.0 read `kind`, which a transient one lacks.
+ * @typedef {{ code: string, detail?: string, text: string }} HttpFailure The host classifies its wasi:http code.
  */
 
 const MAX_REDIRECTS = 20;
@@ -76,23 +75,19 @@ const REASON_PHRASES = {
 export const reasonPhrase = (status) => REASON_PHRASES[status] ?? "";
 
 /**
- * The result that `sprag.http` gives for the same error. Texts are stored, so they name the host but not the path.
- * @type {(url: URL, code: string, detail?: string) => { kind?: string, text: string }}
+ * Texts are stored, so they name the host but not the path.
+ * @type {(url: URL, code: string, detail?: string) => string}
  */
 function describeFailure(url, code, detail) {
   const text = `${url.host}: ${detail ?? code}`;
   if (code === "HTTP-request-denied") {
     const grant = `http:${url.host}${url.protocol === "http:" && !url.port ? ":80" : ""}`;
-    return { kind: "http-denied", text: detail ? text : `${text}; add "${grant}" to the handler's grants` };
+    return detail ? text : `${text}; add "${grant}" to the handler's grants`;
   }
-  if (code === "destination-IP-prohibited") {
-    return { kind: "http-denied", text: `${text}; the host's log has the reason` };
-  }
-  if (code === "connection-limit-reached") {
-    return { kind: "http-too-much", text: `${url.host}: ${detail ?? "too many requests (limits.http_requests)"}` };
-  }
-  if (detail?.includes("limits.http_bytes")) return { kind: "http-too-much", text };
-  return code.startsWith("HTTP-request-") ? { kind: "http-invalid", text } : { text };
+  if (code === "destination-IP-prohibited") return `${text}; the host's log has the reason`;
+  if (code === "connection-limit-reached")
+    return `${url.host}: ${detail ?? "too many requests (limits.http_requests)"}`;
+  return text;
 }
 
 /**
@@ -466,7 +461,7 @@ export class FetchClient {
    * @param {string} message
    */
   #networkError(url, { payload: { tag }, detail }, message) {
-    const failure = { code: tag, detail, ...describeFailure(url, tag, detail) };
+    const failure = { code: tag, detail, text: describeFailure(url, tag, detail) };
     const cause = Object.assign(new Error(failure.text), { code: NODE_CODES[tag] ?? tag });
     const error = new TypeError(message, { cause });
     this.#failures ??= new Map();

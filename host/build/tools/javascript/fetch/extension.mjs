@@ -10,16 +10,10 @@ const CORRECTIONS = Object.entries({
   "./fetch/decompression.mjs": /\bDecompressionStream\b/,
 });
 
-/** @type {(code: string) => string} */
-function chooseFetch(code) {
-  // An older copy of the SDK, and its test host, expect a `fetch` that returns redirects and fails as `exception`.
-  if (!code.includes("classifyHttpError")) return "./fetch/engine-fetch.mjs";
-  return USE.test(code) ? "./fetch/global.mjs" : "./fetch/unnamed.mjs";
-}
-
 export default {
   /** @param {string} code */
   polyfills(code) {
-    return [...CORRECTIONS.filter(([, usage]) => usage.test(code)).map(([module]) => module), chooseFetch(code)];
+    const fetchModule = USE.test(code) ? "./fetch/global.mjs" : "./fetch/unnamed.mjs";
+    return [...CORRECTIONS.filter(([, usage]) => usage.test(code)).map(([module]) => module), fetchModule];
   },
 };

@@ -3,7 +3,7 @@
 import { beforeEachRun } from "../rejections.mjs";
 import { FetchClient } from "./client.mjs";
 import { createLazyResponse } from "./lazy-response.mjs";
-import { WasiExchange, abandonExchanges, hasHttp } from "./transport.mjs";
+import { HostExchange, abandonExchanges, hasHttp } from "./transport.mjs";
 
 const host = Reflect.get(globalThis, Symbol.for("sprag.host"));
 const refuseAtTopLevel = fetch;
@@ -13,7 +13,7 @@ let client;
 
 /** @type {ConstructorParameters<typeof FetchClient>[0]} */
 function open(request) {
-  if (hasHttp) return new WasiExchange(request);
+  if (hasHttp) return new HostExchange(request);
   const text =
     "fetch needs HTTP: add `import wasi:http/outgoing-handler@0.2.0;` to the world in wit/world.wit, and grant the host";
   throw new TypeError(runtime.refuse(`http:${request.url.host}`, text));
@@ -35,9 +35,9 @@ function forgetRequests() {
 
 beforeEachRun.push(forgetRequests);
 
-// The transport for older worlds needs timers, which the build does not have. A package may replace the global.
+// A package may replace the global.
 const ownFetch = fetch;
-if (host.imports["sprag:handler/http"]) {
+if (hasHttp) {
   runtime.warmUps.push(async () => {
     // Waiting for several requests and for one takes different code.
     const first = ownFetch("http://127.0.0.1:1/a", { method: "POST", body: "b" });

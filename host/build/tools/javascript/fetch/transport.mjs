@@ -3,7 +3,6 @@
 // A request starts with the handler's next host call. Usually the handler awaits it first, and one call does both.
 
 import { cancelTask, hasTasks, queueTask } from "../event-loop.mjs";
-import * as wasi from "./wasi-transport.mjs";
 
 /** @import { Exchange, Outgoing } from "./client.mjs" */
 
@@ -20,7 +19,7 @@ const { imports, setBeforeImport } = Reflect.get(globalThis, Symbol.for("sprag.h
 const { start, startAndWait, wait, cancel, stageBody } = imports["sprag:handler/http"] ?? {};
 
 /** Whether the handler's world imports HTTP. */
-export const hasHttp = Boolean(start) || wasi.hasHttp;
+export const hasHttp = Boolean(start);
 
 /** The engine's event loop cannot wait for responses, so the two take turns. Timers are at most this late. */
 const TURN_MILLISECONDS = 10;
@@ -56,8 +55,7 @@ function queueTurn() {
 function postpone(id, request) {
   startPostponed();
   postponed = { id, request };
-  if (startAndWait) setBeforeImport(startPostponed);
-  else startPostponed();
+  setBeforeImport(startPostponed);
 }
 
 function takePostponed() {
@@ -128,7 +126,6 @@ function deliver(part) {
 
 /** Forgets the requests that an earlier run or a workflow's step left open, without resuming its code. */
 export function abandonExchanges() {
-  if (!start) return wasi.abandonExchanges();
   takePostponed();
   if (isTurnQueued) cancelTask(takeTurn);
   isTurnQueued = false;
@@ -168,7 +165,7 @@ class Head {
 }
 
 /** @implements {Exchange} */
-class ContractExchange {
+export class HostExchange {
   #id = ++lastId;
   #request;
   /** @type {Part | undefined} The latest part. Reading empties its body. */
@@ -229,7 +226,3 @@ class ContractExchange {
     queueTurn();
   }
 }
-
-/** @type {new (request: Outgoing) => Exchange} */
-export const HostExchange = start ? ContractExchange : wasi.WasiExchange;
-export { HostExchange as WasiExchange };

@@ -4,11 +4,10 @@ import { modulesPlugin } from "./modules-plugin.mjs";
 import { globalsPlugin, neededGlobals } from "./globals-plugin.mjs";
 import { placeholdersPlugin } from "./placeholders-plugin.mjs";
 
-/** @type {(code: string, edition: number) => string[]} */
-function polyfills(code, edition) {
+/** @type {(code: string) => string[]} */
+function polyfills(code) {
   const usesCiphers = code.includes("sprag-node:crypto") && /(?<!")\bcreate(C|Dec)ipheriv\b/.test(code);
-  const webSocket = edition >= 2027 ? ["./node/globals/web-socket.mjs"] : [];
-  return [...webSocket, ...neededGlobals(code), ...(usesCiphers ? ["./node/ciphers.mjs"] : [])];
+  return ["./node/globals/web-socket.mjs", ...neededGlobals(code), ...(usesCiphers ? ["./node/ciphers.mjs"] : [])];
 }
 
 export const node = { plugins: [modulesPlugin, placeholdersPlugin, globalsPlugin], polyfills };

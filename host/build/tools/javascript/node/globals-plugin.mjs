@@ -46,7 +46,6 @@ const POLYFILLS = Object.entries({
   immediate: /\.(set|clear)Immediate\b/,
   timeout: /\.(unref|hasRef)\(\)/,
   subtle: /\.subtle\b|\bsubtle [,}]/,
-  "async-function": /"AsyncFunction"|== "\[object AsyncFunction\]"|\binstanceof AsyncFunction/,
   abort: /\bAbortSignal\.(abort|any)\b|\.throwIfAborted\b/,
   web: /\bURL\.(canParse|parse)\b|\btoString\d*\.call\(|\[object [A-Z]/,
   "web-streams": /\bReadableStream\b|\bText(En|De)coderStream\b|\basyncIterator\b|\bfor await\b|\.pipe(To|Through)\b/,

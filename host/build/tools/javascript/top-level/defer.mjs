@@ -51,9 +51,9 @@ function addOptionalPauses(lines, start) {
 /**
  * Defers the top-level statement that contains `line`, and all later ones. The bundle becomes the body of a generator
  * that pauses there, which keeps its scope, its order of evaluation and its line numbers.
- * @type {(bundle: string, line: number, runsAtLoad: boolean) => string}
+ * @type {(bundle: string, line: number) => string}
  */
-export function deferFrom(bundle, line, runsAtLoad) {
+export function deferFrom(bundle, line) {
   const imports = bundle.match(HOST_IMPORT) ?? [];
   const clause = [...bundle.matchAll(EXPORTS)].at(-1);
   if (!clause || !/\bdescribe\b/.test(clause[1]) || !/\bhandle\b/.test(clause[1])) {
@@ -68,7 +68,7 @@ export function deferFrom(bundle, line, runsAtLoad) {
 
   const isAsync = !parses("function", lines.join("\n"));
   const [async, wait] = isAsync ? ["async", "await"] : ["", ""];
-  if (runsAtLoad) addOptionalPauses(lines, start);
+  addOptionalPauses(lines, start);
   lines[start] = `yield; ${lines[start]}`;
   return `const spragLoader = (${async} function* () { ${lines.join("\n")}
     })();

@@ -73,41 +73,39 @@ async function check({ calls, failure }) {
 
 /**
  * Writes snapshot.wasm for bundle.js. The snapshot ends before the first statement that reads a variable, draws random
- * values, starts a timer or calls `compute`. The host continues from there when it loads the handler. That needs the
- * prelude, so without it each instance does. Returns what the load has to add.
- * @type {(engine: string, locate: (text: string) => string, withPrelude: boolean) =>
- *   Promise<"nothing" | "variables" | "code">}
+ * values, starts a timer or calls `compute`. The host continues from there when it loads the handler. Returns what the
+ * load has to add.
+ * @type {(engine: string, locate: (text: string) => string) => Promise<"nothing" | "variables" | "code">}
  */
-export async function snapshotHandler(engine, locate, withPrelude) {
+export async function snapshotHandler(engine, locate) {
   let bundle = await readFile("bundle.js", "utf8");
   const hasEnvironment = bundle.includes(".noteEnvironmentRead(");
   let whole = await evaluate(hasEnvironment ? bundle + initializerScript(bundle, false) : bundle, engine, locate);
   // After a failure, the build does not know what the remaining code needs.
-  if (withPrelude && (whole.failure || whole.calls.some(needsRepetition))) {
+  if (whole.failure || whole.calls.some(needsRepetition)) {
     bundle = instrument(bundle);
     const maySurvive = /node_modules\/|not available in handlers/.test(whole.failure ?? "");
     if (maySurvive) whole = await evaluate(bundle + initializerScript(bundle, false), engine, locate);
   }
   await check(whole);
-  for (const warning of listWarnings(whole, withPrelude)) console.error(`warning: ${warning}`);
+  for (const warning of listWarnings(whole)) console.error(`warning: ${warning}`);
   let line = Infinity;
   let first = whole.calls.find(needsDeferral);
   while (first) {
     // The outermost frame of a promise callback is not the statement that started it, which may come earlier.
     if (line === 1) throw new Error(explainRefusal(first));
     line = first.statement < line ? first.statement : 1;
-    const initializer = withPrelude ? initializerScript(bundle, true) : "";
-    const part = await evaluate(deferFrom(bundle, line, withPrelude) + initializer, engine, locate);
+    const part = await evaluate(deferFrom(bundle, line) + initializerScript(bundle, true), engine, locate);
     await check(part);
     first = part.calls.find(needsDeferral);
   }
   await writeFile("snapshot.wasm", warmUp(new Uint8Array(await readFile("snapshot.wasm"))));
-  if (withPrelude && line < Infinity) return "code";
+  if (line < Infinity) return "code";
   return hasEnvironment ? "variables" : "nothing";
 }
 
-/** @type {(evaluation: Evaluation, withPrelude: boolean) => string[]} */
-function listWarnings({ calls, warnings, failure }, withPrelude) {
+/** @type {(evaluation: Evaluation) => string[]} */
+function listWarnings({ calls, warnings, failure }) {
   const repeated = calls.filter(needsRepetition);
   const repeatedStatements = new Set(repeated.map((call) => call.statement));
   const frozen = calls.filter((call) => !needsDeferral(call) && !repeatedStatements.has(call.statement));
@@ -116,7 +114,7 @@ function listWarnings({ calls, warnings, failure }, withPrelude) {
   const explainFailure = computation ? () => explainUncheckedCode(computation) : explainFailureWithoutVariables;
   return [
     ...new Set(warnings),
-    ...distinct(repeated, (call) => explainRepetition(call, !withPrelude)),
+    ...distinct(repeated, (call) => explainRepetition(call)),
     ...distinct(frozen, explainFrozenCall),
     ...(failure ? [explainFailure(failure)] : []),
   ];

@@ -22,19 +22,9 @@ export function defineHidden(name, fallback, globalName = name) {
 defineHidden("__dirname", () => "/");
 defineHidden("__filename", () => "/handler.js");
 
-let hasWarned = false;
-
-/** Only edition 2026 lacks the global. */
-function warnAboutWebSocket() {
-  if (hasWarned) return;
-  hasWarned = true;
-  console.warn("the code reads WebSocket, which is undefined. In edition 2027 it is a class whose use fails the run");
-}
-
-defineHidden("globalWebSocket", warnAboutWebSocket, "WebSocket");
+defineHidden("globalWebSocket", () => undefined, "WebSocket");
 for (const name of MISSING_GLOBALS) {
   defineHidden(name, () => {
-    if (name === "WebSocket") warnAboutWebSocket();
     throw unsupportedError(name, ReferenceError);
   });
 }

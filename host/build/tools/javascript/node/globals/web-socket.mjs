@@ -1,6 +1,6 @@
 // Node.js 22 has a global `WebSocket`, which code can reach under any name. Only a real global refuses all of those uses.
 //
-// Every bundle of edition 2027 has this file. It does not call `unsupported`, whose texts would add other polyfills.
+// Every bundle has this file. It does not call `unsupported`, whose texts would add other polyfills.
 
 import { findEffect, refuseEffect } from "../effects.mjs";
 import { SOCKETS } from "../unsupported.mjs";
