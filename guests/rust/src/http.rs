@@ -275,12 +275,8 @@ impl Answer {
 
     /// The body in the charset of its `Content-Type`: UTF-8 by default, UTF-16, ISO-8859-1 or Windows-1252.
     pub fn text(&self) -> Result<String, Failure> {
-        let charset = self.charset().unwrap_or_else(|| "utf-8".to_owned());
-        fields::decode_text(&self.body, &charset).map_err(|cause| self.unreadable(cause))
-    }
-
-    fn charset(&self) -> Option<String> {
-        fields::charset(self.header("content-type")?).filter(|charset| !charset.is_empty())
+        let charset = self.header("content-type").and_then(fields::charset).filter(|charset| !charset.is_empty());
+        fields::decode_text(&self.body, charset.as_deref().unwrap_or("utf-8")).map_err(|cause| self.unreadable(cause))
     }
 
     fn unreadable(&self, cause: impl fmt::Display) -> Failure {
@@ -311,13 +307,9 @@ impl Answer {
         })
     }
 
-    /// The body as JSON. Invalid JSON fails the run as `http-answer`.
+    /// The body as UTF-8 JSON, whatever charset it declares. Invalid JSON fails the run as `http-answer`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        // JSON's own first bytes tell UTF-8 from UTF-16 more reliably than the header does.
-        let is_unicode = self.charset().is_none_or(|charset| charset.starts_with("utf"));
-        let text = if is_unicode { None } else { Some(self.text()?) };
-        crate::json::from_slice(text.as_ref().map_or(&self.body[..], String::as_bytes))
-            .map_err(|it| self.unreadable(it))
+        crate::json::from_slice(&self.body).map_err(|cause| self.unreadable(cause))
     }
 }
 

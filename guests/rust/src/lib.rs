@@ -35,8 +35,6 @@
 
 mod annotations;
 mod content;
-#[cfg(edition2026)]
-mod edition2026;
 mod errors;
 mod json;
 // On WASI the C library frees memory that the global allocator handed to the host, so both must be the same allocator.

@@ -63,17 +63,15 @@
 //! unfinished branches. That crate's `join!` and `FuturesUnordered` are safe if they run to their end. Prefer its
 //! `select_biased!` to `select!`, whose order of polling is repeated by the host's replays, but not by those of a unit
 //! test.
-//!
-//! These are the rules of edition 2027. The manual's reference has those of edition 2026.
 
 mod arguments;
 mod combinators;
 mod executor;
-pub(crate) mod function;
+mod function;
 mod operations;
-pub(crate) mod scheduler;
+mod scheduler;
 mod scope;
-pub(crate) mod tries;
+mod tries;
 mod wait;
 
 use std::fmt;
@@ -95,10 +93,6 @@ use crate::{DeadLetter, Failed, Failure, Handler, Message, Success, Transient, a
 /// The message type that cancels a session's workflows. Its optional JSON body is `{"workflow": TYPE, "reason": TEXT}`.
 pub const CANCEL_WORKFLOW: &str = "sprag.CancelWorkflow";
 
-#[cfg(not(edition2026))]
-pub(crate) const MISSING_EDITION_2026: &str = "this copy of the SDK has no workflows of edition 2026. Run \
-    `sprag build`, which adds them or marks the component as edition 2027, or else `sprag build --update-sdk`";
-
 /// An entry of [`Handler::WORKFLOWS`].
 ///
 /// A handler does not compile if it has two workflows of one type, or if one of its `EVENT_TYPES` starts a workflow or
@@ -119,7 +113,7 @@ pub(crate) const MISSING_EDITION_2026: &str = "this copy of the SDK has no workf
 pub struct Workflow {
     pub(crate) event_type: &'static str,
     pub(crate) receives: &'static [&'static str],
-    pub(crate) function: &'static dyn Function,
+    function: &'static dyn Function,
 }
 
 impl Workflow {
@@ -342,7 +336,7 @@ pub(crate) fn dispatch<H: Handler>(message: Message) -> Result<Success, Failure>
 fn route<H: Handler>(message: Message) -> Result<Success, Failure> {
     let event_type = message.event_type.as_str();
     if let Some(workflow) = H::WORKFLOWS.iter().find(|workflow| workflow.event_type == event_type) {
-        return run(workflow, message);
+        return executor::perform_task(workflow, message);
     }
     if let Some(workflow) = H::WORKFLOWS.iter().find(|workflow| workflow.receives.contains(&event_type)) {
         let name = workflow.event_type;
@@ -350,16 +344,6 @@ fn route<H: Handler>(message: Message) -> Result<Success, Failure> {
         return Err(Failure::failed("no-handler", text));
     }
     H::handle(message)
-}
-
-fn run(workflow: &Workflow, message: Message) -> Result<Success, Failure> {
-    if imports::context::edition() >= 2027 {
-        return executor::perform_task(workflow, message);
-    }
-    #[cfg(edition2026)]
-    return crate::edition2026::executor::run(workflow, message);
-    #[cfg(not(edition2026))]
-    Err(Failure::failed("workflow-invalid", MISSING_EDITION_2026))
 }
 
 /// Runs at compile time, where iterators and `==` on strings are not available.

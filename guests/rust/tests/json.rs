@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, value::RawValue};
-use sprag_handler::{Content, Message};
+use sprag_handler::{Content, Failure, Message};
 
 fn round_trip<T: Serialize + for<'a> Deserialize<'a>>(json: &str) -> Result<String, String> {
     let value: T = Message::new("T", json).json().map_err(|failure| format!("{failure:?}"))?;
@@ -63,5 +63,21 @@ fn nan_and_the_infinities_are_refused() {
     {
         use sprag_handler::http::{self, HttpError};
         assert!(matches!(http::post("https://api.test/").json(&f64::NAN).send(), Err(HttpError::Invalid(_))));
+    }
+}
+
+#[test]
+fn a_byte_order_mark_is_skipped() {
+    assert_eq!(round_trip::<Value>("\u{feff}[\"é\"]\r\n").unwrap(), r#"["é"]"#);
+}
+
+#[test]
+fn the_error_for_another_encoding_names_utf8() {
+    for body in [&b"\xff\xfe1\0"[..], b"[\0]\0", b"\0[\0]", b"\"\xe9\""] {
+        let result = Message::new("T", body).json::<Value>();
+        assert!(
+            matches!(&result, Err(Failure::DeadLetter(it)) if it.reason == "bad-body" && it.text.contains("UTF-8")),
+            "{result:?}"
+        );
     }
 }

@@ -99,8 +99,7 @@ pub fn classify(error: &RequestError) -> ErrorClass {
     };
     let is_transient = match response.status {
         ..=399 => false,
-        408 | 425 | 429 | 500.. => true,
-        401 | 409 if Run::try_with(|run| run.host.edition).is_some_and(|edition| edition >= 2027) => true,
+        401 | 408 | 409 | 425 | 429 | 500.. => true,
         403 if is_throttling(&response.text) => true,
         _ => response.retry_after.is_some() || response.headers.iter().any(asks_for_retry),
     };

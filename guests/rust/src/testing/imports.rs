@@ -27,10 +27,6 @@ pub(crate) mod context {
     #[cfg(feature = "http")]
     pub use crate::testing::http::classify;
 
-    pub fn edition() -> u32 {
-        Run::with(|run| run.host.edition)
-    }
-
     pub fn endpoint() -> String {
         Run::with(|run| run.host.endpoint.clone())
     }

@@ -49,23 +49,18 @@
 //! assert_eq!(host.workflow("ShipLater").output.json::<String>().unwrap(), "parcel-1");
 //! ```
 //!
-//! In edition 2027, the real worker runs the workflow, so the test needs `sprag` on the `PATH` or in the variable
-//! `SPRAG`. The function is replayed after every step, and fails as `nondeterministic` if it does not repeat its journal.
-//! This differs from production in these ways:
+//! The real worker runs the workflow, so the test needs `sprag` on the `PATH` or in the variable `SPRAG`. The function
+//! is replayed after every step, and fails as `nondeterministic` if it does not repeat its journal. This differs from
+//! production in these ways:
 //!
 //! - Only [`context::now`](crate::context::now) follows the workflow's clock. `SystemTime::now`, `Instant` and random
 //!   generators are the machine's, so use them only in steps. A `HashMap` and `select!` have another order in each
 //!   replay.
 //! - Tries take no time, so concurrent steps end in order, and a step's `timeout` never expires.
 //! - A failed wake is not retried automatically.
-//! - A stubbed callee's failure is final. In edition 2027, a call to the host's own `endpoint` runs the handler.
+//! - A stubbed callee's failure is final. A call to the host's own `endpoint` runs the handler.
 //! - A signal with the default event id gets a numbered one, such as `test-1`.
-//! - In edition 2026, the function's destructors run after each replay, with their effects refused. Neither an ended
-//!   workflow nor a kept signal expires.
 
-#[cfg(edition2026)]
-#[path = "../edition2026/testing/mod.rs"]
-mod edition2026;
 #[cfg(feature = "http")]
 pub(crate) mod http;
 pub(crate) mod imports;
@@ -106,16 +101,6 @@ use crate::{Failure, Handler, Message, Metadata, Property, Success};
 /// The longest time to live or timer delay.
 const MAX_MILLIS: u64 = 3650 * 86_400_000;
 
-/// Reads the lines that `sprag new` writes, because a TOML parser would be a dependency of every handler.
-fn declared_edition() -> Option<u32> {
-    let directory = std::path::PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?);
-    let manifest = std::fs::read_to_string(directory.join("Cargo.toml")).ok()?;
-    let (_, rest) = manifest.split_once("[package.metadata.sprag]")?;
-    let mut table = rest.lines().map(str::trim).take_while(|line| !line.starts_with('['));
-    let (_, value) = table.find_map(|line| line.strip_prefix("edition")?.split_once('='))?;
-    value.split('#').next()?.trim().trim_matches(['"', '\'']).parse().ok()
-}
-
 /// Runs a handler on the test's thread. A test can change the fields between deliveries.
 #[derive(Clone)]
 pub struct TestHost {
@@ -130,8 +115,6 @@ pub struct TestHost {
     pub destinations: Option<Vec<String>>,
     pub limits: Limits,
     pub endpoint: String,
-    /// Default: the edition in the `Cargo.toml` of the package under test.
-    pub edition: u32,
     /// As in `sprag.toml`.
     pub ignore_refusals: Vec<String>,
     pub attempt: u32,
@@ -144,6 +127,9 @@ pub struct TestHost {
     pub tries: Vec<StepTry>,
     /// The signals that workflows have rejected or have not received, in order.
     pub dead_signals: Vec<DeadSignal>,
+    /// The host's warnings about workflows, such as a step that did not run because it had no shield. Each is also
+    /// printed.
+    pub warnings: Vec<String>,
     /// Default: the metadata of a message without an envelope.
     pub metadata: Option<Metadata>,
     /// The reply-to-session-id of delivered messages.
@@ -152,14 +138,6 @@ pub struct TestHost {
     event_types: Vec<String>,
     workflows: &'static [Workflow],
     relay: relay::Relay,
-    #[cfg(edition2026)]
-    records: Vec<edition2026::record::Record>,
-    /// Counts the starts and restarts of workflows.
-    #[cfg(edition2026)]
-    generation: u32,
-    /// Counts signals, answers and cancellations.
-    #[cfg(edition2026)]
-    arrivals: u64,
     calls: Vec<Call>,
     call: Option<workflow_types::Stub>,
     handle: fn(Message) -> Result<Success, Failure>,
@@ -187,25 +165,19 @@ impl TestHost {
                 http_bytes: 4 << 20,
             },
             endpoint: "test".to_owned(),
-            edition: declared_edition().unwrap_or(2026),
             ignore_refusals: Vec::new(),
             attempt: 1,
             delivery_count: 1,
             crash_in_steps: false,
             tries: Vec::new(),
             dead_signals: Vec::new(),
+            warnings: Vec::new(),
             metadata: None,
             reply_to_session_id: None,
             expiries: BTreeMap::new(),
             event_types: crate::__describe::<H>().event_types,
             workflows: H::WORKFLOWS,
             relay: relay::Relay::default(),
-            #[cfg(edition2026)]
-            records: Vec::new(),
-            #[cfg(edition2026)]
-            generation: 0,
-            #[cfg(edition2026)]
-            arrivals: 0,
             calls: Vec::new(),
             call: None,
             handle: crate::workflow::dispatch::<H>,
@@ -234,7 +206,7 @@ impl TestHost {
         }
         self.expire_keys();
         if is_for_workflows {
-            return self.deliver_workflow_message(message);
+            return self.relay_message(message);
         }
         let Run { host, mut output, .. } = Run::new(self.clone(), message).execute();
         if matches!(output.result, Ok(Success::Done | Success::Handoff(_))) {
@@ -256,10 +228,10 @@ impl TestHost {
         let mut fired = 0;
         loop {
             let timer_at = self.timers.first().and_then(|timer| timer.message.at).filter(|at| *at <= end);
-            if let Some(wake) = self.next_workflow_wake().filter(|at| *at <= timer_at.unwrap_or(end)) {
+            if let Some(wake) = self.relay.wake_at.filter(|at| *at <= timer_at.unwrap_or(end)) {
                 self.now = self.now.max(Some(wake));
                 self.expire_keys();
-                runs.extend(self.wake_workflows());
+                runs.extend(self.relay_wake());
                 continue;
             }
             if timer_at.is_none() {

@@ -1,4 +1,4 @@
-//! The pipe to `sprag test --pipe`, which runs the workflows of edition 2027. Tests reuse each other's processes.
+//! The pipe to `sprag test --pipe`, which runs the workflows. Tests reuse each other's processes.
 #![allow(clippy::disallowed_types, reason = "the SDK does not depend on parking_lot")]
 
 use std::cell::RefCell;

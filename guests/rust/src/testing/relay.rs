@@ -1,4 +1,4 @@
-//! The workflows of edition 2027. `sprag` decides everything, and this module runs the tasks that it sends.
+//! The workflows of a test host. `sprag` decides everything, and this module runs the tasks that it sends.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -164,6 +164,10 @@ impl TestHost {
         self.relay.wake_at = report["wakeAt"].as_u64().map(to_time);
         for index in read::<Vec<usize>>(&report["cancelledCalls"]) {
             self.calls[index].is_cancelled = true;
+        }
+        for warning in read::<Option<Vec<String>>>(&report["warnings"]).unwrap_or_default() {
+            eprintln!("warning: {warning}");
+            self.warnings.push(warning);
         }
         for signal in read::<Vec<Value>>(&report["deadSignals"]) {
             self.dead_signals.push(DeadSignal {

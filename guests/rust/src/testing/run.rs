@@ -3,8 +3,6 @@
 use std::cell::RefCell;
 use std::panic::{catch_unwind, resume_unwind};
 
-#[cfg(edition2026)]
-use super::edition2026::replay::Replay;
 use super::{RunResult, TestHost};
 use crate::bindings::sprag::handler::workflow::{Document, ErrorDetails, Request, Task};
 use crate::{Failed, Failure, Message};
@@ -37,8 +35,6 @@ pub(super) struct Run {
     pub is_raised: bool,
     /// Set if a workflow's function or step runs.
     pub task: Option<TaskCall>,
-    #[cfg(edition2026)]
-    pub replay: Option<Replay>,
     pub in_stub: bool,
 }
 
@@ -92,8 +88,6 @@ impl Run {
             is_refused: false,
             is_raised: false,
             task: None,
-            #[cfg(edition2026)]
-            replay: None,
             in_stub: false,
         }
     }
@@ -104,10 +98,6 @@ impl Run {
         let outer = ACTIVE.replace(Some(self));
         let returned = catch_unwind(|| handle(message));
         let mut run = ACTIVE.replace(outer).expect("the run was set above");
-        // Only destructors have run since the stop. The real host skips them, so their panics do not count.
-        #[cfg(edition2026)]
-        let returned =
-            if run.replay.as_ref().is_some_and(|it| it.is_stopped) { Ok(Ok(crate::Success::Done)) } else { returned };
         let has_returned_failure = matches!(returned, Ok(Err(_)));
         run.output.result = match (returned, &run.exceeded_limit, &run.denied_destination) {
             (Err(panic), ..) if run.in_stub => resume_unwind(panic),
@@ -126,46 +116,27 @@ impl Run {
         run.is_refused = run.exceeded_limit.is_some();
         #[cfg(feature = "http")]
         if let Some(refusal) = run.refusal.as_ref().filter(|_| !run.is_refused) {
-            let has_failed = matches!(run.output.result, Err(Failure::Failed(_) | Failure::Transient(_)));
-            if run.host.edition >= 2027 || has_failed && matches!(refusal, crate::http::HttpError::TooMuch(_)) {
-                run.output.result = Err(crate::errors::ToFailure::to_failure(refusal));
-                run.is_refused = true;
-            }
+            run.output.result = Err(crate::errors::ToFailure::to_failure(refusal));
+            run.is_refused = true;
         }
         if let Some(violation) = run.task.as_mut().and_then(|call| call.violation.take()) {
             run.output.result = Err(violation);
             run.is_refused = true;
         }
         run.is_raised = has_returned_failure && !run.is_refused;
-        #[cfg(edition2026)]
-        if let Some(replay) = &run.replay {
-            run.output.result = replay.conclude(run.output.result.clone());
-        }
         run
     }
 
     /// Refuses an effect of a workflow's function outside a step, and fails its run.
     pub fn require_step(&mut self, effect: &str) -> Result<(), String> {
-        let mut violation = self.task.as_mut().filter(|call| !call.is_step()).map(|call| &mut call.violation);
-        #[cfg(edition2026)]
-        if let Some(replay) = &mut self.replay {
-            if replay.is_stopped {
-                return Err("the workflow has been suspended".to_owned());
-            }
-            violation = (!replay.is_in_step).then_some(&mut replay.violation);
-        }
-        let Some(violation) = violation.take() else { return Ok(()) };
+        let Some(call) = self.task.as_mut().filter(|call| !call.is_step()) else { return Ok(()) };
         let text = format!("{effect} is not allowed in a workflow's function; move it into a step");
-        violation.get_or_insert(Failure::failed("needs-step", &text));
+        call.violation.get_or_insert(Failure::failed("needs-step", &text));
         Err(text)
     }
 
     /// Whether the function is repeating itself, so that its log lines are dropped.
     pub fn is_muted(&self) -> bool {
-        #[cfg(edition2026)]
-        if let Some(replay) = &self.replay {
-            return !replay.is_live();
-        }
         self.task.as_ref().is_some_and(|call| call.is_replay)
     }
 

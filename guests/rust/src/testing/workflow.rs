@@ -1,9 +1,5 @@
 //! The fake of the `workflow` interface.
 
-#[cfg(edition2026)]
-use super::edition2026::replay as edition2026;
-#[cfg(edition2026)]
-pub use super::edition2026::replay::{end_step, report};
 use super::run::{Run, TaskCall};
 use crate::bindings::sprag::handler::workflow::{Document, ErrorDetails, Progress, Request, StepProgress, Task};
 
@@ -28,26 +24,14 @@ pub fn set_step_result(value: Option<&Document>) {
 }
 
 pub fn describe_error(details: &ErrorDetails) {
-    #[cfg(edition2026)]
-    if is_edition_2026() {
-        return edition2026::describe_error(details);
-    }
     with_call(|call| call.error = Some(details.clone()));
 }
 
 pub fn error_data() -> Option<String> {
-    #[cfg(edition2026)]
-    if is_edition_2026() {
-        return edition2026::error_data();
-    }
     with_call(|call| call.error_data.clone())
 }
 
 pub fn get_progress(event_type: &str) -> Option<Progress> {
-    #[cfg(edition2026)]
-    if is_edition_2026() {
-        return edition2026::get_progress(event_type);
-    }
     Run::with(|run| {
         run.require_step("reading a workflow's progress").ok()?;
         run.host.relay.find(event_type, |session| session == run.message.session_id.as_deref())
@@ -55,18 +39,9 @@ pub fn get_progress(event_type: &str) -> Option<Progress> {
 }
 
 pub fn report_progress(value: &Document) {
-    #[cfg(edition2026)]
-    if is_edition_2026() {
-        return edition2026::report_progress(value);
-    }
     with_call(|call| call.progress.push(value.clone()));
 }
 
 fn with_call<T>(action: impl FnOnce(&mut TaskCall) -> T) -> T {
     Run::with(|run| action(run.task.as_mut().expect("this run is not a workflow's")))
-}
-
-#[cfg(edition2026)]
-fn is_edition_2026() -> bool {
-    Run::with(|run| run.host.is_edition_2026())
 }

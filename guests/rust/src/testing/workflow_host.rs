@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::SystemTime;
 
 use super::{Call, CallResult, RunResult, TestHost};
 use crate::Message;
@@ -15,19 +14,11 @@ impl TestHost {
     /// cancellation.
     #[track_caller]
     pub fn workflow(&self, event_type: &str) -> Progress {
-        #[cfg(edition2026)]
-        if self.is_edition_2026() {
-            return self.workflow_2026(event_type);
-        }
         self.relay.find(event_type, |_| true).expect("no workflow of this type has started").into()
     }
 
     /// The workflow of this type in a session, if it has started.
     pub fn workflow_in(&self, session: &str, event_type: &str) -> Option<Progress> {
-        #[cfg(edition2026)]
-        if self.is_edition_2026() {
-            return self.workflow_in_2026(session, event_type);
-        }
         self.relay.find(event_type, |other| other == Some(session)).map(Progress::from)
     }
 
@@ -46,10 +37,6 @@ impl TestHost {
     #[track_caller]
     pub fn answer(&mut self, index: usize, result: CallResult) -> RunResult {
         assert!(self.calls.get(index).is_some_and(|call| !call.is_answered), "call {index} is not pending");
-        #[cfg(edition2026)]
-        if self.is_edition_2026() {
-            return self.answer_2026(index, result);
-        }
         self.relay_answer(index, result)
     }
 
@@ -60,42 +47,7 @@ impl TestHost {
 
     /// Continues each workflow whose function has failed. A failed step or call is repeated.
     pub fn resubmit(&mut self) -> RunResult {
-        #[cfg(edition2026)]
-        if self.is_edition_2026() {
-            return self.resubmit_2026();
-        }
         self.relay_resubmission()
-    }
-
-    pub(super) fn is_edition_2026(&self) -> bool {
-        self.edition < 2027
-    }
-
-    pub(super) fn deliver_workflow_message(&mut self, message: Message) -> RunResult {
-        #[cfg(edition2026)]
-        if self.is_edition_2026() {
-            return self.deliver_to_workflows(message);
-        }
-        #[cfg(not(edition2026))]
-        assert!(!self.is_edition_2026(), "{}", crate::workflow::MISSING_EDITION_2026);
-        self.relay_message(message)
-    }
-
-    /// When the next sleep, timeout or retry is due.
-    pub(super) fn next_workflow_wake(&self) -> Option<SystemTime> {
-        #[cfg(edition2026)]
-        if self.is_edition_2026() {
-            return self.next_wake();
-        }
-        self.relay.wake_at
-    }
-
-    pub(super) fn wake_workflows(&mut self) -> Option<RunResult> {
-        #[cfg(edition2026)]
-        if self.is_edition_2026() {
-            return Some(self.continue_workflows(RunResult::new()));
-        }
-        self.relay_wake()
     }
 
     /// Whether the message starts, signals or cancels a workflow.

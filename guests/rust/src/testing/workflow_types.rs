@@ -26,11 +26,7 @@ pub struct Call {
     pub input: Document,
     /// Whether a cancellation was passed on to the callee.
     pub is_cancelled: bool,
-    #[cfg(edition2026)]
-    pub(super) is_cancellable: bool,
     pub(super) is_answered: bool,
-    #[cfg(edition2026)]
-    pub(super) record: usize,
 }
 
 impl Call {
@@ -40,18 +36,7 @@ impl Call {
         session_id: Option<String>,
         input: Option<wit::Document>,
     ) -> Self {
-        Self {
-            entity,
-            event_type,
-            session_id,
-            input: Document(input),
-            is_cancelled: false,
-            #[cfg(edition2026)]
-            is_cancellable: false,
-            is_answered: false,
-            #[cfg(edition2026)]
-            record: 0,
-        }
+        Self { entity, event_type, session_id, input: Document(input), is_cancelled: false, is_answered: false }
     }
 }
 

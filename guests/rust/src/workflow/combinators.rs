@@ -14,8 +14,6 @@ use std::task::{Context, Poll, Wake, Waker};
 use super::Error;
 use super::executor::current_scheduler;
 use super::scheduler::{Join, Scheduler};
-#[cfg(edition2026)]
-use crate::edition2026::attention::TrackedGroup;
 
 /// Runs the futures concurrently until all have ended, and returns their outputs in the futures' order.
 ///
@@ -60,7 +58,7 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
 /// with `cancellable(false)` has failed comes first, and then the earliest. An error of another type than [`Error`]
 /// counts as `Cancelled` if an operation of its future was cancelled, and no such compensation has failed since.
 ///
-/// In edition 2026 the join returns at once, and drops the other futures.
+/// Outside a workflow there is nothing to cancel, so the join returns at its first error and drops the other futures.
 pub async fn try_join_all<F, T, E>(futures: impl IntoIterator<Item = F>) -> Result<Vec<T>, E>
 where
     F: Future<Output = Result<T, E>>,
@@ -175,8 +173,6 @@ fn in_order<T>(mut outputs: Vec<(usize, T)>) -> Vec<T> {
 }
 
 struct Group<F> {
-    #[cfg(edition2026)]
-    tracked: TrackedGroup,
     /// `None` once the future has ended.
     members: Vec<Option<Member<F>>>,
     queue: Arc<WakeQueue>,
@@ -196,12 +192,7 @@ impl<F: Future> Group<F> {
             waker.wake_by_ref();
             members.push(Some(Member { future: Box::pin(future), waker }));
         }
-        Self {
-            #[cfg(edition2026)]
-            tracked: TrackedGroup::new(),
-            members,
-            queue,
-        }
+        Self { members, queue }
     }
 
     /// Waits until at least one more future has ended. Returns the indexes and outputs, lowest index first.
@@ -209,14 +200,9 @@ impl<F: Future> Group<F> {
         poll_fn(|context| {
             let mut outputs = Vec::new();
             let woken = self.queue.take_woken(context.waker());
-            #[cfg(edition2026)]
-            let woken = self.tracked.record_poll(woken, self.members.len(), context.waker());
             for index in woken {
                 let Some(member) = &mut self.members[index] else { continue };
-                let mut poll = || member.future.as_mut().poll(&mut Context::from_waker(&member.waker));
-                #[cfg(edition2026)]
-                let mut poll = || self.tracked.poll_member(index, &member.waker, &mut poll);
-                if let Poll::Ready(output) = poll() {
+                if let Poll::Ready(output) = member.future.as_mut().poll(&mut Context::from_waker(&member.waker)) {
                     self.members[index] = None;
                     outputs.push((index, output));
                 }

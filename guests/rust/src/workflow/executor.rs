@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{self, Poll, Waker};
 
 use super::function::{Output, Task, WakeFlag, conclude, read_outcome};
-use super::scheduler::{Backend, Scheduler, WORKFLOW_SCOPE};
-use super::wit::{self, Outcome, Request, StepResult, StepTry};
+use super::scheduler::{Scheduler, WORKFLOW_SCOPE};
+use super::wit::{self, Outcome, Request, StepTry};
 use super::{Context, Error, Workflow};
 use crate::annotations::{self, AnnotationScope, Origin};
 use crate::{Failure, Message, Success, imports};
@@ -71,7 +71,7 @@ impl Executor {
         let annotations = AnnotationScope::enter();
         annotations::record_origin(&message.event_id, Origin::Start);
         let scheduler = Rc::new(Scheduler::default());
-        let context = Context::new(scheduler.clone(), workflow.receives);
+        let context = Context::new(Rc::clone(&scheduler), workflow.receives);
         Self {
             #[cfg(all(feature = "state", target_family = "wasm"))]
             session_id: message.session_id.clone(),
@@ -154,11 +154,11 @@ impl Executor {
         let scheduler = Rc::clone(&self.scheduler);
         scheduler.wake(step.id);
         match scheduler.tries().request(step, || self.poll_until_idle()) {
-            Some(StepResult::Returned(document)) => {
+            Some(Ok(document)) => {
                 imports::workflow::set_step_result(document.as_ref());
                 Ok(())
             }
-            Some(StepResult::Failed(failure)) => Err(failure),
+            Some(Err(failure)) => Err(failure),
             None => Err(Failure::failed(
                 "workflow-invalid",
                 "the function did not poll this step when the step woke it; await the step, or put it into a join",

@@ -12,10 +12,10 @@ use super::{Context, Error, Exit, to_result};
 use crate::annotations::{self, Annotation, Origin};
 use crate::{Failure, Message, imports};
 
-pub(crate) type Output = Result<Option<Document>, Error>;
-pub(crate) type Task = Pin<Box<dyn Future<Output = Output>>>;
+pub(super) type Output = Result<Option<Document>, Error>;
+pub(super) type Task = Pin<Box<dyn Future<Output = Output>>>;
 
-pub(crate) trait Function {
+pub(super) trait Function {
     fn start(&'static self, context: Context, message: Message) -> Task;
 }
 
@@ -31,7 +31,7 @@ where
 }
 
 /// The waker of a [`Task`].
-pub(crate) struct WakeFlag(pub AtomicBool);
+pub(super) struct WakeFlag(pub AtomicBool);
 
 impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
@@ -40,7 +40,7 @@ impl Wake for WakeFlag {
 }
 
 /// Converts the outcome that the host has just delivered into the result of the operation's future.
-pub(crate) fn read_outcome(id: u32, outcome: Outcome) -> Result<Outcome, Error> {
+pub(super) fn read_outcome(id: u32, outcome: Outcome) -> Result<Outcome, Error> {
     if let Outcome::Received(signal) = &outcome {
         annotations::record_origin(&signal.message.event_id, Origin::Receive(id));
     }
@@ -56,7 +56,7 @@ pub(crate) fn read_outcome(id: u32, outcome: Outcome) -> Result<Outcome, Error> 
 
 /// Returns how the workflow ends, or describes its failure to the host and returns it for `handle`. `has_signal` says
 /// that the function is responding to a signal.
-pub(crate) fn conclude(output: Output, has_signal: bool) -> Result<Ending, Failure> {
+pub(super) fn conclude(output: Output, has_signal: bool) -> Result<Ending, Failure> {
     let failure = match output {
         Ok(document) => return Ok(Ending::Returned(document)),
         Err(Error::Cancelled(_)) => return Ok(Ending::Cancelled),

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::arguments::to_canonical;
-use super::scheduler::{Backend, Description, Scheduler, WORKFLOW_SCOPE};
+use super::scheduler::{Description, Scheduler, WORKFLOW_SCOPE};
 use super::tries::is_in_step;
 use super::wit::{self, Ending, Operation, Outcome};
 use super::{Document, Error, Exit, to_document, to_result};
@@ -25,14 +25,14 @@ const NO_LIMITS: wit::StepLimits = wit::StepLimits { timeout: None, max_attempts
 /// An operation with an invalid argument fails as `workflow-invalid`.
 #[derive(Clone)]
 pub struct Context {
-    pub(super) backend: Rc<dyn Backend>,
+    pub(super) scheduler: Rc<Scheduler>,
     pub(super) scope: u32,
     pub(super) receives: &'static [&'static str],
 }
 
 impl Context {
-    pub(crate) fn new(backend: Rc<dyn Backend>, receives: &'static [&'static str]) -> Self {
-        Self { backend, scope: WORKFLOW_SCOPE, receives }
+    pub(super) fn new(scheduler: Rc<Scheduler>, receives: &'static [&'static str]) -> Self {
+        Self { scheduler, scope: WORKFLOW_SCOPE, receives }
     }
 
     /// Runs `code` until a try succeeds, and never again after that. Its result, state writes, SQL and published
@@ -92,8 +92,8 @@ impl Context {
 
     /// Sets the status that [`progress`](super::progress) returns. Its JSON can have at most 64 KiB.
     pub fn set_status(&self, status: &impl Serialize) -> Result<(), Error> {
-        self.backend.tries().require_outside_step()?;
-        self.backend.set_status(to_document(status)?);
+        self.scheduler.tries().require_outside_step()?;
+        self.scheduler.set_status(to_document(status)?);
         Ok(())
     }
 
@@ -116,26 +116,20 @@ impl Context {
 
     /// `return w.restart(&input)` starts the function again with this input and an empty journal.
     pub fn restart<T>(&self, input: &impl Serialize) -> Result<T, Error> {
-        self.backend.tries().require_outside_step()?;
+        self.scheduler.tries().require_outside_step()?;
         Err(Error::Exit(Exit(Ending::Restarted(to_document(input)?))))
     }
 
     /// `return w.discard(reason)` ends the workflow without a result. Callers get a failure of kind `discarded`.
     pub fn discard<T>(&self, reason: impl Into<String>) -> Result<T, Error> {
-        self.backend.tries().require_outside_step()?;
+        self.scheduler.tries().require_outside_step()?;
         Err(Error::Exit(Exit(Ending::Discarded(reason.into()))))
     }
 
     fn create(&self, operation: Operation) -> Handle {
-        let failure = self.backend.tries().require_outside_step().and_then(|()| self.validate(&operation)).err();
+        let failure = self.scheduler.tries().require_outside_step().and_then(|()| self.validate(&operation)).err();
         let description = Description { operation, input: None, limits: None, scope: self.scope, is_cancellable: true };
-        Handle { backend: Rc::clone(&self.backend), description, id: None, failure, is_finished: false }
-    }
-
-    /// Fails inside a step, and in edition 2026. `feature` is the name that the error gives.
-    pub(super) fn require_scopes(&self, feature: &str) -> Result<&Scheduler, Failure> {
-        self.backend.tries().require_outside_step()?;
-        self.backend.as_scheduler().ok_or_else(|| needs_edition_2027(feature))
+        Handle { scheduler: Rc::clone(&self.scheduler), description, id: None, failure, is_finished: false }
     }
 
     fn validate(&self, operation: &Operation) -> Result<(), Failure> {
@@ -221,7 +215,7 @@ where
 
     fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
         if let Some(id) = self.handle.id {
-            self.handle.backend.tries().run_if_requested(id, &|key| to_result(&(self.code)(key)?));
+            self.handle.scheduler.tries().run_if_requested(id, &|key| to_result(&(self.code)(key)?));
         }
         Poll::Ready(match ready!(self.handle.poll(context))? {
             Outcome::Returned(document) => Ok(Document(document).json()?),
@@ -363,7 +357,7 @@ impl Future for Call {
 
 /// Opens an operation on its first poll, and abandons it when it is dropped.
 struct Handle {
-    backend: Rc<dyn Backend>,
+    scheduler: Rc<Scheduler>,
     description: Description,
     id: Option<u32>,
     /// Returned in place of opening the operation.
@@ -386,22 +380,18 @@ impl Handle {
         match &mut self.description.operation {
             Operation::Step(step) => step.cancellable = cancellable,
             Operation::Call(call) => call.cancellable = cancellable,
-            Operation::Sleep(_) | Operation::Receive(_) => {
-                if !cancellable && self.backend.as_scheduler().is_none() {
-                    self.failure = Some(needs_edition_2027("`cancellable(false)` on a sleep or a receive"));
-                }
-            }
+            Operation::Sleep(_) | Operation::Receive(_) => {}
         }
     }
 
     fn poll(&mut self, context: &task::Context<'_>) -> Poll<Result<Outcome, Error>> {
         assert!(!self.is_finished, "a workflow operation was polled after it finished");
-        self.backend.tries().require_outside_step()?;
+        self.scheduler.tries().require_outside_step()?;
         if let Some(failure) = self.failure.take() {
             self.is_finished = true;
             return Poll::Ready(Err(Error::Failure(failure)));
         }
-        let outcome = ready!(self.backend.poll(&mut self.id, &self.description, context.waker()));
+        let outcome = ready!(self.scheduler.poll(&mut self.id, &self.description, context.waker()));
         self.is_finished = true;
         Poll::Ready(outcome)
     }
@@ -413,14 +403,9 @@ impl Unpin for Handle {}
 impl Drop for Handle {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            self.backend.abandon(id);
+            self.scheduler.abandon(id);
         }
     }
-}
-
-fn needs_edition_2027(feature: &str) -> Failure {
-    let remedy = "set `edition = \"2027\"` under `[package.metadata.sprag]` in Cargo.toml";
-    Failure::failed("needs-edition", format!("{feature} needs edition 2027; {remedy}"))
 }
 
 fn to_key(key: &impl Serialize) -> serde_json::Result<String> {

@@ -13,32 +13,16 @@ use super::wit::{
 };
 use crate::log;
 
-pub(crate) const WORKFLOW_SCOPE: u32 = 0;
+pub(super) const WORKFLOW_SCOPE: u32 = 0;
 
 /// An operation, as the function has described it.
-pub(crate) struct Description {
+pub(super) struct Description {
     pub operation: Operation,
     /// A step's arguments or a receive's key.
     pub input: Option<String>,
     pub limits: Option<StepLimits>,
     pub scope: u32,
     pub is_cancellable: bool,
-}
-
-/// What the operations' futures need from the executor of an edition.
-pub(crate) trait Backend {
-    fn tries(&self) -> &Tries;
-
-    /// Returns the operation's outcome, or opens the operation and sets `id` unless it is open.
-    fn poll(&self, id: &mut Option<u32>, description: &Description, waker: &Waker) -> Poll<Result<Outcome, Error>>;
-
-    /// Forgets an operation whose future has been dropped.
-    fn abandon(&self, id: u32);
-
-    fn set_status(&self, status: Option<Document>);
-
-    /// `None` in edition 2026.
-    fn as_scheduler(&self) -> Option<&Scheduler>;
 }
 
 /// A `try_join_all`, which cancels the operations of its branches when one of them has failed.
@@ -54,7 +38,7 @@ impl Join {
 }
 
 #[derive(Default)]
-pub(crate) struct Scheduler {
+pub(super) struct Scheduler {
     /// It is never borrowed while the function's code runs.
     state: RefCell<State>,
     tries: Tries,
@@ -197,12 +181,19 @@ impl State {
     }
 }
 
-impl Backend for Scheduler {
-    fn tries(&self) -> &Tries {
+/// For the futures of operations.
+impl Scheduler {
+    pub(super) fn tries(&self) -> &Tries {
         &self.tries
     }
 
-    fn poll(&self, id: &mut Option<u32>, description: &Description, waker: &Waker) -> Poll<Result<Outcome, Error>> {
+    /// Returns the operation's outcome, or opens the operation and sets `id` unless it is open.
+    pub(super) fn poll(
+        &self,
+        id: &mut Option<u32>,
+        description: &Description,
+        waker: &Waker,
+    ) -> Poll<Result<Outcome, Error>> {
         let state = &mut *self.state.borrow_mut();
         if let Some(outcome) = id.and_then(|id| state.take_outcome(id)) {
             match outcome {
@@ -225,7 +216,8 @@ impl Backend for Scheduler {
         Poll::Pending
     }
 
-    fn abandon(&self, id: u32) {
+    /// Forgets an operation whose future has been dropped.
+    pub(super) fn abandon(&self, id: u32) {
         let state = &mut *self.state.borrow_mut();
         state.discard_outcome(id);
         let Some(open) = state.operations.remove(&id) else { return };
@@ -238,12 +230,8 @@ impl Backend for Scheduler {
         }
     }
 
-    fn set_status(&self, status: Option<Document>) {
+    pub(super) fn set_status(&self, status: Option<Document>) {
         self.state.borrow_mut().requests.push(Request::SetStatus(status));
-    }
-
-    fn as_scheduler(&self) -> Option<&Scheduler> {
-        Some(self)
     }
 }
 

@@ -32,8 +32,6 @@ impl Context {
     /// # Ok(())
     /// # }
     /// ```
-    ///
-    /// In edition 2026 it fails as `needs-edition`.
     pub fn scope<'a, T: 'a, F>(&self, body: impl FnOnce(Context) -> F + 'a) -> Scope<'a, T>
     where
         F: Future<Output = Result<T, Error>> + 'a,
@@ -84,7 +82,8 @@ async fn run<T, F: Future<Output = Result<T, Error>>>(
     options: Rc<Options>,
     body: impl FnOnce(Context) -> F,
 ) -> Result<T, Error> {
-    let scheduler = outer.require_scopes("`scope`")?;
+    let scheduler = &*outer.scheduler;
+    scheduler.tries().require_outside_step()?;
     let member = scheduler.open_scope(outer.scope, options.is_cancellable.get(), options.timeout.get());
     let _guard = AbandonOnDrop { scheduler, member };
     let result = {

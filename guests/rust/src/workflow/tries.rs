@@ -6,9 +6,11 @@
 use std::cell::{Cell, RefCell};
 
 use super::function::describe_error;
-use super::wit::{Document, StepResult, StepTry};
+use super::wit::{Document, StepTry};
 use crate::Failure;
 use crate::annotations::{self, AnnotationScope};
+
+type StepResult = Result<Option<Document>, Failure>;
 
 thread_local! {
     static IN_STEP: Cell<bool> = const { Cell::new(false) };
@@ -20,7 +22,7 @@ pub(crate) fn is_in_step() -> bool {
 }
 
 #[derive(Default)]
-pub(crate) struct Tries {
+pub(super) struct Tries {
     requested: RefCell<Option<StepTry>>,
     result: RefCell<Option<StepResult>>,
     has_nested_operation: Cell<bool>,
@@ -36,7 +38,7 @@ impl Tries {
     }
 
     /// Calls `code` with the step's key if the host has asked for a try of this step.
-    pub fn run_if_requested(&self, id: u32, code: &dyn Fn(&str) -> Result<Option<Document>, Failure>) {
+    pub fn run_if_requested(&self, id: u32, code: &dyn Fn(&str) -> StepResult) {
         let Some(step) = self.requested.borrow_mut().take_if(|step| step.id == id) else { return };
         let _annotations = AnnotationScope::enter();
         let scope = StepScope::enter();
@@ -45,13 +47,10 @@ impl Tries {
         if self.has_nested_operation.take() {
             result = Err(nested_operation());
         }
-        self.result.replace(Some(match result {
-            Ok(document) => StepResult::Returned(document),
-            Err(failure) => {
-                describe_error(annotations::find(&failure));
-                StepResult::Failed(failure)
-            }
-        }));
+        if let Err(failure) = &result {
+            describe_error(annotations::find(failure));
+        }
+        self.result.replace(Some(result));
     }
 
     /// Inside a step, this also fails the step, whatever its closure returns.

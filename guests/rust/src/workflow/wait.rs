@@ -29,8 +29,6 @@ impl Context {
     ///
     /// After the wait, the open operations of the other futures continue, but their code runs only when they are polled
     /// again. If one of those operations fails and its future is dropped, the failure is logged as a warning.
-    ///
-    /// In edition 2026 it fails as `needs-edition`.
     pub fn wait<'a, F>(&self, futures: impl IntoIterator<Item = &'a mut F>) -> Wait<'a, F>
     where
         F: Future + Unpin + ?Sized,
@@ -53,7 +51,8 @@ impl<'a, F: Future + Unpin + ?Sized> Wait<'a, F> {
     }
 
     fn poll_futures(&mut self, context: &mut task::Context<'_>) -> Poll<Result<(usize, F::Output), Error>> {
-        let scheduler = self.context.require_scopes("`wait`")?;
+        let scheduler = &self.context.scheduler;
+        scheduler.tries().require_outside_step()?;
         for (index, future) in self.futures.iter_mut().enumerate() {
             if let Poll::Ready(output) = scheduler.poll_watched(|| Pin::new(future).poll(context)) {
                 return Poll::Ready(Ok((index, output)));

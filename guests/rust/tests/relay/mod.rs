@@ -1,4 +1,4 @@
-//! The test host of edition 2027, which drives `sprag`.
+//! How the test host drives `sprag`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, UNIX_EPOCH};
@@ -38,7 +38,6 @@ impl Handler for Orders {
 
 fn create_host() -> TestHost {
     let mut host = TestHost::new::<Orders>();
-    host.edition = 2027;
     host.now = Some(UNIX_EPOCH);
     host
 }

@@ -24,7 +24,7 @@ fn an_uncaught_cancellation_ends_the_workflow() {
 }
 
 #[test]
-fn it_is_raised_once_at_all_open_waits() {
+fn it_is_raised_at_all_open_operations_except_shielded_ones() {
     let mut host = host!(async |w: Context, _| {
         let branches: [Branch<()>; 4] = [
             Box::pin(w.sleep(seconds(60))),
@@ -33,7 +33,7 @@ fn it_is_raised_once_at_all_open_waits() {
             Box::pin(w.step("protected", succeed_at_try(2)).cancellable(false)),
         ];
         let kinds = Vec::from_iter(join_all(branches).await.into_iter().map(kind));
-        w.step("compensate", succeed_at_try(2)).await?;
+        w.step("compensate", succeed_at_try(2)).cancellable(false).await?;
         Ok(kinds)
     });
     start(&mut host);
@@ -46,11 +46,8 @@ fn it_is_raised_once_at_all_open_waits() {
 
 #[test]
 fn a_sent_call_passes_it_on_and_waits_for_the_callee() {
-    let cases = [
-        (CallResult::failed("any", ""), ["cancelled", "ok", "ok"], 2),
-        (CallResult::json(&()), ["ok", "ok", "cancelled"], 1),
-    ];
-    for (answer, kinds, sent) in cases {
+    let cases = [(CallResult::failed("any", ""), "cancelled"), (CallResult::json(&()), "ok")];
+    for (answer, first) in cases {
         let mut host = host!(async |w: Context, _| {
             let first = kind(w.call("other", "First").await);
             let step = kind(w.step("untried", |_| Ok(())).await);
@@ -62,8 +59,8 @@ fn a_sent_call_passes_it_on_and_waits_for_the_callee() {
         assert_eq!(host.workflow("Flow").phase, Phase::Running);
         host.call(|_| CallResult::json(&()));
         host.answer(0, answer);
-        assert_eq!(output(&host), json!(kinds));
-        assert_eq!(host.calls().len(), sent);
+        assert_eq!(output(&host), json!([first, "cancelled", "cancelled"]));
+        assert_eq!(host.calls().len(), 1);
     }
 }
 
@@ -74,7 +71,7 @@ fn a_join_that_has_failed_is_cancelled_or_retried_at_its_failed_step() {
         let branches: [Branch<()>; 2] = [Box::pin(w.step("ship", ship)), Box::pin(w.sleep(seconds(1)))];
         let result = join_all(branches).await.remove(0);
         if result.as_ref().is_err_and(Error::is_cancelled) {
-            w.step("refund", |_| Ok(())).await?;
+            w.step("refund", |_| Ok(())).cancellable(false).await?;
         }
         result
     });
@@ -92,16 +89,17 @@ fn a_join_that_has_failed_is_cancelled_or_retried_at_its_failed_step() {
 }
 
 #[test]
-fn it_does_not_resume_the_retry_loop_of_a_failed_workflow() {
-    let mut host = host!(async |w: Context, _| {
-        loop {
-            match w.step("charge", |_| Err::<(), _>(Failure::failed("declined", "no funds"))).await {
-                Err(error) if error.kind() != "declined" => {}
-                result => return result,
-            }
-        }
-    });
-    start(&mut host);
-    assert!(failure(host.cancel("withdrawn")).text().contains("The cancellation is pending"));
-    assert_eq!((host.workflow("Flow").phase, host.tries.len()), (Phase::Failed, 1));
+fn a_compensation_without_a_shield_is_reported() {
+    for is_shielded in [false, true] {
+        let mut host = host!(async |w: Context, message: Message| {
+            let result = w.sleep(seconds(60)).await;
+            w.step("refund", |_| Ok(())).cancellable(!message.json::<bool>()?).await?;
+            result
+        });
+        host.deliver(Message::new("Flow", is_shielded.to_string()));
+        host.cancel("withdrawn");
+        assert_eq!(host.tries.len(), usize::from(is_shielded));
+        assert_eq!(host.warnings.len(), usize::from(!is_shielded));
+        assert!(host.warnings.iter().all(|text| text.contains("`step refund`")), "{:?}", host.warnings);
+    }
 }

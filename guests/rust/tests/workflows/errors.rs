@@ -83,7 +83,9 @@ fn a_replay_compares_arguments_and_keys() {
             match message.text() {
                 Some("step") => w.step("pay", |_| Ok(())).args(&input).await,
                 _ => w.receive("Go").timeout(seconds(0)).key(&input).await.map(drop),
-            }
+            }?;
+            // The test host replays the function after each step.
+            w.step("last", |_| Ok(())).await
         });
         assert_eq!(failure(host.deliver(Message::new("Flow", operation))).kind(), "nondeterministic");
     }

@@ -1,8 +1,8 @@
 //! The workflow API on the test host.
 
-mod attention;
 mod cancellation;
 mod errors;
+mod held_waits;
 mod overlap;
 mod scopes;
 mod steps;

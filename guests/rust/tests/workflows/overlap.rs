@@ -122,13 +122,13 @@ fn unpolled_steps_pause_among_many_others() {
 }
 
 #[test]
-fn a_pool_gets_each_failure_while_its_other_steps_run() {
+fn a_pool_gets_each_failure_after_the_results_of_its_running_steps() {
     let mut host = host!(async |w: Context, _| {
         let steps = stream::iter([decline, count, decline, count]).map(|code| w.step("job", code));
         Ok(steps.buffer_unordered(2).map(kind).collect::<Vec<_>>().await)
     });
     start(&mut host);
-    assert_eq!(output(&host), json!(["declined", "ok", "declined", "ok"]));
+    assert_eq!(output(&host), json!(["ok", "declined", "ok", "declined"]));
 }
 
 #[test]
@@ -158,10 +158,13 @@ fn a_receive_in_a_pool_is_cancelled_after_a_caught_failure() {
 }
 
 #[test]
-fn a_branch_that_outlives_its_failed_join_begins_no_further_step() {
+fn a_scope_ends_a_branch_that_outlives_its_failed_join() {
     let mut host = host!(async |w: Context, _| {
-        let branch = pin!(w.step("reserve", count).then(|_| w.step("ship", count)));
-        assert!(try_join(w.step("charge", decline), branch).await.is_err());
+        let booking = w.scope(async |w| {
+            let branch = pin!(w.step("reserve", count).then(|_| w.step("ship", count)));
+            try_join(w.step("charge", decline), branch).await
+        });
+        assert!(booking.await.is_err());
         w.step("release", count).await
     });
     start(&mut host);

@@ -1,4 +1,4 @@
-//! What edition 2027 means for Rust's futures. The shared scenarios cover the rules that all languages have.
+//! Scopes and joins of Rust's futures. The shared scenarios cover the rules that all languages have.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -15,7 +15,6 @@ use sprag_handler::{Failure, Message, context, state};
 use super::{Branch, failure, host, kind, output, seconds, start, try_times};
 
 fn started(mut host: TestHost) -> TestHost {
-    host.edition = 2027;
     start(&mut host);
     host
 }
@@ -343,19 +342,4 @@ fn a_dropped_scope_neither_retries_nor_compensates() {
 fn an_uncaught_timeout_fails_the_workflow() {
     let mut host = started(host!(async |w, _| w.scope(|w| w.sleep(seconds(9))).timeout(seconds(1)).await));
     assert_eq!(failure(host.advance(seconds(1)).remove(0)).kind(), "timed-out");
-}
-
-#[test]
-fn edition_2026_names_the_remedy() {
-    let mut host = host!(async |w: Context, _| {
-        let errors = [
-            w.scope(async |_| Ok(())).await.err(),
-            w.wait([&mut w.sleep(seconds(1))]).await.err(),
-            w.sleep(seconds(1)).cancellable(false).await.err(),
-            w.receive("Go").timeout(seconds(1)).cancellable(false).await.err(),
-        ];
-        Ok(errors.map(|error| error.map(|it| (it.kind().to_owned(), it.text().contains(r#"edition = "2027""#)))))
-    });
-    start(&mut host);
-    assert_eq!(output(&host), json!(vec![("needs-edition", true); 4]));
 }

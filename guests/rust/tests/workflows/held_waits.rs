@@ -1,4 +1,4 @@
-//! Waits that the function holds without awaiting them.
+//! Waits that the function holds without awaiting them. They stay open, and the oldest takes the oldest signal.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -20,7 +20,7 @@ fn send_numbers(host: &mut TestHost, count: u32) {
 }
 
 #[test]
-fn the_loser_of_a_select_takes_no_signal_until_it_is_awaited_again() {
+fn the_losers_of_a_select_take_the_next_signals() {
     let mut host = host!(async |w: Context, _| {
         let mut bare = pin!(receive_number(&w, "Go"));
         let mut nested = pin!(try_join_all([race([receive_number(&w, "Go")])]));
@@ -32,11 +32,11 @@ fn the_loser_of_a_select_takes_no_signal_until_it_is_awaited_again() {
     host.advance(seconds(1));
     send_numbers(&mut host, 3);
     host.advance(seconds(1));
-    assert_eq!(output(&host), json!([1, [2], 3]));
+    assert_eq!(output(&host), json!([3, [2], 1]));
 }
 
 #[test]
-fn a_reused_deadline_precedes_only_the_signals_that_are_late() {
+fn a_reused_deadline_elapses_while_the_function_awaits_something_else() {
     let mut host = host!(async |w: Context, _| {
         let mut deadline = w.sleep(seconds(2));
         let mut count = 0;
@@ -51,11 +51,11 @@ fn a_reused_deadline_precedes_only_the_signals_that_are_late() {
     host.advance(seconds(4));
     send_numbers(&mut host, 1);
     host.advance(seconds(9));
-    assert_eq!(output(&host), 2);
+    assert_eq!(output(&host), 1);
 }
 
 #[test]
-fn a_wait_that_was_polled_without_a_waker_is_idle() {
+fn a_wait_that_was_polled_without_a_waker_takes_its_signal() {
     let mut host = host!(async |w: Context, _| {
         let mut early = pin!(race([receive_number(&w, "Go")]));
         assert!(early.as_mut().now_or_never().is_none());
@@ -65,7 +65,7 @@ fn a_wait_that_was_polled_without_a_waker_is_idle() {
     start(&mut host);
     send_numbers(&mut host, 2);
     host.advance(seconds(1));
-    assert_eq!(output(&host), json!([1, 2]));
+    assert_eq!(output(&host), json!([2, 1]));
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn an_unordered_set_keeps_the_order_of_its_outcomes_while_its_loop_is_busy() {
 }
 
 #[test]
-fn an_unordered_set_leaves_signals_and_the_cancellation_to_its_loop() {
+fn an_unordered_set_keeps_a_signal_that_came_before_the_cancellation() {
     let mut host = host!(async |w: Context, _| {
         let mut set = FuturesUnordered::from_iter([receive_number(&w, "Go"), receive_number(&w, "Go")]);
         let numbers = [set.select_next_some().await?, receive_number(&w, "Go").await?];
@@ -98,11 +98,11 @@ fn an_unordered_set_leaves_signals_and_the_cancellation_to_its_loop() {
     send_numbers(&mut host, 3);
     host.cancel("withdrawn");
     host.advance(seconds(2));
-    assert_eq!(output(&host), json!([[1, 2], "cancelled", 3]));
+    assert_eq!(output(&host), json!([[1, 3], "cancelled", 2]));
 }
 
 #[test]
-fn the_loser_in_an_unordered_set_takes_no_signal() {
+fn the_loser_in_an_unordered_set_takes_the_next_signal() {
     let mut host = host!(async |w: Context, _| {
         let mut set = FuturesUnordered::from_iter(["Stop", "Go"].map(|name| race([receive_number(&w, name)])));
         let winner = set.select_next_some().await?;
@@ -113,7 +113,7 @@ fn the_loser_in_an_unordered_set_takes_no_signal() {
     host.deliver(Message::new("Stop", "0"));
     send_numbers(&mut host, 2);
     host.advance(seconds(1));
-    assert_eq!(output(&host), json!([0, 1, 2]));
+    assert_eq!(output(&host), json!([0, 2, 1]));
 }
 
 #[test]
@@ -141,6 +141,6 @@ fn an_outcome_does_not_poll_the_other_members_of_a_join() {
     });
     start(&mut host);
     host.advance(seconds(50));
-    // One poll opens a sleep, one probes it, and one takes its outcome.
-    assert_eq!(output(&host), 3 * 50);
+    // One poll opens a sleep, and one takes its outcome.
+    assert_eq!(output(&host), 2 * 50);
 }
