@@ -48,7 +48,7 @@ from componentize_py_types import Err
 from wit_world.imports import envelope, outgoing, types
 
 from . import _arguments as _check
-from . import _asyncio, _causes, _json, _logging, _session, _text, _unawaited, log
+from . import _asyncio, _causes, _logging, _session, _unawaited, log
 from . import _refusals as _refusals  # The interpreter's patches look for this module.
 from ._db import imports as _db_imports
 from ._json import JsonNumber as JsonNumber
@@ -188,7 +188,7 @@ class Message:
         It may be UTF-8 or UTF-16, with or without a byte order mark. `parse_float=Decimal` reads amounts as
         decimals."""
         try:
-            return _json.loads(_text.decode(self.payload()), **options)
+            return _check.from_json(self.payload(), **options)
         except ValueError as error:
             raise dead_letter("bad-body", f"{self.event_type}: {error}") from error
 

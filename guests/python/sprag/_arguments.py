@@ -5,6 +5,7 @@ import json
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from typing import Any
 from uuid import UUID
 
 from . import _json
@@ -52,6 +53,15 @@ def to_json(name: str, value: object, *, allow_nan: bool = False) -> bytes:
         return _json.dumps(value, _STATE_ENCODER if allow_nan else _ENCODER).encode()
     except (TypeError, ValueError) as error:
         raise type(error)(f"{name} cannot be written as JSON: {error}") from error
+
+
+def from_json(data: bytes, **options: Any) -> Any:
+    """Detects the encoding as `json.loads` does, but refuses unpaired surrogates."""
+    try:
+        text = data.decode(json.detect_encoding(data))
+    except UnicodeDecodeError as error:
+        raise ValueError(f"JSON must be encoded as UTF-8 or UTF-16: {error}") from error
+    return _json.loads(text, **options)
 
 
 def to_compact_json(name: str, value: object) -> bytes:

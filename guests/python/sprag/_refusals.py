@@ -30,7 +30,7 @@ def report(name: str, text: str, place: str | None = None) -> str:
 
 def is_enforced() -> bool:
     """Whether a refusal at this place fails the run, unless the configuration ignores it."""
-    return not any(_is_probe(frame) for frame in _get_stack()) and context.edition() != 2026
+    return not any(_is_probe(frame) for frame in _get_stack())
 
 
 def find_place() -> str | None:

@@ -7,7 +7,6 @@ machine's speed does not decide what runs, and a task that polls stops at its ne
 
 import asyncio
 import heapq
-import traceback
 from collections.abc import Coroutine
 from typing import Any
 from weakref import WeakKeyDictionary, ref
@@ -16,11 +15,6 @@ from wit_world.imports import context
 
 from . import _places, log
 from ._asyncio import Loop
-
-# Sprag 0.5.0 cancelled the remaining work at once. Edition 2026 cancels it before it can fail the run as a timeout:
-# after this share of the time that is left, or this many iterations in a row without a request.
-_SHARE_OF_TIME_IN_2026 = 0.5
-_ITERATIONS_IN_2026 = 1000
 
 _end_sleep = asyncio.futures._set_result_unless_cancelled  # type: ignore[attr-defined]
 
@@ -58,7 +52,6 @@ class _HandlerLoop(Loop):
         super().__init__()
         #: The exceptions of tasks and callbacks that no code has retrieved.
         self.errors: list[BaseException] = []
-        self._is_2026 = context.edition() == 2026
         # In the order of creation. The references are weak, because a task reports its exception when it is freed.
         self._tasks: WeakKeyDictionary[asyncio.Task[Any], None] = WeakKeyDictionary()
         #: The other futures that hold the result of work, from `gather` and executors.
@@ -67,8 +60,6 @@ class _HandlerLoop(Loop):
         self._is_finishing = False
         self._dropped_timers: list[_Timer] = []
         self._dropped_places: list[str] = []
-        self._deadline: _Timer | None = None
-        self._iterations = 0
         self.set_exception_handler(lambda _, details: self._note_error(details))
 
     def _note_error(self, details: dict[str, Any]) -> None:
@@ -112,29 +103,19 @@ class _HandlerLoop(Loop):
 
     async def call(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         result = await coroutine
-        # In Sprag 0.5.0, the loop's last iteration also ran the timers that had expired meanwhile.
-        self._drops_timers = not self._is_2026
+        self._drops_timers = True
         return result
 
     def finish(self) -> None:
         """Runs the remaining work, and warns of the tasks and timers that are left."""
-        earlier = len(self.errors)
         if self._ready or self._scheduled or self._tasks:
             self._run_remaining_work()
         unread = [it.exception() for it in [*self._tasks, *self.results] if it._log_traceback]
         # A cancelled `gather` has this as its exception.
         self.errors += [error for error in unread if error and not isinstance(error, asyncio.CancelledError)]
-        if self._is_2026:
-            for error in self.errors[earlier:]:
-                text = "a task that the handler did not await has failed. In edition 2027, that fails the run"
-                log.warn(f"{text}\n{''.join(traceback.format_exception(error)).rstrip()}")
-            del self.errors[earlier:]
         self._warn_of_dropped_work()
 
     def _run_remaining_work(self) -> None:
-        if self._is_2026:
-            self._deadline = self.call_later(context.remaining() / 1000 * _SHARE_OF_TIME_IN_2026, self.stop)
-        self._drops_timers = True
         self._is_finishing = True
         try:
             self.run_forever()
@@ -142,8 +123,6 @@ class _HandlerLoop(Loop):
             # The tasks are cancelled next, and their clean-up may sleep.
             self._drops_timers = False
             self._is_finishing = False
-            if self._deadline:
-                self._deadline.cancel()
 
     def _run_once(self) -> None:
         if self._drops_timers:
@@ -156,7 +135,7 @@ class _HandlerLoop(Loop):
     def _drop_later_timers(self) -> None:
         kept = []
         for timer in self._scheduled:
-            if timer.cancelled() or timer.is_due or timer.is_timeout() or timer is self._deadline:
+            if timer.cancelled() or timer.is_due or timer.is_timeout():
                 kept.append(timer)
             else:
                 timer._scheduled = False
@@ -166,11 +145,7 @@ class _HandlerLoop(Loop):
 
     def _has_work(self) -> bool:
         if self.has_requests() and asyncio.all_tasks(self):
-            self._iterations = 0
             return True
-        self._iterations += 1
-        if self._is_2026 and self._iterations > _ITERATIONS_IN_2026:
-            return False
         return bool(self._ready) or any(timer.is_due and not timer.cancelled() for timer in self._scheduled)
 
     def _warn_of_dropped_work(self) -> None:

@@ -1,4 +1,4 @@
-"""Runs a workflow's function in edition 2027: its scopes, and the protocol with the host. Start at `handle`.
+"""Runs a workflow's function: its scopes, and the protocol with the host. Start at `handle`.
 
 The host calls the handler once for each task, and decides what is cancelled. Its rules are not repeated here.
 """
@@ -62,7 +62,7 @@ class _Operation:
 
 
 class Scope:
-    """What a `w` stands for. `Workflow` checks the arguments, and calls the same methods in edition 2026."""
+    """What a `w` stands for. `Workflow` has checked the arguments."""
 
     def __init__(self, execution: "Execution", parent: "Scope | None", timeout: int | None, cancellable: bool) -> None:
         self._execution = execution

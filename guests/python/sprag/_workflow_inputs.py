@@ -25,20 +25,19 @@ class StepCode:
     """A step's function, with its arguments as they were at the opening."""
 
     def __init__(self, name: str, function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
-        self.name = name
         self._function = function
         #: The same for equal arguments in every build and replay. None if there are no arguments.
-        self.digest = _digest(name, arguments, self._abbreviate) if arguments else None
+        self.digest = _digest(name, arguments) if arguments else None
         self._copy_arguments = _snapshot(arguments) if arguments else tuple
 
     def call(self, key: str) -> Any:
         return self._function(key, *self._copy_arguments())
 
-    @staticmethod
-    def _abbreviate(argument: object) -> str:
-        """Hashes a long argument."""
-        text = canonical(argument)
-        return text if len(text) <= _MAX_ARGUMENT_LENGTH else f'"{hashlib.sha256(text.encode()).hexdigest()}"'
+
+def _abbreviate(argument: object) -> str:
+    """Hashes a long argument."""
+    text = canonical(argument)
+    return text if len(text) <= _MAX_ARGUMENT_LENGTH else f'"{hashlib.sha256(text.encode()).hexdigest()}"'
 
 
 def _snapshot(arguments: tuple[Any, ...]) -> Callable[[], tuple[Any, ...]]:
@@ -50,9 +49,9 @@ def _snapshot(arguments: tuple[Any, ...]) -> Callable[[], tuple[Any, ...]]:
         return partial(copy.deepcopy, copy.deepcopy(arguments))
 
 
-def _digest(name: str, arguments: tuple[Any, ...], abbreviate: Callable[[object], str]) -> bytes:
+def _digest(name: str, arguments: tuple[Any, ...]) -> bytes:
     try:
-        return f"[{','.join(map(abbreviate, arguments))}]".encode()
+        return f"[{','.join(map(_abbreviate, arguments))}]".encode()
     except (RecursionError, ValueError) as error:
         raise ValueError(f"an argument of step {name!r} contains itself, or is nested too deeply") from error
     except TypeError as error:

@@ -1,4 +1,4 @@
-"""The event loop of a workflow's function, and the values that it exchanges with the host, for both editions.
+"""The event loop of a workflow's function, and the values that it exchanges with the host.
 
 Everything that the function can observe must follow from the order of the host's outcomes alone.
 """
@@ -6,7 +6,6 @@ Everything that the function can observe must follow from the order of the host'
 import asyncio
 import inspect
 import itertools
-import operator
 import random
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, NoReturn
@@ -14,21 +13,11 @@ from typing import Any, NoReturn
 from wit_world.imports import types
 from wit_world.imports import workflow as host
 
-from . import Success, _asyncio, _json, _text, failed
+from . import Success, _asyncio, failed
 from . import _arguments as _check
 
 #: The generators that the function and its steps share. `sprag build` adds those that top-level code left unseeded.
 generators: list[random.Random] = [random._inst]  # type: ignore[attr-defined]
-
-#: Calls a step of edition 2026. `sprag build` replaces it, to keep steps from changing the hashes of the function's
-#: objects.
-run_step: Callable[[Callable[[], object]], object] = operator.call
-
-
-def hash_checksum() -> bytes | None:
-    """For edition 2026, `sprag build` replaces this with a checksum of the hashes that order sets of objects."""
-    return None
-
 
 #: Freeing a suspended function would run its `finally` blocks, so an execution stays here until the host restores the
 #: instance's memory. The test host removes and closes it instead.
@@ -52,7 +41,7 @@ def from_document(document: host.Document | None) -> Any:
     media_type = (document.content_type or "").partition(";")[0].strip().lower()
     if media_type and not media_type.endswith(("/json", "+json")):
         return document.body
-    return _json.loads(_text.decode(document.body))
+    return _check.from_json(document.body)
 
 
 def to_result(value: object) -> host.Document | None:
@@ -124,7 +113,6 @@ class WorkflowLoop(_asyncio.Loop):
 
     future_class: type[Future]
     task_class: type[Task]
-    timer_remedy: str
     _ready: Any
 
     def __init__(self) -> None:
@@ -135,15 +123,13 @@ class WorkflowLoop(_asyncio.Loop):
         #: Unfinished tasks. Without a reference, the garbage collector would end one at an arbitrary moment.
         self.tasks: dict[asyncio.Task[Any], None] = {}
         self._starts: list[asyncio.Handle] = []
-        self._goal: asyncio.Future[Any] | None = None
 
-    def run_until_idle(self, goal: asyncio.Future[Any] | None = None) -> None:
-        """Runs callbacks until none is left or `goal` is done."""
-        self._goal = goal
+    def run_until_idle(self) -> None:
+        """Runs callbacks until none is left."""
         self.run_forever()
 
     def _run_once(self) -> None:
-        while self._goal is None or not self._goal.done():
+        while True:
             # New tasks go first, so that nested joins open their operations in the order in which they are written.
             self._ready.extendleft(reversed(self._starts))
             self._starts.clear()
@@ -179,7 +165,8 @@ class WorkflowLoop(_asyncio.Loop):
             self.refuse(
                 RuntimeError(
                     "a workflow function cannot wait with asyncio.sleep, asyncio.timeout or the timeout of "
-                    f"asyncio.wait or wait_for. {self.timer_remedy}"
+                    "asyncio.wait or wait_for. Use w.sleep, w.scope(timeout=...) or w.wait(awaitables, timeout=...), "
+                    "or move this code into w.step"
                 )
             )
         return self.call_soon(callback, *args, context=context)

@@ -1,4 +1,4 @@
-"""The futures that `w` returns in edition 2027."""
+"""The futures that `w` returns."""
 
 import asyncio
 from collections.abc import Callable, Generator

@@ -1,12 +1,10 @@
-"""Runs one try of a step, for both editions."""
+"""Runs one try of a step."""
 
 import contextvars
 import inspect
-import operator
 import os
 import random
 import traceback
-from collections.abc import Callable
 
 from wit_world.imports import types
 from wit_world.imports import workflow as host
@@ -17,7 +15,6 @@ from ._workflow_errors import describe, leaves
 from ._workflow_inputs import StepCode
 from ._workflow_loop import await_value, generators, to_result
 
-# In edition 2026, the host drops an instance that draws 32 bytes at once, and then replays the whole journal.
 _SEED_BYTES = 24
 _NESTED_OPERATION = (
     "a step cannot use `w` or await its operations. Return a value from the step, and use `w` in the workflow function"
@@ -34,13 +31,7 @@ class StepRunner:
             self._nested_use = failed("nested-operation", _NESTED_OPERATION)
             raise self._nested_use
 
-    def try_step(
-        self,
-        code: StepCode,
-        context: contextvars.Context,
-        key: str,
-        run: Callable[[Callable[[], object]], object] = operator.call,
-    ) -> host.Document | None:
+    def try_step(self, code: StepCode, context: contextvars.Context, key: str) -> host.Document | None:
         """Returns the step's result, or raises a `Failure` whose data the host has been given."""
         self.is_in_step = True
         self._nested_use = None
@@ -49,7 +40,7 @@ class StepRunner:
             random.Random.seed(generator, int.from_bytes(os.urandom(_SEED_BYTES)))
         try:
             with Traffic():
-                value = run(lambda: context.copy().run(_call, code, key))
+                value = context.copy().run(_call, code, key)
             # The step's own code may have caught this error.
             if self._nested_use:
                 raise self._nested_use

@@ -1,4 +1,4 @@
-"""The tasks of a workflow's function in edition 2027, whose cancellation stays in force.
+"""The tasks of a workflow's function, whose cancellation stays in force.
 
 asyncio delivers a cancellation once, to the future that the task awaits. An operation can still end with a result, so
 the `CancelledError` may have to wait for the task's next `await`.
@@ -147,7 +147,6 @@ class ScopedFuture(Future):
 class ScopedLoop(WorkflowLoop):
     future_class = ScopedFuture
     task_class = ScopedTask
-    timer_remedy = "Use w.sleep, w.scope(timeout=...) or w.wait(awaitables, timeout=...), or move this code into w.step"
 
     def __init__(self) -> None:
         super().__init__()

@@ -22,7 +22,6 @@ except ImportError as error:
 from ._db import date_styles, deadlines, other_drivers
 from ._db.address import Address
 from ._db.backend import Backend
-from ._db.exclusive import ExclusiveCoordinator
 from ._db.libpq import PGconn, can_suspend, psycopg, refuse
 
 apilevel = "2.0"
@@ -49,7 +48,7 @@ class _RunConnection(psycopg.BaseConnection):
         server_settings: dict[str, str] | None = None,
         **parameters: object,
     ) -> Self:
-        connection = cls(PGconn(Backend(Address.register(parameters), options, server_settings or {})))
+        connection = cls(PGconn(Backend(Address.from_parameters(parameters), options, server_settings or {})))
         connection._autocommit = autocommit
         connection._adapters = psycopg.adapt.AdaptersMap((context or psycopg).adapters)
         connection._prepared.prepare_threshold = None
@@ -174,9 +173,6 @@ class AsyncConnection(_RunConnection, psycopg.AsyncConnection):
     async def _run_in_turn(self, gen: Generator[Any, Any, Any]) -> Any:
         coordinator = transactions.find()
         if coordinator is None or not can_suspend.get():
-            return _complete(gen)
-        if not isinstance(coordinator, ExclusiveCoordinator):
-            await coordinator.wait_for_turn()
             return _complete(gen)
         self.pgconn.may_postpone = True
         try:

@@ -19,7 +19,7 @@ from typing import Any, Optional, Union
 from componentize_py_types import Err
 from wit_world.imports import http as _host
 
-from . import Failure, _http_errors, _http_fields, _json, _text, failed, transient
+from . import Failure, _http_errors, _http_fields, failed, transient
 from . import _arguments as _check
 
 # A host call can pass only so much of a body.
@@ -61,17 +61,12 @@ class Answer:
 
     def text(self) -> str:
         """The body in the charset of its `Content-Type`, which can be any standard codec; by default UTF-8."""
-        return _http_fields.decode_text(self.body, self._charset())
-
-    def _charset(self) -> str:
-        return _http_fields.charset_of(self.header("content-type") or "") or "utf-8"
+        return _http_fields.decode_text(self.body, self.header("content-type") or "")
 
     def json(self) -> Any:
-        """The body as JSON. Invalid JSON fails the run as `http-answer`."""
+        """The body as JSON, whatever charset it declares. Invalid JSON fails the run as `http-answer`."""
         try:
-            # JSON's own first bytes tell UTF-8 from UTF-16 more reliably than the header does.
-            is_unicode = self._charset().startswith("utf")
-            return _json.loads(_text.decode(self.body) if is_unicode else self.text().removeprefix("\ufeff"))
+            return _check.from_json(self.body)
         except ValueError as error:
             raise failed("http-answer", f"{self.host}: {error}") from error
 

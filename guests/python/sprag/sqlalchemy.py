@@ -16,7 +16,6 @@ if sqlalchemy.__version__.startswith(("0.", "1.")):
 # ruff: noqa: E402
 from . import dbapi
 from ._db import other_drivers, sessions
-from ._db.address import Address
 from ._db.backend import refuse_isolation
 from ._db.server import Server
 
@@ -54,12 +53,6 @@ class Dialect(PGDialect_psycopg):
             engine.pool._max_overflow = -1
         if cls.is_async:
             sessions.make_tasks_take_turns()
-
-    def create_connect_args(self, url: Any) -> Any:
-        """Registers the address, because another engine may connect before this one."""
-        arguments, options = super().create_connect_args(url)
-        Address.register(options)
-        return arguments, options
 
     def do_begin(self, dbapi_connection: Any) -> None:
         """psycopg sends BEGIN only with the first statement."""

@@ -11,7 +11,7 @@ from typing import Any, Optional, Union
 from componentize_py_types import Err
 from wit_world.imports import state
 
-from . import Failure, _json, _session, _text, failed, transient
+from . import Failure, _session, failed, transient
 from . import _arguments as _check
 from ._net.traffic import announce_effect as _announce_effect
 
@@ -51,7 +51,7 @@ def get(key: str) -> Optional[bytes]:
 def get_json(key: str, default: Any = None) -> Any:
     """The value read as JSON, or `default` if the key is absent."""
     value = get(key)
-    return default if value is None else _json.loads(_text.decode(value))
+    return default if value is None else _check.from_json(value)
 
 
 def set(key: str, value: Union[str, bytes], *, ttl: timedelta | None = None) -> None:

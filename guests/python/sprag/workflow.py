@@ -22,7 +22,6 @@ An operation is a future that is open from its creation, and progresses whether 
 `asyncio.wait` with `FIRST_COMPLETED` and the timers of `asyncio` work only inside a step.
 
 A cancellation stays in force: open and later operations raise `Cancelled`, unless they have `cancellable=False`.
-Edition 2026 has other rules for cancellations and races, and lacks `w.scope` and `w.wait`.
 
 Results, statuses and inputs are JSON by the rules of `sprag`, and None is no value.
 """
@@ -34,11 +33,11 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, TypeVar
 
-from wit_world.imports import context, envelope, types
+from wit_world.imports import envelope, types
 from wit_world.imports import workflow as _host
 
 from . import _arguments as _check
-from . import _editions, _functions, _workflow_execution, _workflows, failed
+from . import _functions, _workflow_execution, _workflows, failed
 from ._workflow_errors import Cancelled, TimedOut, WorkflowMessage
 from ._workflow_execution import Scope
 from ._workflow_loop import Operation, Restart, from_document, to_document
@@ -61,8 +60,6 @@ CANCEL_WORKFLOW = "sprag.CancelWorkflow"
 """The type of the message that cancels a session's workflows. Its optional JSON body has `workflow` and `reason`."""
 
 _MAX_STATUS_BYTES = 64 << 10
-
-_editions.preload_2026("execution")
 
 _Function = TypeVar("_Function", bound=Callable[..., Awaitable[Any]])
 
@@ -317,8 +314,6 @@ class _Definition:
         def start(scope: Scope) -> Awaitable[Any]:
             return self.function(Workflow(scope, self.receives), WorkflowMessage(raw, envelope.payload()))
 
-        if context.edition() < 2027:
-            return _editions.load_2026("execution").handle(start)
         return _workflow_execution.handle(start, raw.session_id)
 
 

@@ -1,4 +1,4 @@
-"""The servers and databases that a program has given its connections."""
+"""The server and the database that a program has given a connection."""
 
 import os
 from collections.abc import Mapping
@@ -15,11 +15,8 @@ _VARIABLES = {
     "user": "PGUSER",
     "service": "PGSERVICE",
 }
-_DEFAULT_PORT = 5432
 #: A host, a port and a database.
 _Server = tuple[str | None, int | None, str | None]
-
-_registered: set["Address"] = set()
 
 
 @dataclass(frozen=True)
@@ -29,19 +26,14 @@ class Address:
     parameters: frozenset[tuple[str, str]]
 
     @classmethod
-    def register(cls, parameters: Mapping[str, Any]) -> Self:
+    def from_parameters(cls, parameters: Mapping[str, Any]) -> Self:
         """Takes libpq's connection parameters."""
-        address = cls(frozenset((name, str(parameters[name])) for name in _VARIABLES if parameters.get(name)))
-        _registered.add(address)
-        return address
+        return cls(frozenset((name, str(parameters[name])) for name in _VARIABLES if parameters.get(name)))
 
     def connect(self) -> sql.Server:
         """Raises the host's error if the address is not the store's."""
-        own = self._resolve()
-        resolved = [own, *(address._resolve() for address in _registered if address != self)]
-        named = {tuple((host, port or _DEFAULT_PORT, name) for host, port, name in servers) for servers in resolved}
         # libpq could choose any of several hosts.
-        accepted = [sql.connect(sql.Address(*server), len(named) <= 1) for server in own]
+        accepted = [sql.connect(sql.Address(*server), False) for server in self._resolve()]
         return accepted[0]
 
     def _resolve(self) -> tuple[_Server, ...]:

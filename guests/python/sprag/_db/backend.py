@@ -4,7 +4,6 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
 
 from componentize_py_types import Err
 from wit_world.imports import sql
@@ -15,7 +14,6 @@ from . import deadlines, transactions
 from .address import Address
 from .coordinator import Coordinator, Level, Settings, Transaction
 from .effect_scopes import EffectScope
-from .exclusive import ExclusiveCoordinator
 from .options import resolve_settings
 from .server import query, send
 from .statements import Effects, Statement, parse_setting_name, split, unquote
@@ -118,7 +116,7 @@ class Backend:
     def must_wait(self, text: str) -> bool:
         """Whether these statements need the end of another connection's transaction."""
         coordinator = transactions.find()
-        if not isinstance(coordinator, ExclusiveCoordinator) or coordinator.holder in (None, self.transaction):
+        if coordinator is None or coordinator.holder in (None, self.transaction):
             return False
         return any(statement.command not in _ENDING_COMMANDS for statement in split(text))
 
@@ -209,7 +207,7 @@ class Backend:
             if name in settings and settings[name] != defaults[name]:
                 statement = split(_SET_CONFIG, [name])[0]
                 assign = partial(query, _SET_CONFIG, name, settings[name])
-                settings[name] = coordinator.execute(coordinator.transaction_type({}), statement, assign).rows[0][0]
+                settings[name] = coordinator.execute(Transaction({}), statement, assign).rows[0][0]
         self.settings = self._initial_settings = settings
         self._has_started = True
 
@@ -236,7 +234,7 @@ class Backend:
             self._transaction = self._coordinator.begin(self.settings)
 
     def _abort(self) -> None:
-        """Undoes the innermost level now, so that another connection can record the error without being redone."""
+        """Undoes the innermost level at once, as the host expects after a failed statement."""
         if transaction := self.transaction:
             transaction.has_failed = True
             self._coordinator.roll_back(transaction, len(transaction.levels) - 1)
@@ -314,20 +312,15 @@ class Backend:
 
     def _send(self, statement: Statement, parameters: list[sql.DriverParameter]) -> Result:
         coordinator = transactions.current()
-        owner = self.transaction or coordinator.transaction_type(self.settings)
+        owner = self.transaction or Transaction(self.settings)
         text = statement.text + READ_ONLY_MARKER if owner.is_read_only else statement.text
         deadline = deadlines.find() if self.is_async else None
-        directive = deadline.to_directive() if deadline else ""
-
-        def send_text(**options: Any) -> sql.TextRows:
-            return send(text + directive, parameters, **options)
-
+        if deadline:
+            text += deadline.to_directive()
         try:
-            found = coordinator.execute(owner, statement, send_text)
+            found = coordinator.execute(owner, statement, partial(send, text, parameters))
         except Err as error:
             return from_host_error(error.value)
-        # Edition 2026 can repeat the statement later.
-        directive = ""
         # The embedded engine cannot interrupt a write, so the error undoes it.
         if deadline and deadline.seconds_left <= 0:
             return _error("57014", "canceling statement due to statement timeout")

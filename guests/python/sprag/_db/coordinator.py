@@ -1,7 +1,9 @@
-"""What both editions do for the connections of a run: check addresses, apply settings and check constraints."""
+"""Runs the transactions of a run's connections one at a time, as savepoints that the host manages.
+
+It also checks their addresses, applies their settings and checks their deferred constraints.
+"""
 
 import gc
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -9,13 +11,15 @@ from functools import partial
 from typing import Any
 
 from componentize_py_types import Err
+from wit_world.imports import sql
 
-from .. import failed, log
+from .. import _refusals, failed, log
 from ..sql import SqlFailed
 from .address import Address
 from .effect_scopes import EffectScope
 from .server import Server, query
 from .statements import Effects, Statement, split
+from .waiting import WaitQueue
 
 #: The built-in settings that a function can change for its connection. The host refuses to set most others.
 _RESTORED = "search_path timezone datestyle intervalstyle statement_timeout lock_timeout application_name".split()
@@ -42,8 +46,6 @@ class Level:
 
     name: str | None
     settings: Settings
-    #: For edition 2026: the first statement that a rollback must undo.
-    start: Any = None
     #: A savepoint's effects. Those of the whole transaction belong to its connection.
     scope: EffectScope | None = None
     #: Those of the statements since its start. Collected only for the savepoint of a session.
@@ -77,63 +79,86 @@ class Transaction:
         self._unexamined.clear()
 
 
-class Coordinator(ABC):
+class Coordinator:
     """The transactions of one run or step."""
-
-    transaction_type = Transaction
 
     def __init__(self) -> None:
         self.scopes: list[EffectScope] = []
         self.effect_count = 0
         #: The first connection replaces it.
         self.server = Server()
+        #: The open transaction.
+        self.holder: Transaction | None = None
+        self._holder_place: str | None = None
+        #: For each of the holder's levels that has had a statement, the settings that a rollback to it restores.
+        self._savepoints: list[dict[str, str]] = []
+        self._queue = WaitQueue()
         #: The server's own settings, by the addresses that the host has accepted.
         self._connected: dict[Address, dict[str, str]] = {}
         #: Owns the statements of `sprag.sql`. Its settings apply to all connections.
-        self._sdk = self.transaction_type({})
+        self._sdk = Transaction({})
         #: The known settings on the server, and the transaction whose functions may have made others.
         self._applied: dict[str, str] = {}
         self._unsaved: Transaction | None = None
         self._last_owner: Transaction | None = None
         self._failure: BaseException | None = None
 
-    @abstractmethod
     async def wait_for_turn(self) -> None:
-        """Waits for the transactions of other tasks."""
+        """Waits for the transactions of other tasks. The caller's connection must have no open transaction."""
+        own = [scope for scope in self.scopes if not scope.is_foreign]
+        await self._queue.wait(
+            lambda: self.holder is not None or any(scope.holds_turn and scope not in own for scope in self.scopes)
+        )
 
-    @abstractmethod
     def wake_next(self) -> None:
-        """Called when an effect scope has ended."""
+        if self.holder is None:
+            self._queue.wake_next()
 
-    @abstractmethod
-    def begin(self, settings: dict[str, str]) -> Transaction: ...
+    def begin(self, settings: dict[str, str]) -> Transaction:
+        transaction = Transaction(settings)
+        self._check_turn(transaction)
+        transaction.levels.append(Level(None, transaction.settings))
+        self.holder = transaction
+        self._holder_place = _refusals.find_place()
+        return transaction
 
-    @abstractmethod
-    def execute(self, owner: Any, statement: Statement, send: Callable[..., Any]) -> Any:
+    def execute(self, owner: Transaction, statement: Statement, send: Callable[..., Any]) -> Any:
         """Returns the host's result, or raises its error. A connection's `send` has the options of `server.send`."""
+        self._check_turn(owner)
+        with self._exclusively():
+            if owner is not self._last_owner:
+                self.save_function_settings()
+            self._last_owner = owner
+            outcome = _attempt(partial(self._apply_settings, self._sdk.settings.current | owner.settings.current))
+            outcome = outcome or _attempt(partial(self._send_in, owner, send) if owner.levels else send)
+            if not isinstance(outcome, Err):
+                self._read_settings(statement.settings)
+        return self._record_outcome(owner, statement, outcome)
 
-    @abstractmethod
-    def commit(self, transaction: Any) -> None:
+    def commit(self, transaction: Transaction) -> None:
         """Ends a transaction. If a deferred constraint fails, this raises the host's error and leaves it open."""
+        if self._savepoints and self.server.needs_work_at_commit and transaction.effects.may_write:
+            self._complete_writes(transaction)
+        self.release(transaction, 0)
 
-    @abstractmethod
-    def roll_back(self, transaction: Any, depth: int) -> None:
+    def roll_back(self, transaction: Transaction, depth: int) -> None:
         """Returns to the start of a level, which stays open."""
+        del transaction.levels[depth + 1 :]
+        transaction.settings = transaction.levels[depth].settings
+        if depth < len(self._savepoints) and not self._failure:
+            with self._exclusively():
+                sql.roll_back_to(depth)
+            del self._savepoints[depth + 1 :]
+            self._applied = self._savepoints[depth]
+            self._unsaved = None
 
-    @abstractmethod
-    def release(self, transaction: Any, depth: int) -> None:
+    def release(self, transaction: Transaction, depth: int) -> None:
         """Closes a level and keeps its writes. Depth 0 ends the transaction."""
-
-    @abstractmethod
-    def _list_open_transactions(self) -> list[Any]: ...
-
-    @abstractmethod
-    def _expand(self, transaction: Any) -> Effects:
-        """Its effects, with those of the database's own code."""
-
-    @abstractmethod
-    def _switch_to(self, owner: Any) -> None:
-        """Separates the previous statement's transaction from the next one's."""
+        del transaction.levels[depth:]
+        del self._savepoints[depth:]
+        if depth == 0:
+            self.holder = None
+            self.wake_next()
 
     def connect(self, address: Address) -> dict[str, str]:
         """Returns the server's own settings by lower-case name, or raises the host's error."""
@@ -181,7 +206,7 @@ class Coordinator(ABC):
         self._unsaved = None
         with self._exclusively():
             if owner and self.server.functions_change_settings:
-                effects = self._expand(owner)
+                effects = self.server.expand(owner.effects)
                 # A function can also compute the name.
                 if effects.calls and not effects.names.isdisjoint(("set_config", "execute")):
                     effects.settings = dict.fromkeys(self.server.setting_names, False) | effects.settings
@@ -196,16 +221,40 @@ class Coordinator(ABC):
         finally:
             while self.scopes:
                 self.scopes[-1].abandon()
-            for transaction in self._list_open_transactions():
-                transaction.levels.clear()
+            if self.holder:
+                self.holder.levels.clear()
         if self._failure:
             raise self._failure
 
+    def _check_turn(self, owner: Transaction) -> None:
+        if self.holder not in (None, owner):
+            # A session that the program has dropped rolls back when it is collected.
+            gc.collect()
+        if self.holder not in (None, owner):
+            raise self.record_overlap(
+                f"{'sprag.sql' if owner is self._sdk else 'a second connection'} was used at "
+                f"{_refusals.find_place() or 'an unknown place'}, while the transaction that began at "
+                f"{self._holder_place or 'an unknown place'} was open. A run has one transaction at a time, and this "
+                "statement could not wait for its end: it is synchronous, or the transaction cannot end before the "
+                "run's time limit. Use the same session or connection, or commit or close the first one earlier"
+            )
+
+    def _send_in(self, transaction: Transaction, send: Callable[..., Any]) -> Any:
+        kept = len(self._savepoints)
+        depth = len(transaction.levels)
+        self._savepoints += [self._applied] * (depth - kept)
+        return send(levels=(kept, depth))
+
     def _close_transactions(self) -> None:
+        if self.holder and not self._failure and self.has_changes(self.holder):
+            raise failed(
+                "sql-aborted",
+                f"the transaction that began at {self._holder_place or 'an unknown place'} was still open at the end "
+                "of the run or step; commit it or roll it back, and check for a missing await",
+            )
         while self.scopes:
             self.scopes[-1].close()
-        while transactions := self._list_open_transactions():
-            transaction = transactions[-1]
+        if transaction := self.holder:
             if transaction.effects.may_write:
                 log.warn("a transaction was still open when the run or step ended, and was rolled back; commit it")
             self.roll_back(transaction, 0)
@@ -275,7 +324,7 @@ class Coordinator(ABC):
         return found
 
 
-def attempt(send: Callable[[], Any]) -> Any:
+def _attempt(send: Callable[[], Any]) -> Any:
     try:
         return send()
     except Err as error:

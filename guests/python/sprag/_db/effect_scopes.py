@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Protocol
 
-from wit_world.imports import context, outgoing
+from wit_world.imports import outgoing
 
 from .. import log
 
@@ -123,7 +123,7 @@ class EffectScope:
         return None not in (self._mark, other._mark) and other._last_effect >= self._first_effect
 
     def _report(self, problem: str | None) -> None:
-        if problem and context.edition() >= 2027:
+        if problem:
             self._run.record_overlap(problem)
 
     def _has_changes(self) -> bool:

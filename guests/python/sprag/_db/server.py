@@ -2,11 +2,10 @@
 
 import json
 from dataclasses import dataclass, field
-from typing import Any
 
 from wit_world.imports import sql
 
-from .statements import ANY_TABLE, Effects, Statement, parse_set, split
+from .statements import Effects, Statement, parse_set, split
 
 _DEFINITIONS = """WITH wanted AS (SELECT json_array_elements_text($1::json)::name AS name)
     SELECT name, 'view', pg_get_viewdef(oid) FROM wanted JOIN pg_class ON relname = name WHERE relkind = 'v'
@@ -19,22 +18,15 @@ _DEFINITIONS = """WITH wanted AS (SELECT json_array_elements_text($1::json)::nam
         JOIN pg_proc ON proname = name WHERE pronamespace <> 'pg_catalog'::regnamespace"""
 
 
-def send(
-    text: str,
-    parameters: list[sql.DriverParameter],
-    *,
-    in_transaction: bool = False,
-    levels: tuple[int, int] | None = None,
-) -> sql.TextRows:
-    """`levels` has the arguments `kept` and `depth`, if the host manages the transaction's savepoints."""
+def send(text: str, parameters: list[sql.DriverParameter], *, levels: tuple[int, int] | None = None) -> sql.TextRows:
+    """In a transaction, `levels` has the host's arguments `kept` and `depth`."""
     if levels:
         return sql.query_in_transaction(text, parameters, *levels)
-    return sql.query_driver(text, parameters, in_transaction)
+    return sql.query_driver(text, parameters, False)
 
 
-def query(text: str, *values: str, **options: Any) -> sql.TextRows:
-    """Takes the options of `send`."""
-    return send(text, [sql.DriverParameter(sql.DriverValue_Text(it), 0) for it in values], **options)
+def query(text: str, *values: str, levels: tuple[int, int] | None = None) -> sql.TextRows:
+    return send(text, [sql.DriverParameter(sql.DriverValue_Text(it), 0) for it in values], levels=levels)
 
 
 @dataclass
@@ -90,9 +82,5 @@ def _add_definition(effects: Effects, name: str, kind: str, statement: Statement
     effects.settings |= statement.settings
     if statement.tokens[start : start + 1] == ["set"]:
         effects.settings |= parse_set(statement.tokens[start + 1 :])
-    if kind == "view":
-        for tables in (effects.written, effects.updated, effects.locked, effects.probed):
-            if name in tables:
-                tables.update(statement.sources)
-    elif "execute" in statement.tokens:
-        effects.locked.add(ANY_TABLE)
+    if kind == "view" and name in effects.written:
+        effects.written |= statement.sources

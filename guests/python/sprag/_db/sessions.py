@@ -14,7 +14,6 @@ from .._net import traffic
 from . import deadlines, transactions
 from .backend import Backend
 from .effect_scopes import EffectScope
-from .exclusive import ExclusiveCoordinator
 from .libpq import PGconn, can_suspend
 
 #: The methods that send a statement only if their connection has the open transaction.
@@ -142,14 +141,11 @@ def _roll_back_connection(transaction: RootTransaction) -> None:
 
 
 async def _spawn_in_turn(spawn: Any, is_fetch: bool, function: Any, /, *arguments: Any, **options: Any) -> Any:
-    coordinator = transactions.find()
-    if isinstance(coordinator, ExclusiveCoordinator):
+    if coordinator := transactions.find():
         is_ending = getattr(function, "__name__", "") in _ENDING_METHODS
         subjects = [getattr(function, "__self__", None), *arguments[:1]]
         if not (is_fetch or is_ending or any(map(_has_transaction, subjects))):
             await coordinator.wait_for_turn()
-    elif coordinator:
-        await coordinator.wait_for_turn()
     token = can_suspend.set(False)
     try:
         return await spawn(function, *arguments, **options)

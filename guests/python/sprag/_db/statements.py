@@ -34,14 +34,8 @@ _READING_CALLS = frozenset(
     regexp_replace char_length ceiling trunc mod power sqrt array_position array_remove array_to_string
     current_setting set_config hashtext hashtextextended""".split()
 )
+#: These take locks, and change no rows.
 _ADVISORY_CALLS = ("pg_advisory_", "pg_try_advisory_")
-_ONE_KEY = re.compile(
-    r"(?:update|delete from) (?P<head>(?:(?! (?:where|from|using) ).)*+) where (?:\S+ \. )*(?P<column>\S+) = "
-    r"(?P<value>\$?\d+|'[^']*')(?: : : \w+)?(?: returning .*)?"
-)
-#: These stand in sets of table names.
-ADVISORY_LOCKS = "advisory locks"
-ANY_TABLE = "any table"
 
 
 @dataclass
@@ -53,19 +47,9 @@ class Effects:
     #: The functions that are not known to be harmless.
     calls: set[str] = field(default_factory=set)
     written: set[str] = field(default_factory=set)
-    #: The tables in which existing rows are changed or deleted.
-    updated: set[str] = field(default_factory=set)
-    #: Includes the written tables.
-    locked: set[str] = field(default_factory=set)
-    #: The tables on which another transaction's lock changes the result instead of delaying it.
-    probed: set[str] = field(default_factory=set)
     #: The settings that database functions change, as in `Statement.settings`.
     settings: dict[str, bool] = field(default_factory=dict)
     may_write: bool = False
-
-    @property
-    def may_lock(self) -> bool:
-        return self.may_write or bool(self.locked)
 
     def add(self, other: "Effects") -> None:
         for name, value in vars(other).items():
@@ -99,30 +83,18 @@ class Statement:
     @cached_property
     def effects(self) -> Effects:
         """Also reads the statements of a PL/pgSQL body, in which a command can begin anywhere."""
-        words = set(self.tokens)
-        effects = Effects(names={unquote(word) for word in words if _is_name(word)})
+        effects = Effects(names={unquote(token) for token in self.tokens if _is_name(token)})
         for index, pair in enumerate(pairwise(self.tokens)):
             match pair:
-                case (name, "(") if unquote(name).startswith(_ADVISORY_CALLS):
-                    effects.locked.add(ADVISORY_LOCKS)
-                    if "pg_try_" in name:
-                        effects.probed.add(ADVISORY_LOCKS)
                 case (name, "(") if name not in _READING_CALLS and _is_name(name):
-                    effects.calls.add(unquote(name))
-                case ("for", "update" | "share" | "no" | "key"):
-                    effects.locked |= self.sources
-                case ("insert", "into") if "update" not in words:
-                    effects.written.add(self._table_at(index + 2))
+                    if not unquote(name).startswith(_ADVISORY_CALLS):
+                        effects.calls.add(unquote(name))
                 case ("insert" | "merge", "into") | ("delete", "from"):
-                    effects.updated.add(self._table_at(index + 2))
+                    effects.written.add(self._table_at(index + 2))
                 case ("update", name) if name != "set" and self.tokens[index - 1] not in ("for", "key"):
-                    effects.updated.add(self._table_at(index + 1))
+                    effects.written.add(self._table_at(index + 1))
         if self.command == "truncate":
-            effects.updated |= effects.names
-        effects.written |= effects.updated
-        effects.locked |= effects.names if self.command == "lock" else effects.written
-        if "nowait" in words or {"skip", "locked"} <= words:
-            effects.probed |= effects.locked
+            effects.written |= effects.names
         is_read = self.command in _READS and self.tokens[:2] != ["set", "constraints"]
         effects.may_write = bool(effects.written or effects.calls) or not is_read
         return effects
@@ -137,15 +109,6 @@ class Statement:
             if token in ("from", "join") or (is_in_from and token == ","):
                 names.add(self._table_at(index + 1))
         return names - {"select"}
-
-    @cached_property
-    def key(self) -> tuple[str, str] | None:
-        """The column and value of an UPDATE or DELETE whose only condition is an equality that it leaves true."""
-        found = _ONE_KEY.fullmatch(" ".join(self.tokens))
-        if not found or found["column"] in found["head"].split():
-            return None
-        # Drivers write a UUID with or without hyphens.
-        return unquote(found["column"]), self._value_of(found["value"]).replace("-", "")
 
     @cached_property
     def settings(self) -> dict[str, bool]:

@@ -1,13 +1,7 @@
-"""Gives each run or step the coordinator of its edition."""
+"""Gives each run or step its coordinator."""
 
-from wit_world.imports import context
-
-from .. import _editions
 from .._net import traffic
 from .coordinator import Coordinator
-from .exclusive import ExclusiveCoordinator
-
-_editions.preload_2026("db.interleaving")
 
 
 def current() -> Coordinator:
@@ -15,10 +9,7 @@ def current() -> Coordinator:
     if scope is None:
         raise RuntimeError("the database was used outside a handler; run this code through TestHost.deliver()")
     if scope.transactions is None:
-        if context.edition() >= 2027:
-            scope.transactions = ExclusiveCoordinator()
-        else:
-            scope.transactions = _editions.load_2026("db.interleaving").InterleavingCoordinator()
+        scope.transactions = Coordinator()
     return scope.transactions
 
 

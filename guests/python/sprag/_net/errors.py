@@ -32,7 +32,7 @@ def socket_name(address: Any) -> str:
 
 
 def not_http(name: str, subject: str, place: str | None = None) -> Unsupported:
-    # In 2026, a client that caught an `OSError` would let the run complete.
+    # Where the refusal does not fail the run, a client that caught an `OSError` would hide it.
     cls = SocketError if _refusals.is_enforced() else Unsupported
     return cls(_refusals.report(name, f"{subject} is not supported: {ONLY_HTTP}", place))
 

@@ -3,7 +3,7 @@
 import re
 import traceback
 
-from wit_world.imports import context, types
+from wit_world.imports import types
 
 from .. import Failure, _causes, _http_errors, failed, log, transient
 from . import clients
@@ -23,10 +23,8 @@ def conclude(connections: list[Connection], error: BaseException | None, is_work
         if connection.is_bare and not isinstance(error, Failure):
             # The host connects only to send a request, so a port check would always succeed.
             subject = f"connecting to {connection.name} without sending a request"
-            refusal = not_http(f"socket:{connection.name}", subject, connection.place)
-            # Later editions leave the result to the host, which knows `ignore_refusals`.
-            if context.edition() == 2026:
-                error = refusal
+            # Creating the error reports it. The host decides the result, because it knows `ignore_refusals`.
+            not_http(f"socket:{connection.name}", subject, connection.place)
     if not isinstance(error, Exception):
         return
     failure = error if isinstance(error, Failure) else _classify(error, connections, is_workflow) or error

@@ -11,8 +11,6 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
-from wit_world.imports import context
-
 from .. import _unawaited
 from . import exchange
 from .traffic import Traffic
@@ -74,10 +72,8 @@ def _fake_host() -> Iterator[None]:
         "cancel": lambda _id: None,
     }
     originals = {name: getattr(host, name) for name in fakes}
-    edition = context.edition
     disabled = logging.root.manager.disable
     vars(host).update(fakes)
-    context.edition = lambda: 2027
     logging.disable()
     try:
         with Traffic():
@@ -85,7 +81,6 @@ def _fake_host() -> Iterator[None]:
     finally:
         logging.disable(disabled)
         vars(host).update(originals)
-        context.edition = edition
 
 
 def _refuse_unknown_code(frame: FrameType, event: str, _argument: Any) -> None:

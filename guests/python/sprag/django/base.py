@@ -5,13 +5,10 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any
 
-from django.conf import settings
 from django.db.backends.postgresql import base
 
 from .. import dbapi
-from .._db.address import Address
 
-_ENGINES = ("sprag.django", "django.db.backends.postgresql")
 _PARAMETERS = {"NAME": "dbname", "USER": "user", "HOST": "host", "PORT": "port"}
 
 
@@ -31,9 +28,6 @@ class DatabaseWrapper(base.DatabaseWrapper):
         if not settings_dict["NAME"]:
             settings_dict["NAME"] = "" if settings_dict.get("OPTIONS", {}).get("service") else None
         super().__init__(settings_dict, *arguments, **options)
-        for database in settings.DATABASES.values():
-            if database.get("ENGINE") in (settings_dict["ENGINE"], *_ENGINES):
-                Address.register(_get_address(database))
         # Django would import it in every message.
         import_module(self.ops.compiler_module)
 

@@ -8,7 +8,7 @@ Workflows run on virtual time, as far as they can after each message, answer or 
     host.advance(timedelta(hours=1))
     assert host.workflow("PlaceOrder", "o-1").output == "refunded"
 
-In edition 2027, they need the program `sprag`, on the PATH or in the variable SPRAG.
+They need the program `sprag`, on the PATH or in the variable SPRAG.
 
 The function is replayed after every step, and fails as `nondeterministic` if it does not repeat its operations. Outside
 a step, the clocks, `os.urandom` and the functions of `random` repeat their values; a `random.Random()` of your own does
@@ -27,12 +27,12 @@ from typing import Any
 
 from wit_world.imports import types
 
-from .. import _editions, _properties, _time
+from .. import _properties, _time
 from .._arguments import since_epoch, to_body, to_bytes, to_millis
 from .._logging import _HostHandler
 from ..workflow import CANCEL_WORKFLOW
 from . import _isolation
-from ._run import Run, find_edition
+from ._run import Run
 from ._values import (
     NO_ANSWER,
     Call,
@@ -107,8 +107,6 @@ class TestHost:
     """The queues and topics that the handler may publish to or call. Default: any."""
     limits: Limits = field(default_factory=Limits)
     endpoint: str = "test"
-    edition: int | None = None
-    """Default: the edition in the pyproject.toml that is nearest to the handler."""
     ignore_refusals: list[str] = field(default_factory=list)
     """As in sprag.toml."""
     sql_aliases: list[str] = field(default_factory=list)
@@ -121,6 +119,9 @@ class TestHost:
     """Pending timers, earliest first."""
     dead_letters: list[DeadLetter] = field(default_factory=list, init=False)
     """The signals that workflows have refused or not received. One that precedes its workflow is kept for 7 days."""
+    warnings: list[str] = field(default_factory=list, init=False)
+    """The host's warnings about workflows, such as a step that did not run because it had no shield. Each is also
+    issued as a `UserWarning`."""
     _expiries: dict[str, int] = field(default_factory=dict, init=False)
     _deliveries: int = field(default=0, init=False)
 
@@ -147,13 +148,10 @@ class TestHost:
 
         After a workflow's start, signal or cancellation, the workflow runs until it waits. The result is that of the
         message, with the effects of those steps added; `workflow` tells how the workflow fared."""
-        claimed = self._workflows.describe(self._world())
-        is_for_workflow = self._workflows.claims(event_type)
+        claimed = self._relay.describe(self._world())
+        is_for_workflow = self._relay.claims(event_type)
         if not is_for_workflow and event_type not in claimed and "*" not in claimed:
             raise ValueError(f"the handler does not claim {event_type}; it claims {', '.join(claimed)}")
-        if is_for_workflow and self._edition < 2027:
-            # Raises with the remedy if the project lacks that code.
-            _editions.load_2026("testing.workflows")
         if is_for_workflow:
             self.now = _time(self._millis())
         self._deliveries += 1
@@ -176,7 +174,7 @@ class TestHost:
             body_kind=types.BodyKind_Data(),
         )
         if is_for_workflow:
-            return self._workflows.deliver(message, metadata)
+            return self._relay.deliver(message, metadata)
         with self._begin_run(message, metadata) as (run, _):
             run.attempt = attempt
             run.delivery_count = delivery_count
@@ -196,7 +194,7 @@ class TestHost:
         runs: list[RunResult] = []
         while True:
             timer = self.timers[0].message.at if self.timers else None
-            wake = self._workflows.next_wake()
+            wake = self._relay.next_wake()
             due = min((time for time in (timer, wake) if time), default=None)
             if due is None or due > end:
                 break
@@ -206,17 +204,15 @@ class TestHost:
             if due == timer:
                 fields = vars(self.timers.pop(0).message)
                 runs.append(self.deliver(**{name: fields[name] for name in fields.keys() - {"entity", "at"}}))
-            elif run := self._workflows.run_due():
+            elif run := self._relay.run_due():
                 runs.append(run)
         self.now = end
         self._expire_keys()
-        if self._workflows is not self._relay:
-            self._workflows.expire_signals()
         return runs
 
     def workflow(self, event_type: str, session_id: str | None = None) -> WorkflowState | None:
         """The session's workflow of this type, or None if it has not started."""
-        return self._workflows.inspect(event_type, session_id)
+        return self._relay.inspect(event_type, session_id)
 
     def cancel(
         self,
@@ -232,28 +228,15 @@ class TestHost:
 
     def answer(self, call: Call, reply: Any = None) -> RunResult:
         """Answers an open call with a JSON value, bytes or `sprag.failed(...)`, and continues its workflow."""
-        return self._workflows.answer(call, reply)
+        return self._relay.answer(call, reply)
 
     def resubmit(self, event_type: str, session_id: str | None = None) -> RunResult:
         """Continues a workflow whose function has failed. A step or call whose failure it did not catch runs again."""
-        return self._workflows.resubmit(event_type, session_id)
-
-    @property
-    def _edition(self) -> int:
-        return self.edition or find_edition(getattr(self.handler, "__file__", None) or "handler.py")
-
-    @property
-    def _workflows(self) -> Any:
-        """Without the code of 2026, the relay still describes the handler."""
-        return (self._edition < 2027 and self._workflows_2026) or self._relay
+        return self._relay.resubmit(event_type, session_id)
 
     @cached_property
     def _relay(self) -> WorkflowRelay:
         return WorkflowRelay(self)
-
-    @cached_property
-    def _workflows_2026(self) -> Any:
-        return _editions.load_2026("testing.workflows").Workflows(self) if _editions.has_2026() else None
 
     def _world(self) -> Any:
         # The constructor would replace the logging and asyncio setup of the whole test process.

@@ -44,10 +44,6 @@ def trace() -> context.TraceContext | None:
     return context.TraceContext(parent, state) if parent else None
 
 
-def edition() -> int:
-    return current().edition
-
-
 def refuse(name: str, text: str) -> None:
     if run := active.get():
         run.refuse("refused", name, text)

@@ -4,8 +4,6 @@ import re
 
 from wit_world.imports import context
 
-from ._run import active
-
 _THROTTLING = re.compile("throttl|ratelimit|toomanyrequests|throughputexceeded|requestlimitexceeded")
 _RETRY_HEADERS = {("x-should-retry", "true"), ("stripe-should-retry", "true"), ("x-ratelimit-remaining", "0")}
 
@@ -36,12 +34,8 @@ def _is_transient(response: context.ErrorResponse) -> bool:
     status: int = response.status
     if not 400 <= status <= 499:
         return status >= 500
-    if status in (408, 425, 429) or response.retry_after is not None or response.is_retryable:
+    if status in (401, 408, 409, 425, 429) or response.retry_after is not None or response.is_retryable:
         return True
     headers = {name.lower(): value for name, value in response.headers}
     names = [*response.codes, headers.get("x-amzn-errortype", ""), response.text if status == 403 else ""]
-    if _RETRY_HEADERS & headers.items() or any(_THROTTLING.search(_normalize(name)) for name in names):
-        return True
-    run = active.get()
-    is_retried = run is not None and (run.edition >= 2027 or (response.is_from_library and run.turn is not None))
-    return is_retried and status in (401, 409)
+    return bool(_RETRY_HEADERS & headers.items()) or any(_THROTTLING.search(_normalize(name)) for name in names)

@@ -5,10 +5,9 @@ from copy import copy
 from itertools import count
 
 from componentize_py_types import Err
-from wit_world.imports import log, outgoing, types
+from wit_world.imports import outgoing, types
 
 from .. import _plain_value, _time
-from ._context import write
 from ._run import MAX_MILLIS, Run, current, current_for
 from ._values import Published, Timer
 
@@ -83,11 +82,6 @@ def roll_back(id: int) -> None:
     run = current()
     saved = run.marks.get(id)
     if saved is None:
-        return
-    if run.edition < 2027:
-        if any(getattr(run, name) != value for name, value in saved.items()):
-            kept = "messages, changes of timers and writes to state"
-            write(log.Level.WARN, f"a rollback has undone only SQL, and keeps {kept}; edition 2027 drops them too")
         return
     vars(run).update({name: copy(value) for name, value in saved.items()})
     run.marks.update({later: saved for later in run.marks if later > id})

@@ -1,14 +1,11 @@
 """One run of a handler: its input and its uncommitted effects."""
 
 import os
-import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import timedelta
-from functools import cache
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from componentize_py_types import Err
@@ -47,16 +44,6 @@ def current_for(action: str) -> "Run":
     return run
 
 
-@cache
-def find_edition(file: str) -> int:
-    """The edition in the pyproject.toml that is nearest to a handler's file."""
-    for directory in Path(file).resolve().parents:
-        if (manifest := directory / "pyproject.toml").is_file():
-            settings = tomllib.loads(manifest.read_text(encoding="utf-8-sig")).get("tool", {}).get("sprag", {})
-            return int(settings.get("edition", 2026))
-    return 2026
-
-
 @contextmanager
 def _environment(variables: dict[Any, Any]) -> Iterator[dict[Any, Any]]:
     """Replaces the contents of `os.environ`, and yields the previous ones. The C library keeps its own copy."""
@@ -79,12 +66,12 @@ class Run:
     #: Expiry times in milliseconds, with this run's changes.
     expiries: dict[str, int]
     delivery_count: int = 1
-    #: The workflow turn that answers the run's `report` and `end-step`.
-    turn: Any = None
+    #: The `Instance` whose tasks run here, if this is a workflow's run.
+    instance: Any = None
     is_outside_step: bool = False
     #: The first action that needed a step. Fails the run, whatever the function does next.
     refusal: str | None = None
-    #: Drops log lines, during a replay and after the host's `stop`.
+    #: Drops log lines, during a replay and while a suspended function is unwound.
     is_muted: bool = False
     writes: dict[str, bytes | None] = field(default_factory=dict)
     published: list[Published] = field(default_factory=list)
@@ -110,16 +97,12 @@ class Run:
     #: The test's environment variables, which the handler does not see.
     variables: dict[Any, Any] = field(default_factory=dict)
 
-    @property
-    def edition(self) -> int:
-        return self.host._edition
-
     def refuse(self, kind: str, name: str, text: str) -> None:
         for pattern in self.host.ignore_refusals:
             if name == pattern or (pattern.endswith("*") and name.startswith(pattern[:-1])):
                 return
         if not self.refused_effect or (_is_limit(kind) and not _is_limit(self.refused_effect[0])):
-            advice = f'. If the handler can do without it: ignore_refusals = ["{name}"]' if self.edition >= 2027 else ""
+            advice = f'. If the handler can do without it: ignore_refusals = ["{name}"]'
             self.refused_effect = (kind, text.removesuffix(".") + advice)
 
     def end_transaction(self, *, commit: bool) -> None:
@@ -164,9 +147,7 @@ class Run:
             return RunResult("failed", kind="output-limit", text=self.exceeded_limit)
         if self.refused_effect:
             kind, text = self.refused_effect
-            hides_limit = _is_limit(kind) and isinstance(returned, types.Failure_Failed | types.Failure_Transient)
-            if self.edition >= 2027 or hides_limit:
-                return RunResult("failed", kind=kind, text=text)
+            return RunResult("failed", kind=kind, text=text)
         if self.denied_destination and isinstance(returned, types.Success):
             return RunResult("failed", kind="component-error", text=self.denied_destination)
         return _to_result(returned)

@@ -4,14 +4,13 @@ import re
 from typing import Any
 
 from componentize_py_types import Err
-from wit_world.imports import log, sql
+from wit_world.imports import sql
 
 from .._arguments import wrong_type
 from .._db.deadlines import TIMEOUT_DIRECTIVE
 from .._db.statements import split
 from .._sql_values import from_typed, to_typed
 from ..sql import _from_value, _to_value
-from ._context import write
 from ._run import Run, current, current_for
 from ._values import SqlError, Statement
 
@@ -66,7 +65,7 @@ def _call_database(function: str, statement: Statement, *arguments: Any) -> Any:
     return result
 
 
-def connect(address: sql.Address, is_only: bool) -> sql.Server:
+def connect(address: sql.Address, _is_only: bool) -> sql.Server:
     run = current_for("use SQL")
     if run.host.database is None:
         raise Err(sql.SqlError_Refused(_NO_DATABASE))
@@ -79,9 +78,6 @@ def connect(address: sql.Address, is_only: bool) -> sql.Server:
         f"the database {name} is not the endpoint's store, and a handler can use no other. If that address means the "
         f'store, add it in sprag.toml and to the test host: sql_aliases = ["{name}"]'
     )
-    if is_only and run.edition == 2026:
-        write(log.Level.WARN, f"{text}. The store gets its statements; edition 2027 refuses them")
-        return _describe(run)
     run.refuse("sql-refused", f"sql:{name}", text)
     raise Err(sql.SqlError_Refused(text))
 
@@ -146,9 +142,6 @@ def check_request(method: str) -> None:
         "or publish a message and send the request from its handler. If the request is safe to repeat, set "
         "allow_requests_after_writes in sprag.toml and on the test host"
     )
-    if run.edition == 2026:
-        write(log.Level.WARN, f"{text}. Edition 2027 refuses the request")
-        return
     run.refused_effect = run.refused_effect or ("request-after-write", f"the request was not sent: {text}")
     raise RequestAfterWrite(text)
 

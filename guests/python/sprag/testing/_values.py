@@ -7,10 +7,8 @@ from enum import Enum
 from typing import Any, NamedTuple
 
 from .. import Message
-from .._arguments import to_json, to_text
-from .._json import loads
+from .._arguments import from_json, to_json, to_text
 from .._session import key_prefix
-from .._text import decode
 from ..workflow import Progress, StepProgress
 
 
@@ -19,7 +17,7 @@ class State(dict[str, bytes]):
 
     def get_json(self, key: str, default: Any = None) -> Any:
         """The value read as JSON, or `default` if the key is absent."""
-        return loads(decode(self[key])) if key in self else default
+        return from_json(self[key]) if key in self else default
 
     def set_json(self, key: str, value: object) -> None:
         """Sets a key to a value written as JSON."""
@@ -85,7 +83,7 @@ class _Content:
 
     def json(self) -> Any:
         """The body as JSON."""
-        return loads(decode(self.body))
+        return from_json(self.body)
 
 
 @dataclass

@@ -1,4 +1,4 @@
-"""An instance of a workflow's function in edition 2027, and the fake of the `workflow` interface."""
+"""An instance of a workflow's function, and the fake of the `workflow` interface."""
 
 from contextlib import ExitStack
 from contextvars import ContextVar
@@ -10,7 +10,6 @@ from componentize_py_types import Err
 from wit_world.imports import types
 from wit_world.imports import workflow as wit
 
-from .. import _editions
 from .._net import traffic
 from .._workflow_loop import executions, from_document
 from ._run import Run, current, current_for
@@ -20,8 +19,8 @@ from ._workflow_sources import repeatable_sources
 if TYPE_CHECKING:
     from . import TestHost
 
-#: Set while a handler of edition 2027 describes itself.
-declarations: ContextVar[dict[str, list[str]] | None] = ContextVar("declarations", default=None)
+#: Set while a handler describes itself.
+declarations: ContextVar[dict[str, list[str]]] = ContextVar("declarations")
 
 
 class Instance:
@@ -31,7 +30,7 @@ class Instance:
         self._stack = ExitStack()
         self._millis = host._millis()
         self.run, self._clock = self._stack.enter_context(host._begin_run(message, metadata))
-        self.run.turn = self
+        self.run.instance = self
         self.run.is_outside_step = True
         self._stack.enter_context(repeatable_sources(self.run, seed))
         self.task: Any = None
@@ -86,56 +85,37 @@ def execute(run: Run) -> tuple[RunResult, bool]:
     return result, has_raised and not (run.refusal or run.exceeded_limit or run.refused_effect)
 
 
-def _edition_2026() -> Any:
-    return _editions.load_2026("testing.workflows")
-
-
 def declare(event_type: str, receives: list[str]) -> None:
-    declared = declarations.get()
-    if declared is None:
-        _edition_2026().declare(event_type, receives)
-    else:
-        declared[event_type] = receives
-
-
-def report(commands: list[Any], notes: list[Any]) -> Any:
-    return _edition_2026().report(commands, notes)
-
-
-def end_step(tried: Any) -> Any:
-    return _edition_2026().end_step(tried)
+    declarations.get()[event_type] = receives
 
 
 def get_task() -> Any:
-    return current().turn.task
+    return current().instance.task
 
 
 def submit(requests: list[Any]) -> None:
-    current().turn.requests = requests
+    current().instance.requests = requests
 
 
 def set_step_result(value: wit.Document | None) -> None:
-    current().turn.step_result = value
+    current().instance.step_result = value
 
 
 def describe_error(details: wit.ErrorDetails) -> None:
-    current().turn.error_details = details
+    current().instance.error_details = details
 
 
 def error_data() -> str | None:
-    run = current()
-    return run.turn.error_data if run.edition >= 2027 else _edition_2026().error_data()
+    return current().instance.error_data
 
 
 def get_progress(event_type: str) -> wit.Progress | None:
     run = current_for("read a workflow's progress")
-    if run.host._workflows is not run.host._relay:
-        return _edition_2026().get_progress(event_type)
     return run.host._relay.find_progress(event_type, run.message.session_id)
 
 
 def report_progress(value: wit.Document) -> None:
-    current().turn.progress.append(from_document(value))
+    current().instance.progress.append(from_document(value))
 
 
 def get_step_progress(_event_type: str) -> list[wit.StepProgress]:

@@ -1,9 +1,10 @@
-"""The workflows of a test host in edition 2027. `sprag` decides everything, and this module runs its tasks.
+"""The workflows of a test host. `sprag` decides everything, and this module runs its tasks.
 
 The protocol is in host/scenarios/src/test_host/wire.rs of Sprag's repository.
 """
 
 import itertools
+import warnings
 import weakref
 from collections import defaultdict
 from dataclasses import dataclass, field, replace
@@ -150,6 +151,9 @@ class WorkflowRelay:
             host.now = now
             if self._test_error:
                 raise self._test_error
+        for text in report.get("warnings", []):
+            host.warnings.append(text)
+            warnings.warn(text, stacklevel=4)
         return report
 
     def _apply_report(self, report: _Json) -> None:

@@ -24,7 +24,7 @@ PRELOADED = "_strptime asyncio base64 dataclasses datetime decimal hashlib json 
 
 def prepare() -> None:
     """Loads and embeds the parts that are the same for every handler."""
-    for name in [*PRELOADED.split(), "componentize_py_async_support"]:
+    for name in [*PRELOADED.split(), "encodings.utf_8_sig", "componentize_py_async_support"]:
         importlib.import_module(name)
     roots = [*(f"{STDLIB}/{name}" for name in sorted(set(os.listdir(STDLIB)) - UNUSED_STDLIB)), "/world", "/bundled"]
     embed([*(path for root in roots for path in walk(root) if path.endswith(".py")), *walk(TIME_ZONES)])

@@ -43,7 +43,7 @@ def _source_to_code(loader: Any, data: Any, path: Any, *arguments: Any, **option
     if not _is_building or os.path.abspath(path) != path:
         return _compile(loader, data, path, *arguments, **options)
     cached = f"{_DIRECTORY}{path}"
-    # A syntax tree has been rewritten, which an earlier pass may not have done.
+    # An import hook can pass a syntax tree that it has rewritten, which an earlier pass may not have done.
     if type(data) is bytes and os.path.exists(cached):
         with open(cached, "rb", buffering=0) as file:
             return marshal.loads(file.read())

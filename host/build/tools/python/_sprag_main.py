@@ -41,7 +41,7 @@ _results = importlib.import_module("componentize_py_types")
 _INITIALIZE = "$sprag/initialize"
 # What a pass of the build leaves for the one that defers top-level code.
 _PLAN = "/build/plan.json"
-# The host drops a workflow's instance after every step once it has drawn 32 bytes at once.
+# Another size would change the random numbers that running workflows have drawn.
 _SEED_BYTES = 24
 
 sys.dont_write_bytecode = True
@@ -110,7 +110,7 @@ class _Program:
         # Hashing is slower with it, and only a replay needs it.
         self._has_hashes = request["needs_hashes"] or _sprag_bundle.imports_workflows(self._entry)
         if self._has_hashes:
-            self._hashes.install(records_order=request["records_set_order"])
+            self._hashes.install()
 
     def run_in_build(self, is_survey: bool) -> None:
         if is_survey:
@@ -194,9 +194,8 @@ class _Program:
         self.handler = module.WitWorld()
         self.unseeded = list(self._observer.unseeded.values())
         if workflows := sys.modules.get("sprag._workflow_loop"):
-            # Smaller seeds are safe only because the SDK keeps each of these generators apart from a workflow's steps.
+            # The SDK seeds these again for each try of a step.
             workflows.generators.extend(it for it in self.unseeded if it not in workflows.generators)
-            vars(workflows).update(run_step=self._hashes.run_step, hash_checksum=self._hashes.checksum)
         _sprag_packages.installed.cache_clear()
         _sprag_unavailable.unload()
         _sprag_freeze.freeze()
@@ -204,8 +203,7 @@ class _Program:
         if warm_up := getattr(self.handler, "_warm_up", None):
             empty_result = _results.Ok(None)
             _host.call_import = lambda *_: empty_result
-            # Older SDKs return None.
-            warnings += warm_up() or []
+            warnings += warm_up()
         if warnings:
             report(warnings)
         self._hashes.end_top_level()
@@ -238,9 +236,6 @@ class WitWorld:
         # No real message has attempt 0.
         if message.event_type == _INITIALIZE and _context.attempt() == 0:
             return self._initialize(json.loads(message.body)["variables"])
-        if program.handler is None:
-            # Sprag 0.4.0 initialises no component.
-            self._initialize({})
         # Every message starts from the same snapshot, which includes the state of each generator.
         if not self._is_seeded:
             self._is_seeded = True

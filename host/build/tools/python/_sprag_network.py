@@ -9,7 +9,7 @@ from typing import NoReturn
 
 def install() -> Callable[[], None]:
     """Returns the function to call after the handler's imports."""
-    if importlib.util.find_spec("sprag") and importlib.util.find_spec("sprag._net"):
+    if importlib.util.find_spec("sprag"):
         setup = importlib.import_module("sprag._net.setup")
         setup.install_in_component()
         return setup.preload
@@ -18,8 +18,5 @@ def install() -> Callable[[], None]:
 
 
 def _refuse_lookup(*_: object, **__: object) -> NoReturn:
-    # The type is the one that the interpreter raises, which existing handlers may catch.
-    raise _socket.gaierror(
-        _socket.EAI_FAIL,
-        "this project's copy of the SDK cannot send requests from HTTP libraries; run `sprag build --update-sdk`",
-    )
+    # The interpreter raises the same type, without naming the cause.
+    raise _socket.gaierror(_socket.EAI_FAIL, "HTTP libraries need Sprag's SDK, which this handler does not have")

@@ -13,6 +13,6 @@ def is_enforced() -> bool:
 
 
 def report(name: str, text: str) -> str:
-    """Returns the text for the error. An SDK before contract 0.1.6 cannot report refusals."""
+    """Returns the text for the error. A handler without the SDK does not report refusals."""
     refusals = sys.modules.get("sprag._refusals")
     return refusals.report(name, text) if refusals else text

@@ -16,7 +16,7 @@ from typing import Any
 
 _WORD = struct.Struct("n")
 # Offsets in words: the slots of a type, `ob_type` of an object, and the hashes that objects cache.
-_SLOTS = {"__hash__": 15, "__iter__": 27, "__init__": 37}
+_SLOTS = {"__hash__": 15, "__init__": 37}
 _TYPE = 1
 _TUPLE_HASH = 3
 _WEAKREF_HASH = 4
@@ -70,11 +70,11 @@ def replace(base: type, name: str, method: Callable[..., object]) -> None:
     for cls in classes:
         if _read(cls, slot) == original:
             if name in vars(cls):
-                replace_attribute(cls, name, method)
+                _replace_attribute(cls, name, method)
             _write(cls, slot, dispatcher)
 
 
-def replace_attribute(cls: type, name: str, value: object) -> None:
+def _replace_attribute(cls: type, name: str, value: object) -> None:
     attributes = gc.get_referents(vars(cls))[0]
     _replaced.append(attributes[name])
     attributes[name] = value

@@ -7,8 +7,6 @@ from contextlib import contextmanager
 
 from wit_world.imports import context, sql
 
-from ... import _editions
-from .. import address
 from .replacing import replacing
 
 TABLE = "sprag_warm_up"
@@ -39,15 +37,13 @@ def _select(count: int) -> sql.TextRows:
 
 @contextmanager
 def fake_database() -> Iterator[None]:
-    """Also hides the application's addresses, variables and loggers."""
-    edition = 2026 if _editions.has_2026() else 2027
+    """Also hides the application's variables and loggers."""
     disabled = logging.root.manager.disable
     logging.disable()
     try:
         with (
             replacing(sql, connect=_connect, query_driver=_query, query_in_transaction=_query, roll_back_to=_ignore),
-            replacing(context, edition=lambda: edition, remaining=lambda: _REMAINING_MILLISECONDS),
-            replacing(address, _registered=set()),
+            replacing(context, remaining=lambda: _REMAINING_MILLISECONDS),
             replacing(os, environ={}),
         ):
             yield

@@ -56,7 +56,7 @@ _add_interface("config", "_context", "get all")
 _context = _add_interface(
     "context",
     "_context",
-    "endpoint handler attempt delivery_count remaining trace edition refuse",
+    "endpoint handler attempt delivery_count remaining trace refuse",
     TraceContext="traceparent tracestate",
     ErrorResponse="status retry_after headers codes text is_retryable is_from_library",
 )
@@ -85,13 +85,11 @@ _add_variant(_outgoing, "PublishError", "NotAllowed Invalid TooMuch")
 _workflow = _add_interface(
     "workflow",
     "_workflow_instance",
-    "declare report describe_error error_data end_step get_progress report_progress get_step_progress "
-    "get_task submit set_step_result",
+    "declare describe_error error_data get_progress report_progress get_step_progress get_task submit set_step_result",
     Document="content_type body",
     Step="name give_up_after cancellable",
     Receive="event_types timeout",
     Call="entity event_type session_id input cancellable",
-    Opening="id operation",
     Signal="message payload",
     Problem="kind text",
     Resumption="id outcome",
@@ -107,15 +105,9 @@ _workflow = _add_interface(
 )
 Phase = Enum("Phase", "RUNNING COMPLETED CANCELLED FAILED", start=0)
 _workflow.Phase = Phase
-Attention = Enum("Attention", "AWAITED BACKGROUND IDLE CONTINGENT", start=0)
-_workflow.Attention = Attention
-_add_variant(_workflow, "Note", "Arguments Key Attention Limits")
 _add_variant(_workflow, "Operation", "Step Sleep Receive Call")
 _add_variant(_workflow, "Ending", "Returned Discarded Restarted", empty="Cancelled")
-_add_variant(_workflow, "Command", "Open Abandon SetStatus End")
 _add_variant(_workflow, "Outcome", "Returned Received Failed Cancelled", empty="Elapsed")
-_add_variant(_workflow, "Instruction", "Resume RunStep", empty="Stop")
-_add_variant(_workflow, "StepResult", "Returned Failed")
 _add_variant(_workflow, "Task", "Resume RunStep", empty="Start")
 _add_variant(_workflow, "Request", "Open OpenScope CloseScope Cancel Drop SetStatus End")
 

@@ -1,1 +1,0 @@
-"""Interleaves the transactions of several connections, which only edition 2026 allows."""

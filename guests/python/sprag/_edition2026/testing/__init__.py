@@ -1,1 +1,0 @@
-"""The workflows of `sprag.testing.TestHost` in edition 2026."""
