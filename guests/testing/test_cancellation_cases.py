@@ -1,7 +1,4 @@
-"""Workflows that are cancelled inside asyncio's joins and races.
-
-The SDK depends on asyncio's internals, so these run on the test host and in a component, whose Python is newer.
-"""
+"""Workflows that are cancelled inside asyncio's joins and locks. `run` copies this into a new project."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -30,16 +27,19 @@ class Order:
         self.steps.append(name)
         self.w.set_status(sorted(self.steps))
 
+    async def undo(self, name: str) -> None:
+        await self.step(name, cancellable=False)
+
     async def undo_if_cancelled(self, name: str, work: Awaitable[Any]) -> None:
         try:
             await work
         except Cancelled:
-            await self.step(name)
+            await self.undo(name)
             raise
 
     async def decide(self, approval: Any = None) -> None:
-        """Does not read the winner."""
-        await asyncio.wait([approval or self.w.receive("Go"), self.w.sleep(HOUR)], return_when=asyncio.FIRST_COMPLETED)
+        """Reads neither outcome."""
+        await asyncio.wait([approval or self.w.receive("Go"), self.w.sleep(HOUR)])
 
 
 def case(*steps: str) -> Callable[[Any], None]:
@@ -50,7 +50,7 @@ def case(*steps: str) -> Callable[[Any], None]:
 
 
 @case("release")
-async def step_after_a_race(w: Workflow, order: Order) -> None:
+async def step_after_a_join(w: Workflow, order: Order) -> None:
     await order.decide()
     await order.undo_if_cancelled("release", order.step("charge"))
 
@@ -62,19 +62,7 @@ async def call_after_a_join(w: Workflow, order: Order) -> None:
 
 
 @case()
-async def result_after_a_race(w: Workflow, order: Order) -> str:
-    await order.decide()
-    return "approved"
-
-
-@case()
-async def restart_after_a_race(w: Workflow, order: Order) -> object:
-    await order.decide()
-    return w.restart()
-
-
-@case()
-async def group_after_a_race(w: Workflow, order: Order) -> None:
+async def group_after_a_join(w: Workflow, order: Order) -> None:
     await order.decide()
     async with asyncio.TaskGroup() as group:
         group.create_task(order.step("charge"))
@@ -82,7 +70,7 @@ async def group_after_a_race(w: Workflow, order: Order) -> None:
 
 
 @case()
-async def winner_is_cancelled_too(w: Workflow, order: Order) -> None:
+async def finished_task_is_cancelled_too(w: Workflow, order: Order) -> None:
     approval = asyncio.create_task(w.receive("Go"))
     await order.decide(approval)
     approval.cancel()
@@ -95,28 +83,18 @@ async def task_has_compensated(w: Workflow, order: Order) -> None:
     await order.step("charge")
 
 
-@case("release")
-async def loser_is_compensating(w: Workflow, order: Order) -> None:
-    approval = asyncio.create_task(order.undo_if_cancelled("release", w.receive("Go")))
-    await order.decide(approval)
-    try:
-        await order.step("charge")
-    finally:
-        await approval
-
-
 @case("release", "unlock", "audit")
-async def cleanup_after_a_race(w: Workflow, order: Order) -> None:
+async def cleanup_after_a_join(w: Workflow, order: Order) -> None:
     @asynccontextmanager
     async def lock() -> AsyncIterator[None]:
         yield
-        await order.step("unlock")
+        await order.undo("unlock")
 
     async with lock():
         try:
             await order.decide()
         finally:
-            await asyncio.gather(order.step("release"))
+            await asyncio.gather(order.undo("release"))
     await order.step("audit", cancellable=False)
     await order.step("charge")
 
@@ -125,7 +103,7 @@ async def cleanup_after_a_race(w: Workflow, order: Order) -> None:
 async def errors_are_inspected(w: Workflow, order: Order) -> None:
     done, _ = await asyncio.wait([w.receive("Go"), asyncio.shield(w.receive("Stop"))])
     if error := done.pop().exception():
-        await order.step("release")
+        await order.undo("release")
         raise error
 
 
@@ -135,7 +113,7 @@ async def wait_is_shared_with_a_task(w: Workflow, order: Order) -> None:
     watcher = asyncio.create_task(deadline)
     with suppress(Cancelled):
         await deadline
-    await order.step("release")
+    await order.undo("release")
     await watcher
 
 
@@ -149,7 +127,7 @@ async def results_as_completed(w: Workflow, order: Order) -> None:
 async def group_with_steps(w: Workflow, order: Order) -> None:
     async def book_car() -> None:
         await order.step("book car", tries=2, cancellable=False)
-        await order.undo_if_cancelled("release car", order.decide())
+        await order.undo_if_cancelled("release car", w.receive("Go"))
 
     async with asyncio.TaskGroup() as group:
         group.create_task(w.sleep(HOUR))
@@ -175,7 +153,7 @@ async def jobs_behind_a_semaphore(w: Workflow, order: Order) -> None:
     try:
         await asyncio.gather(*(holding(slots, job) for job in jobs))
     except Cancelled:
-        await holding(slots, lambda: order.step("refund"))
+        await holding(slots, lambda: order.undo("refund"))
         raise
 
 
@@ -188,7 +166,7 @@ async def step_behind_a_background_holder(w: Workflow, order: Order) -> None:
     try:
         await holding(lock, lambda: order.step("charge"))
     except Cancelled:
-        await order.step("refund")
+        await order.undo("refund")
         raise
 
 

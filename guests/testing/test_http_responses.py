@@ -42,16 +42,26 @@ def test_compressed_bodies_are_decoded_unless_the_request_opts_out(coding: str, 
 
 
 @pytest.mark.parametrize(
-    ("parameters", "body"),
+    ("parameters", "body", "text"),
     [
-        (";charset=ISO-8859-1", "22c3a9e282ac22"),
-        ('; note="x;charset=utf-16" ; CharSet="Windows-1252"', "22e98022"),
-        ("; charset=utf-16", "feff002200e920ac0022"),
+        ("", "efbbbfc3a9e282ac", "é€"),
+        (";charset=ISO-8859-1", "c3a9", "Ã©"),
+        ('; note="x;charset=utf-16" ; CharSet="Windows-1252"', "e980", "é€"),
+        ("; charset=utf-16", "feff00e920ac", "é€"),
+        ("; charset=utf-16", "e900ac20", "é€"),
     ],
 )
-def test_text_and_json_follow_the_charset(parameters: str, body: str) -> None:
-    response = Response(headers={"Content-Type": f"application/json{parameters}"}, body=bytes.fromhex(body))
-    assert get(response, lambda answer: [answer.text(), answer.json()]).reason == repr(['"é€"', "é€"])
+def test_text_uses_the_declared_charset(parameters: str, body: str, text: str) -> None:
+    response = Response(headers={"Content-Type": f"text/plain{parameters}"}, body=bytes.fromhex(body))
+    assert get(response, http.Answer.text).reason == repr(text)
+
+
+def test_json_ignores_the_declared_charset() -> None:
+    headers = {"Content-Type": "application/json; charset=ISO-8859-1"}
+    for encoding in ("utf-8", "utf-8-sig"):
+        assert get(Response(headers=headers, body='"é"'.encode(encoding)), http.Answer.json).reason == repr("é")
+    run = get(Response(headers=headers, body='"é"'.encode("latin-1")), http.Answer.json)
+    assert run.kind == "http-answer" and "UTF-8" in run.text
 
 
 def test_repeated_headers_are_readable() -> None:
@@ -67,6 +77,7 @@ def test_repeated_headers_are_readable() -> None:
         ({"Retry-After": "Sun Nov  6 08:49:37 1994", "Date": "Sun, 06 Nov 1994 08:49:30 GMT"}, 7),
         ({"Retry-After": "Sat, 05 Nov 1994 08:49:37 GMT"}, 0),
         ({"Retry-After": "9" * 30}, 2**31),
+        ({"Retry-After": "Sun, 06 Nov 99999 08:49:37 GMT"}, None),
         ({"Retry-After": "soon"}, None),
     ],
 )

@@ -1,4 +1,4 @@
-"""A step's arguments and closure, and the data and cause of errors. `run` copies this into a new project."""
+"""A step's arguments, and the data and cause of errors. `run` copies this into a new project."""
 
 import asyncio
 from dataclasses import dataclass
@@ -16,7 +16,6 @@ from test_workflows import (
     define,
     empty_handler,  # noqa: F401 (a fixture)
     flow,
-    in_both_editions,
     raising,
     start,
 )
@@ -32,7 +31,6 @@ def pay(_key: str, account: str) -> None:
 
 
 @pytest.mark.parametrize("has_local_class", [False, True])
-@in_both_editions
 def test_every_try_gets_the_arguments_as_they_were_at_the_opening(has_local_class: bool) -> None:
     class Batch(list[int]):
         pass
@@ -85,7 +83,6 @@ def test_a_replay_compares_the_key_of_a_receive() -> None:
     assert host.advance(SECOND)[0].kind == "nondeterministic"
 
 
-@in_both_editions
 def test_invalid_arguments_and_keys_are_named() -> None:
     cycle: list[Any] = []
     cycle.append(cycle)
@@ -97,24 +94,7 @@ def test_invalid_arguments_and_keys_are_named() -> None:
         assert text in define(function).deliver("Flow").text
 
 
-@pytest.mark.parametrize("is_indirect", [False, True])
-def test_a_rebound_variable_is_named_before_the_step_has_any_effect(is_indirect: bool) -> None:
-    async def function(w: Workflow, _: Message) -> None:
-        def code(key: str) -> None:
-            pay(key, account)
-
-        steps = []
-        for account in "abc":
-            steps.append(w.step(f"pay {account}", (lambda key: code(key)) if is_indirect else code))
-        await asyncio.gather(*steps)
-
-    host = start(function)
-    # The last step has begun with the others, and its variable still has the right value.
-    assert (flow(host).error.kind, host.state) == ("rebound-variable", {"c": b"100"})
-    assert "`account`" in flow(host).error.text
-
-
-def test_correct_closures_run() -> None:
+def test_a_closure_sees_the_assignments_before_the_next_wait() -> None:
     async def function(w: Workflow, _: Message) -> object:
         total = 0
         for amount in (1, 2):
@@ -133,11 +113,10 @@ def test_correct_closures_run() -> None:
         return await step
 
     host = define(function)
-    [warning] = host.deliver("Flow").logs
-    assert (flow(host).output, "`latest`" in warning.text) == ([3, [1], 2, "new"], True)
+    assert host.deliver("Flow").logs == []
+    assert flow(host).output == [3, [1], 2, "new"]
 
 
-@in_both_editions
 def test_a_caught_error_has_its_text_and_the_attributes_that_fit() -> None:
     error = sprag.failed("declined", '{"code":51}')
     vars(error).update(socket=object(), dump="x" * 20_000, details={"code": 51}, card="visa")
@@ -152,7 +131,6 @@ def test_a_caught_error_has_its_text_and_the_attributes_that_fit() -> None:
     assert flow(host).output == [['{"code":51}', {"code": 51}, "visa", False]] * 2
 
 
-@in_both_editions
 def test_an_error_that_is_raised_from_a_signal_s_text_rejects_that_signal() -> None:
     async def function(w: Workflow, _: Message) -> object:
         signals = await asyncio.gather(w.receive("Go"), w.receive("Stop"))
@@ -168,7 +146,6 @@ def test_an_error_that_is_raised_from_a_signal_s_text_rejects_that_signal() -> N
 
 
 @pytest.mark.parametrize("is_start", [False, True])
-@in_both_editions
 def test_a_valid_signal_is_not_rejected_for_an_earlier_message(is_start: bool) -> None:
     async def function(w: Workflow, message: Message) -> object:
         first = await w.receive("Go")
@@ -180,15 +157,3 @@ def test_a_valid_signal_is_not_rejected_for_an_earlier_message(is_start: bool) -
     host.deliver("Go", body="{")
     host.deliver("Stop", json=1)
     assert (flow(host).error.kind, host.dead_letters) == ("bad-body", [])
-
-
-@pytest.mark.parametrize("operation", [lambda w: w.step("pay", str), lambda w: w.call("payments", "Pay")])
-def test_a_version_with_another_hash_order_does_not_fit(operation: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def function(w: Workflow, _: Message) -> None:
-        await asyncio.gather(operation(w), w.receive("Go"))
-
-    monkeypatch.setattr(sprag._workflow_loop, "hash_checksum", lambda: b"old")
-    host = start(function)
-    monkeypatch.setattr(sprag._workflow_loop, "hash_checksum", lambda: b"new")
-    host.deliver("Go")
-    assert flow(host).error.kind == "nondeterministic"

@@ -15,7 +15,7 @@ import sprag
 from sprag import Failure, Message, context, log, state
 from sprag.testing import Response
 from sprag.workflow import StepProgress, Workflow
-from test_workflows import HOUR, define, empty_handler, flow, raising, start  # noqa: F401 (a fixture)
+from test_workflows import HOUR, define, empty_handler, error_of, flow, raising, start  # noqa: F401 (a fixture)
 
 
 def count(_key: str, name: str) -> str:
@@ -60,19 +60,14 @@ def test_a_failure_follows_the_results_of_begun_steps(join: Any) -> None:
     assert (flow(host).output, host.state.get_json("reserved")) == ("reserved", 1)
 
 
-@pytest.mark.parametrize(
-    ("race", "cancellable", "commits"),
-    [("wait", True, False), ("as_completed", True, False), ("wait", False, True), ("none", True, True)],
-)
-def test_the_end_aborts_only_a_cancellable_loser(race: str, cancellable: bool, commits: bool) -> None:
+@pytest.mark.parametrize("cancellable", [False, True])
+@pytest.mark.parametrize("first", [lambda w, steps: w.wait(steps), lambda _, steps: next(asyncio.as_completed(steps))])
+def test_the_end_lets_a_running_try_commit(first: Any, cancellable: bool) -> None:
     async def function(w: Workflow, _: Message) -> Any:
-        steps = [w.step("a", count, "a"), w.step("b", count, "b", cancellable=cancellable)]
-        if race == "wait":
-            await asyncio.wait(steps, return_when=asyncio.FIRST_COMPLETED)
-        return await (next(asyncio.as_completed(steps)) if race == "as_completed" else steps[0])
+        return await first(w, [w.step("a", count, "a"), w.step("b", count, "b", cancellable=cancellable)])
 
     host = start(function)
-    assert (flow(host).output, "b" in host.state) == ("a", commits)
+    assert (flow(host).output, host.state.get_json("b")) == ("a", 1)
 
 
 def test_a_task_group_that_aborts_lets_begun_steps_commit_once() -> None:
@@ -110,15 +105,6 @@ async def limit_with_workers(jobs: list[Any]) -> None:
     await with_task_group([work(), work()])
 
 
-async def limit_with_wait(jobs: list[Any]) -> None:
-    pending: set[Any] = set()
-    for job in jobs:
-        if len(pending) == 2:
-            _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-        pending.add(asyncio.create_task(job()))
-    await asyncio.wait(pending)
-
-
 async def limit_before_tasks(jobs: list[Any]) -> None:
     slots = asyncio.Semaphore(2)
     async with asyncio.TaskGroup() as group:
@@ -149,10 +135,8 @@ def fail_on_a(key: str, name: str) -> str:
     return count(key, name)
 
 
-@pytest.mark.parametrize(
-    "pool", [limit_inside_tasks, limit_with_workers, limit_with_wait, limit_before_tasks, limit_with_queue]
-)
-def test_a_pool_that_catches_a_failure_does_not_wait_for_its_other_steps(pool: Any) -> None:
+@pytest.mark.parametrize("pool", [limit_inside_tasks, limit_with_workers, limit_before_tasks, limit_with_queue])
+def test_a_pool_that_catches_a_failure_runs_each_job_once(pool: Any) -> None:
     async def function(w: Workflow, _: Message) -> list[str]:
         ended = []
 
@@ -164,20 +148,23 @@ def test_a_pool_that_catches_a_failure_does_not_wait_for_its_other_steps(pool: A
         await pool([partial(job, name) for name in "abcde"])
         return ended
 
-    assert flow(start(function)).output == list("abcde")
+    host = start(function)
+    assert sorted(flow(host).output) == list("abcde")
+    assert host.state == dict.fromkeys("bcde", b"1")
 
 
 @pytest.mark.parametrize("join", [with_gather, with_task_group, with_wait, with_as_completed])
 @pytest.mark.parametrize("waits", [False, True])
-def test_no_step_of_a_failed_join_begins_beside_the_compensation(join: Any, waits: bool) -> None:
+def test_no_step_of_a_failed_join_in_a_scope_begins_beside_the_compensation(join: Any, waits: bool) -> None:
     async def branch(w: Workflow) -> None:
         await w.step("reserve", str)
         await w.step("charge", str)
 
     async def function(w: Workflow, _: Message) -> None:
-        failing = w.step("ship", fail_on_a, "a")
         with pytest.raises((Failure, ExceptionGroup)):
-            await join([failing, asyncio.create_task(branch(w)) if join is with_wait else branch(w)])
+            async with w.scope() as w:
+                failing = w.step("ship", fail_on_a, "a")
+                await join([failing, asyncio.create_task(branch(w)) if join is with_wait else branch(w)])
         log.info("compensating")
         await w.step("release", str)
         await w.step("notify", str)
@@ -186,15 +173,14 @@ def test_no_step_of_a_failed_join_begins_beside_the_compensation(join: Any, wait
 
     host = define(function)
     assert host.deliver("Flow").logs == [("info", "compensating")]
-    # Only a task group cancels its other tasks.
-    later = ["charge"] if waits and join is not with_task_group else []
-    assert [it.name for it in flow(host).tries] == ["ship", "reserve", "release", "notify", *later]
+    assert [it.name for it in flow(host).tries] == ["ship", "reserve", "release", "notify"]
 
 
-def test_a_failed_pool_begins_no_job_beside_the_compensation() -> None:
+def test_a_failed_pool_in_a_scope_begins_no_job_beside_the_compensation() -> None:
     async def function(w: Workflow, _: Message) -> None:
         with pytest.raises(Failure):
-            await limit_inside_tasks([partial(w.step, name, fail_on_a, name) for name in "abcde"])
+            async with w.scope() as w:
+                await limit_inside_tasks([partial(w.step, name, fail_on_a, name) for name in "abcde"])
         await w.step("undo", str)
 
     assert [it.name for it in flow(start(function)).tries] == ["a", "b", "undo"]
@@ -209,7 +195,7 @@ async def send_mail(w: Workflow) -> None:
     [
         (lambda w: w.step("mail", str), ["step 'mail'"]),
         (lambda w: asyncio.gather(w.step("mail", str), w.step("text", str)), ["step 'mail', step 'text'"]),
-        (lambda w: asyncio.create_task(send_mail(w)), ["task send_mail()"]),
+        (lambda w: asyncio.create_task(send_mail(w)), ["step 'mail'"]),
         (lambda w: w.step("mail", str).cancel(), []),
         (lambda w: asyncio.create_task(send_mail(w)).cancel(), []),
     ],
@@ -222,7 +208,7 @@ def test_a_missing_await_before_the_end_is_reported_once(last: Any, names: list[
         last(w)
 
     host = define(function)
-    text = "the workflow returned without awaiting {}, which did not run; add the missing `await`"
+    text = "the workflow has returned, so {} never ran. Is an `await` missing?"
     assert host.deliver("Flow").logs == [("warn", text.format(name)) for name in names]
     assert [it.name for it in flow(host).tries] == ["pay", "audit"]
 
@@ -237,7 +223,7 @@ def test_each_try_reports_progress_until_the_last_attempt() -> None:
 
     host = start(function)
     host.advance(HOUR)
-    assert flow(host).error.text == "step ask: gave up at try 2: OSError: down"
+    assert error_of(host).text == "step ask: gave up at try 2: OSError: down"
     assert flow(host).reports == [StepProgress("ask", 1, {"try": 1}), StepProgress("ask", 2, {"try": 2})]
     assert flow(host).uncommitted == []
 
@@ -311,7 +297,7 @@ def test_finished_operations_are_freed() -> None:
             loser = w.step("loser", str)
             loser.cancel()
             task = asyncio.create_task(with_task_group([with_gather([w.sleep(timedelta(0))])]))
-            await asyncio.wait([stop, task], return_when=asyncio.FIRST_COMPLETED)
+            await w.wait([stop, task])
         gc.collect()
         return sum(isinstance(it, asyncio.Future) and it.get_loop() is stop.get_loop() for it in gc.get_objects())
 

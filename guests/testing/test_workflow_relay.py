@@ -1,4 +1,4 @@
-"""Tests the test host of edition 2027, and runs the shared scenarios through it. It needs SPRAG and WORKFLOW_SUITE."""
+"""Tests how the test host drives `sprag`, and runs the shared scenarios. It needs SPRAG and WORKFLOW_SUITE."""
 
 import os
 import runpy
@@ -16,7 +16,7 @@ from sprag.testing import Limits, Request, Response, TestHost, _pipe
 from sprag.workflow import Workflow, workflow
 
 SUITE = Path(os.environ["WORKFLOW_SUITE"])
-PATHS = [*SUITE.glob("scenarios/both/*/*.toml"), *SUITE.glob("scenarios/2027/*/*.toml")]
+PATHS = SUITE.glob("scenarios/*/*.toml")
 SCENARIOS = sorted(str(path.relative_to(SUITE)) for path in PATHS if path.parent.name != "rust")
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 
@@ -33,7 +33,7 @@ def empty_handler() -> Iterator[None]:
 
 def create_host(function: Callable[..., Any], **options: Any) -> TestHost:
     workflow("Flow", receives=["Go"])(function)
-    return TestHost(sprag, edition=2027, now=NOW, **options)
+    return TestHost(sprag, now=NOW, **options)
 
 
 def test_a_step_commits_once_and_its_memory_is_undone() -> None:
@@ -85,6 +85,22 @@ def test_a_stubbed_call_gets_the_cancellation() -> None:
         host.answer(call)
 
 
+@pytest.mark.parametrize("is_shielded", [False, True])
+def test_a_compensation_without_a_shield_is_reported(is_shielded: bool, recwarn: pytest.WarningsRecorder) -> None:
+    async def flow(w: Workflow, _: sprag.Message) -> None:
+        try:
+            await w.receive("Go")
+        finally:
+            await w.step("refund", lambda _: None, cancellable=not is_shielded)
+
+    host = create_host(flow)
+    host.deliver("Flow")
+    host.cancel()
+    assert [it.name for it in host.workflow("Flow").tries] == (["refund"] if is_shielded else [])
+    assert ["`step refund`" in text for text in host.warnings] == ([] if is_shielded else [True])
+    assert [str(it.message) for it in recwarn if it.category is UserWarning] == host.warnings
+
+
 def test_rejected_and_expired_signals_are_dead_letters() -> None:
     async def flow(w: Workflow, _: sprag.Message) -> Any:
         return (await w.receive("Go")).json()
@@ -125,7 +141,7 @@ def test_a_stub_cannot_run_another_workflow() -> None:
     async def flow(w: Workflow, _: sprag.Message) -> Any:
         return await w.call("shipping", "Ship")
 
-    callee = TestHost(sprag, edition=2027)
+    callee = TestHost(sprag)
     with pytest.raises(RuntimeError, match="Return NO_ANSWER"):
         create_host(flow, call=lambda _: callee.deliver("Flow").result).deliver("Flow")
 
@@ -163,7 +179,7 @@ def test_scenario(name: str) -> None:
         return ConnectionError(stub["error"]) if "error" in stub else Response(stub.get("status", 200))
 
     runpy.run_path(str(SUITE / ("python-sql" if "/sql/" in name else "python") / "handler.py"))
-    host = TestHost(sprag, edition=2027, http=respond, sql=lambda _: 1)
+    host = TestHost(sprag, http=respond, sql=lambda _: 1)
     for key, value in scenario.get("given", {}).get("state", {}).get("work", {}).items():
         host.state.set_json(key, value)
-    host._workflows.run_scenario(str(SUITE / name), str(SUITE / "sprag.toml"))
+    host._relay.run_scenario(str(SUITE / name), str(SUITE / "sprag.toml"))

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import itertools
 import random
 import secrets
 import time
@@ -23,13 +24,11 @@ from test_workflows import (
     define,
     empty_handler,  # noqa: F401 (a fixture)
     flow,
-    in_both_editions,
     raising,
     start,
 )
 
 
-@in_both_editions
 def test_nested_joins_open_operations_in_the_order_in_which_they_are_written() -> None:
     async def function(w: Workflow, _: Message) -> object:
         async def step(name: str) -> str:
@@ -44,7 +43,7 @@ def test_nested_joins_open_operations_in_the_order_in_which_they_are_written() -
     assert ([it.name for it in flow(host).tries], flow(host).output) == (["a", "b", "c"], [["a", "b"], "c"])
 
 
-def test_cancelling_the_losers_of_a_race_abandons_them() -> None:
+def test_the_cancelled_losers_of_a_wait_take_no_signal_and_get_no_further_try() -> None:
     async def function(w: Workflow, _: Message) -> object:
         async def receive() -> object:
             return await w.receive("Go")
@@ -53,13 +52,14 @@ def test_cancelling_the_losers_of_a_race_abandons_them() -> None:
         unstarted.cancel()
         racers = [w.sleep(SECOND / 2), w.receive("Go"), asyncio.create_task(receive()), w.call("shipping", "Ship")]
         racers.append(w.step("flaky", raising(OSError())))
-        _, pending = await asyncio.wait(racers, return_when=asyncio.FIRST_COMPLETED)
-        for loser in pending:
+        await w.wait(racers)
+        for loser in racers:
             loser.cancel()
         return (await w.receive("Go")).json()
 
     host = start(function)
     host.advance(HOUR)
+    assert flow(host).calls[0].is_cancelled
     host.answer(flow(host).calls[0], "ignored")
     assert (flow(host).waiting_for, len(flow(host).tries)) == (["receive Go"], 1)
     host.deliver("Go", json=1)
@@ -79,17 +79,19 @@ def test_sets_of_futures_have_the_same_order_in_every_replay() -> None:
         waits = [w.sleep(HOUR) for _ in range(4)] + [asyncio.gather(w.sleep(HOUR)) for _ in range(4)]
         waits += [asyncio.create_task(w.sleep(HOUR)) for _ in range(4)]
         kept.extend([*coroutines, *waits])
-        _, pending = await asyncio.wait([w.step("win", lambda _: 1), *waits], return_when=asyncio.FIRST_COMPLETED)
+        failing = w.step("fail", raising(sprag.failed("declined", "no")))
+        _, pending = await asyncio.wait([failing, *waits], return_when=asyncio.FIRST_EXCEPTION)
         for loser in pending:
             loser.cancel()
-        await asyncio.gather(*pending, return_exceptions=True)
+        await asyncio.gather(failing, *pending, return_exceptions=True)
+        order = [waits.index(loser) for loser in pending]
+        await w.step("compare", lambda *_: None, order)
         return numbers
 
     host = start(function, crash_in_steps=True)
     assert (flow(host).error, flow(host).output) == (None, list(range(6)))
 
 
-@in_both_editions
 def test_a_task_group_takes_operations_and_passes_on_their_failure_or_cancellation() -> None:
     async def function(w: Workflow, _: Message) -> None:
         async with asyncio.TaskGroup() as group:
@@ -106,7 +108,6 @@ def test_a_task_group_takes_operations_and_passes_on_their_failure_or_cancellati
     assert flow(cancelled).phase == "cancelled"
 
 
-@in_both_editions
 def test_a_step_has_timers_and_http_libraries_while_the_function_stands_still() -> None:
     async def function(w: Workflow, _: Message) -> object:
         ticks = []
@@ -166,7 +167,6 @@ def test_other_timers_fail_and_name_the_alternative(wait: Callable[[Workflow], A
         lambda: sprag.set_timer("timer", SECOND, "T"),
     ],
 )
-@in_both_editions
 def test_an_effect_outside_a_step_fails_even_if_it_is_caught(effect: Callable[[], object]) -> None:
     async def function(w: Workflow, _: Message) -> None:
         await w.step("first", lambda _: None)
@@ -176,7 +176,6 @@ def test_an_effect_outside_a_step_fails_even_if_it_is_caught(effect: Callable[[]
     assert flow(start(function, http=lambda _: Response(), sql=lambda _: 1)).error.kind == "needs-step"
 
 
-@in_both_editions
 def test_clocks_and_random_numbers_repeat_whatever_the_steps_draw() -> None:
     async def function(w: Workflow, _: Message) -> object:
         await w.sleep(SECOND)
@@ -194,17 +193,16 @@ def test_clocks_and_random_numbers_repeat_whatever_the_steps_draw() -> None:
 
 
 def test_a_replay_that_does_not_fit_is_reported() -> None:
+    replays = itertools.count()
+
     async def function(w: Workflow, _: Message) -> None:
-        changed_by_step = []
-        await w.step("change", changed_by_step.append)
-        await (w.sleep(HOUR) if changed_by_step else w.receive("Go"))
+        await w.step(f"pay {next(replays)}", lambda _: None)
 
     error = flow(start(function)).error
     assert error.kind == "nondeterministic"
-    assert error.text == "a replay gave ['open #1 receive Go'], but the journal has ['open #1 sleep']"
+    assert "`step pay 0`" in error.text and "`step pay 1`" in error.text
 
 
-@in_both_editions
 def test_a_stopped_function_has_no_effects_and_a_replay_does_not_log() -> None:
     async def function(w: Workflow, _: Message) -> None:
         log.info("started")
@@ -221,13 +219,14 @@ def test_a_stopped_function_has_no_effects_and_a_replay_does_not_log() -> None:
     assert ([line.text for line in run.logs], len(run.published)) == (["cleaning up"], 1)
 
 
-@in_both_editions
 def test_finished_operations_are_freed() -> None:
     async def function(w: Workflow, _: Message) -> int:
         for _ in range(200):
             await asyncio.gather(asyncio.create_task(w.sleep(0 * SECOND)))
-            w.step("abandoned", lambda _: None).cancel()
+            w.step("cancelled", lambda _: None).cancel()
+        await w.sleep(0 * SECOND)
         gc.collect()
-        return sum(type(it) is Operation and it.get_loop() is asyncio.get_running_loop() for it in gc.get_objects())
+        return sum(isinstance(it, Operation) and it.get_loop() is asyncio.get_running_loop() for it in gc.get_objects())
 
+    # The last sleep, and the outcome of the workflow's scope.
     assert flow(start(function)).output <= 2

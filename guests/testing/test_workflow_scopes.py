@@ -1,4 +1,4 @@
-"""Scopes, waits and asyncio's tasks in edition 2027. `run` copies this into a new project.
+"""Scopes, waits and asyncio's tasks. `run` copies this into a new project.
 
 A try takes no time here, so a call that is answered late stands in for a running step.
 """
@@ -15,8 +15,6 @@ from sprag import Failure, Message, state
 from sprag.testing import TestHost
 from sprag.workflow import Cancelled, TimedOut, Workflow
 from test_workflows import HOUR, SECOND, define, empty_handler, flow, raising, start  # noqa: F401 (a fixture)
-
-pytestmark = pytest.mark.parametrize("empty_handler", [2027], indirect=True)
 
 DECLINE = raising(sprag.failed("declined", "no"))
 

@@ -16,15 +16,10 @@ from sprag.workflow import Cancelled, Problem, Workflow, workflow, workflow_prog
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)
-_options: dict[str, Any] = {}
-
-#: Other tests have the edition of their project, which is 2026.
-in_both_editions = pytest.mark.parametrize("empty_handler", [2026, 2027], indirect=True)
 
 
 @pytest.fixture(autouse=True)
-def empty_handler(request: pytest.FixtureRequest) -> Iterator[None]:
-    _options["edition"] = getattr(request, "param", None)
+def empty_handler() -> Iterator[None]:
     functions = dict(sprag._functions)
     sprag._functions.clear()
     yield
@@ -35,7 +30,7 @@ def empty_handler(request: pytest.FixtureRequest) -> Iterator[None]:
 
 def define(function: Callable[..., Any], **options: Any) -> TestHost:
     workflow("Flow", receives=["Go", "Stop"])(function)
-    return TestHost(sprag, now=NOW, **_options, **options)
+    return TestHost(sprag, now=NOW, **options)
 
 
 def start(function: Callable[..., Any], **options: Any) -> TestHost:
@@ -51,6 +46,12 @@ def flow(host: TestHost) -> WorkflowState:
     return found
 
 
+def error_of(host: TestHost) -> Problem:
+    """Without the id of the failed event, which ends the text."""
+    error = flow(host).error
+    return Problem(error.kind, error.text.rpartition(" (event ")[0])
+
+
 def raising(error: BaseException) -> Callable[[str], None]:
     def code(_: str) -> None:
         raise error
@@ -63,7 +64,6 @@ def try_seconds(host: TestHost) -> list[int]:
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-@in_both_editions
 def test_a_step_commits_its_effects_once(crashes: bool) -> None:
     def charge(key: str) -> object:
         http.post("https://pay.test/", headers={"Idempotency-Key": key})
@@ -85,7 +85,6 @@ def test_a_step_commits_its_effects_once(crashes: bool) -> None:
     assert keys == ([keys[0]] * 2 + [keys[-1]] * 2 if crashes else [keys[0], keys[-1]])
 
 
-@in_both_editions
 def test_an_error_is_retried_with_backoff_and_leaves_no_effects() -> None:
     def code(_: str) -> int:
         state.set(f"try {context.attempt()}", "")
@@ -101,7 +100,6 @@ def test_an_error_is_retried_with_backoff_and_leaves_no_effects() -> None:
     assert "Traceback" in runs[0].logs[0].text
 
 
-@in_both_editions
 def test_retry_after_lengthens_the_wait_until_the_step_gives_up() -> None:
     def code(_: str) -> None:
         http.get("https://pay.test/").success()
@@ -125,7 +123,6 @@ def test_retry_after_lengthens_the_wait_until_the_step_gives_up() -> None:
         (lambda _: sprag.discard("no"), "bad-result"),
     ],
 )
-@in_both_editions
 def test_the_function_can_catch_the_failure_of_a_step(code: Callable[[str], object], kind: str) -> None:
     async def function(w: Workflow, _: Message) -> object:
         try:
@@ -142,13 +139,12 @@ def test_a_resubmission_continues_at_the_uncaught_failure() -> None:
         return await w.step("second", lambda _: state.get_json("fixed") or sprag.failed("broken", "no"))
 
     host = start(function)
-    assert (flow(host).phase, flow(host).error) == ("failed", Problem("broken", "step second: no"))
+    assert (flow(host).phase, error_of(host)) == ("failed", Problem("broken", "step second: no"))
     host.state.set_json("fixed", 7)
     host.resubmit("Flow")
     assert (flow(host).output, [it.name for it in flow(host).tries]) == (7, ["first", "second", "second"])
 
 
-@in_both_editions
 def test_a_step_is_recorded_even_if_the_function_then_fails() -> None:
     divisor = 0
 
@@ -162,7 +158,6 @@ def test_a_step_is_recorded_even_if_the_function_then_fails() -> None:
     assert (flow(host).output, len(flow(host).tries)) == (3, 1)
 
 
-@in_both_editions
 def test_a_step_cannot_use_the_workflow_even_if_it_catches_the_error() -> None:
     async def function(w: Workflow, _: Message) -> object:
         def hide(_: str) -> None:
@@ -177,7 +172,6 @@ def test_a_step_cannot_use_the_workflow_even_if_it_catches_the_error() -> None:
     assert flow(start(function)).output == ["nested-operation"] * 4
 
 
-@in_both_editions
 def test_signals_are_kept_in_order_and_a_receive_times_out() -> None:
     async def function(w: Workflow, _: Message) -> object:
         began = time.time()
@@ -200,7 +194,6 @@ def test_signals_are_kept_in_order_and_a_receive_times_out() -> None:
     assert flow(host).output == [["before the start", "early", "awaited"], 3602]
 
 
-@in_both_editions
 def test_a_refused_signal_becomes_a_dead_letter() -> None:
     async def function(w: Workflow, _: Message) -> object:
         return (await w.receive("Go")).json()
@@ -212,7 +205,6 @@ def test_a_refused_signal_becomes_a_dead_letter() -> None:
     assert flow(host).output == 1
 
 
-@in_both_editions
 def test_calls_return_json_bytes_or_nothing_and_can_fail_or_wait() -> None:
     replies = {"Json": {"a": 1}, "Bytes": b"\xff", "Empty": None, "Fail": sprag.failed("lost", "no"), "Late": NO_ANSWER}
 
@@ -229,7 +221,7 @@ def test_calls_return_json_bytes_or_nothing_and_can_fail_or_wait() -> None:
 
 def test_a_resubmission_repeats_a_failed_call() -> None:
     host = start(lambda w, _: w.call("shipping", "Ship"), call=lambda _: sprag.failed("lost", "no"))
-    assert flow(host).error == Problem("lost", "call Ship at shipping: no")
+    assert error_of(host) == Problem("lost", "call Ship at shipping: no")
     host.call = lambda _: "shipped"
     host.resubmit("Flow")
     assert (flow(host).output, len(flow(host).calls)) == ("shipped", 2)
@@ -251,12 +243,13 @@ def test_a_resubmission_repeats_all_failures_that_the_error_quotes() -> None:
     assert flow(host).output == [7, "shipped", None]
 
 
-def test_a_cancellation_is_raised_once_at_all_waits() -> None:
+def test_a_cancellation_is_raised_at_all_open_and_later_operations_except_shielded_ones() -> None:
     async def function(w: Workflow, _: Message) -> object:
         waits = [w.sleep(HOUR), w.receive("Go"), w.step("flaky", raising(OSError()))]
         errors = await asyncio.gather(*waits, return_exceptions=True)
-        await w.sleep(SECOND)
-        return [[error.reason for error in errors], await w.step("refund", lambda _: "refunded")]
+        errors += await asyncio.gather(w.sleep(SECOND), return_exceptions=True)
+        await w.sleep(SECOND, cancellable=False)
+        return [[error.reason for error in errors], await w.step("refund", lambda _: "refunded", cancellable=False)]
 
     host = start(function)
     assert host.cancel(workflow="Other").result == "discard"
@@ -264,24 +257,24 @@ def test_a_cancellation_is_raised_once_at_all_waits() -> None:
     assert host.cancel().result == "discard"
     assert host.deliver("Flow").reason == "still-running"
     host.advance(SECOND)
-    assert flow(host).output == [["why"] * 3, "refunded"]
+    assert flow(host).output == [["why"] * 4, "refunded"]
 
 
-def test_a_cancellation_passes_over_a_step_that_is_not_cancellable_and_stops_the_next_call() -> None:
+def test_a_cancellation_passes_over_a_shielded_step_and_stops_the_next_step_and_call() -> None:
     async def function(w: Workflow, _: Message) -> None:
         await w.step("must", lambda _: 1 / (context.attempt() - 1), cancellable=False)
-        await w.step("untried", lambda _: None)
+        with pytest.raises(Cancelled):
+            await w.step("untried", lambda _: None)
         await w.call("shipping", "Ship")
 
     host = start(function)
     host.cancel()
     host.advance(SECOND)
-    assert [it.result for it in flow(host).tries] == ["transient", "done", "done"]
+    assert [it.result for it in flow(host).tries] == ["transient", "done"]
     assert (flow(host).phase, flow(host).calls) == ("cancelled", [])
 
 
 @pytest.mark.parametrize(("reply", "status"), [(sprag.failed("cancelled", ""), None), ("shipped", "shipped")])
-@in_both_editions
 def test_a_sent_call_passes_the_cancellation_on_and_stays_open(reply: object, status: object) -> None:
     async def function(w: Workflow, _: Message) -> None:
         w.set_status(await w.call("shipping", "Ship"))
@@ -303,10 +296,9 @@ def test_a_failed_compensation_is_not_hidden_by_the_cancellation() -> None:
 
     host = start(function)
     host.cancel()
-    assert flow(host).error == Problem("refund", "no")
+    assert error_of(host) == Problem("refund", "no")
 
 
-@in_both_editions
 def test_a_restart_has_new_input_and_new_keys() -> None:
     async def function(w: Workflow, message: Message) -> object:
         await w.step("work", lambda _: None)
@@ -318,19 +310,17 @@ def test_a_restart_has_new_input_and_new_keys() -> None:
 
 
 def test_a_second_start_is_refused_unless_the_workflow_receives_it() -> None:
-    host = start(lambda w, _: w.sleep(HOUR))
-    assert host.deliver("Flow").result == "discard"
-
     @workflow("Batch", receives="Batch")
     async def batch(w: Workflow, first: Message) -> object:
         return [first.json(), (await w.receive("Batch")).json()]
 
+    host = start(lambda w, _: w.sleep(HOUR))
+    assert host.deliver("Flow").result == "discard"
     host.deliver("Batch", json=1)
     host.deliver("Batch", json=2)
     assert host.workflow("Batch").output == [1, 2]
 
 
-@in_both_editions
 def test_a_plain_handler_reads_the_progress() -> None:
     async def function(w: Workflow, _: Message) -> None:
         w.set_status({"stage": "waiting"})
@@ -366,7 +356,6 @@ def test_a_plain_handler_reads_the_progress() -> None:
         (lambda w, _: asyncio.Event().wait(), "waits for something that is not a step"),
     ],
 )
-@in_both_editions
 def test_a_function_that_fails_at_its_start_stores_nothing(function: Callable[..., Any], text: str) -> None:
     host = define(function)
     assert text in host.deliver("Flow").text
@@ -381,7 +370,7 @@ def test_a_signal_cannot_have_a_plain_function() -> None:
     with pytest.raises(ValueError, match="Plain has a function"):
         workflow("Second", receives=["Plain"])(lambda w, _: None)
     # An endpoint without sessions passes a signal to `handle`.
-    host._workflows.claims = lambda _: False
+    host._relay.claims = lambda _: False
     run = host.deliver("Go")
     assert (run.kind, "needs an endpoint with sessions" in run.text) == ("no-handler", True)
 
@@ -400,21 +389,3 @@ def test_a_plain_handler_has_a_delivery_count_and_can_ask_for_a_reply() -> None:
         ({"properties": {"SpragWorkflow": ""}}, "reserved"),
     ]:
         assert text in host.deliver("Ask", json=options).text
-
-
-def test_the_cancellation_of_a_failed_workflow_does_not_resume_a_retry_loop() -> None:
-    def charge(_: str) -> None:
-        raise sprag.failed("declined", "no funds")
-
-    async def function(w: Workflow, _: Message) -> None:
-        while True:
-            try:
-                return await w.step("charge", charge)
-            except (Cancelled, Failure) as error:
-                if isinstance(error, Failure) and error.kind == "declined":
-                    raise
-
-    host = start(function)
-    host.deliver("sprag.CancelWorkflow")
-    assert (flow(host).phase, len(flow(host).tries)) == ("failed", 1)
-    assert "The cancellation is pending" in flow(host).error.text

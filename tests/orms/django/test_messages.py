@@ -25,10 +25,10 @@ from shop.models import Customer, Order  # noqa: E402
 publish = partial(sprag.publish, "out", "Imported")
 
 
-def deliver(code: Callable[[], None], edition: int = 2027) -> RunResult:
+def deliver(code: Callable[[], None]) -> RunResult:
     sprag.on("Event")(lambda _: code())
     try:
-        return TestHost(sprag, database=os.environ["DATABASE_URL"], edition=edition).deliver("Event")
+        return TestHost(sprag, database=os.environ["DATABASE_URL"]).deliver("Event")
     finally:
         connections.close_all()
 
@@ -68,10 +68,6 @@ def test_a_failed_transaction_sends_no_message(work: Callable[[int], None]) -> N
 def test_a_failed_savepoint_sends_no_message(work: Callable[[int], None]) -> None:
     run = deliver(transaction.atomic(lambda: import_lines(work)))
     assert [message.json() for message in run.published] == [0, 2]
-
-
-def test_edition_2026_keeps_the_message() -> None:
-    assert len(deliver(partial(import_lines, fail_in_a_statement), 2026).published) == 3
 
 
 def test_another_server_fails_the_run_even_if_caught() -> None:

@@ -9,7 +9,7 @@ from sprag._db import transactions
 from sprag._net import traffic
 from sprag.dbapi import psycopg
 from sprag.testing import _database
-from wit_world.imports import context, sql
+from wit_world.imports import sql
 
 pytest.register_assert_rewrite("sqlalchemy.testing.assertions")
 
@@ -22,22 +22,27 @@ database = _database.Database(os.environ["DATABASE_URL"])
 
 
 def query_driver(text: str, parameters: list[Any], in_transaction: bool) -> Any:
-    """Commits after the last savepoint, as the end of a run would. One transaction could not hold all the locks."""
     # The suite changes the schema, which the driver takes to be constant during a run.
     if text.lstrip().upper().startswith(("CREATE", "ALTER", "DROP")):
         transactions.current()._connected.clear()
-    result = database.query_driver(text, parameters, in_transaction)
-    if text == "RELEASE SAVEPOINT sprag_driver_0":
+    return database.query_driver(text, parameters, in_transaction)
+
+
+def query_in_transaction(text: str, parameters: list[Any], kept: int, depth: int) -> Any:
+    """Commits between transactions, as the end of a run would. One transaction could not hold all the locks."""
+    if kept == 0:
+        database.set_depth(0, 0)
         database._connection.pgconn.exec_(b"COMMIT; BEGIN")
-    return result
+    database.set_depth(kept, depth)
+    return query_driver(text, parameters, True)
 
 
 if os.environ["DRIVER"] == "sprag":
     sql.query_driver = query_driver
+    sql.query_in_transaction = query_in_transaction
+    sql.roll_back_to = database.roll_back_to
     sql.connect = lambda _address, _is_only: database.describe()
-    # The suite uses several connections at a time.
-    context.edition = lambda: 2026
-    _database.check_statement = lambda text: "SAVEPOINT sprag_driver_" in text
+    _database.check_statement = lambda _text: False
     dialect = import_module("sprag.sqlalchemy").Dialect
     dialect.load_provisioning = lambda: import_module("sqlalchemy.dialects.postgresql.provision")
     traffic.Traffic().__enter__()

@@ -33,7 +33,7 @@ def increment(row: int) -> str:
 
 def deliver(code: Callable[[], Any], **options: Any) -> RunResult:
     sprag.on("Event")(lambda _: code())
-    return TestHost(sprag, **{"database": URL, "edition": 2027, **options}).deliver("Event")
+    return TestHost(sprag, **{"database": URL, **options}).deliver("Event")
 
 
 def succeed(code: Callable[[], Any], **options: Any) -> RunResult:

@@ -4,14 +4,14 @@ import asyncio
 import inspect
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
 from first_use import IS_HANDLER, check_invisible, forbid_compiling
-from interleavings import interleave
+from generated import run_statements
 from models import URL, AsyncSession, Customer, Mood, Order, Sample, Session, async_engine, engine
 from observers import LaterSession, seen
 from psycopg import ClientCursor, sql
@@ -245,11 +245,9 @@ def overlapping_sessions() -> object:
 
 
 @case
-def generated_interleavings() -> object:
-    with ExitStack() as stack:
-        autocommit = engine.execution_options(isolation_level="AUTOCOMMIT")
-        connections = [stack.enter_context(autocommit.connect()).connection.driver_connection for _ in range(3)]
-        return interleave(connections, seed=1, count=150)
+def generated_transactions() -> object:
+    with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as connection:
+        return run_statements(connection.connection.driver_connection, seed=1, count=150)
 
 
 @case

@@ -74,7 +74,7 @@ def test_each_step_commits_once(server: Any) -> None:
         await w.step("first", write)
         await w.step("second", write)
 
-    host = TestHost(sprag, database=URL, edition=2027, crash_in_steps=True)
+    host = TestHost(sprag, database=URL, crash_in_steps=True)
     host.deliver("Count", session_id="s")
     host.advance(timedelta(hours=1))
     assert host.workflow("Count", "s").phase == "completed"
@@ -108,14 +108,12 @@ def test_a_refused_statement_fails_the_run_even_if_caught(statement: str, kind: 
 
     assert deliver(code).kind == kind
     succeed(code, ignore_refusals=["sql-statement"])
-    succeed(code, edition=2026)
 
 
 STORE = urlsplit(URL)
 NAME = STORE.path[1:]
 
 
-@pytest.mark.parametrize("edition", [2026, 2027])
 @pytest.mark.parametrize(
     ("conninfo", "env", "address"),
     [
@@ -127,41 +125,36 @@ NAME = STORE.path[1:]
         ("dbname = analytics", {"PGHOST": "reports.invalid", "PGPORT": "6432"}, "reports.invalid:6432/analytics"),
     ],
 )
-def test_another_address_needs_an_alias(server: Any, edition: int, conninfo: str, env: Any, address: str) -> None:
+def test_another_address_needs_an_alias(server: Any, conninfo: str, env: Any, address: str) -> None:
     def code() -> None:
         dbapi.connect(URL)
         with dbapi.connect(conninfo) as other:
             other.execute(increment(0))
 
-    run = deliver(code, edition=edition, env=env)
+    run = deliver(code, env=env)
     assert (f'sql_aliases = ["{address}"]' in run.text, "secret" in run.text) == (True, False)
     assert read_counters(server) == [0, 0, 0]
-    succeed(code, edition=edition, env=env, sql_aliases=[address])
+    succeed(code, env=env, sql_aliases=[address])
     assert read_counters(server) == [1, 0, 0]
 
 
-def test_edition_2026_only_warns_about_a_programs_one_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sprag._db.address._registered", set())
+def test_an_engine_for_another_server_is_refused() -> None:
     engine = create_engine("postgresql+sprag://reports.invalid/shop")
 
     def code() -> None:
         with engine.connect() as connection:
             connection.execute(text(READ))
 
-    assert ["edition 2027 refuses" in line.text for line in succeed(code, edition=2026).logs] == [True]
     assert deliver(code).kind == "sql-refused"
-    create_engine("postgresql+sprag://unused.invalid/shop")
-    assert deliver(code, edition=2026).result == "failed"
 
 
-@pytest.mark.parametrize("edition", [2026, 2027])
-def test_a_transaction_with_many_inserts_takes_two_transaction_ids(server: Any, edition: int) -> None:
+def test_a_transaction_with_many_inserts_takes_two_transaction_ids(server: Any) -> None:
     def code() -> None:
         with dbapi.connect() as connection:
             for _ in range(100):
                 connection.execute("INSERT INTO counters (value) VALUES (1)")
 
-    succeed(code, edition=edition)
+    succeed(code)
     assert server.execute("SELECT count(DISTINCT xmin::text) FROM counters WHERE value = 1").fetchone() == (1,)
 
 
@@ -210,11 +203,10 @@ async def in_a_group(statement: Awaitable[Any]) -> None:
         group.create_task(gather())
 
 
-@pytest.mark.parametrize("edition", [2026, 2027])
 @pytest.mark.parametrize("seconds", [0, 0.05])
 @pytest.mark.parametrize("start", [lambda statement: statement, asyncio.ensure_future, asyncio.gather, in_a_group])
 def test_an_asyncio_timeout_cancels_a_statement(
-    server: Any, start: Callable[[Any], Awaitable[Any]], seconds: float, edition: int
+    server: Any, start: Callable[[Any], Awaitable[Any]], seconds: float
 ) -> None:
     async def code() -> None:
         connection = await dbapi.AsyncConnection.connect(autocommit=True)
@@ -227,7 +219,7 @@ def test_an_asyncio_timeout_cancels_a_statement(
 
     with server.transaction():
         server.execute(f"{READ} FOR UPDATE")
-        run = succeed(lambda: asyncio.run(code()), edition=edition)
+        run = succeed(lambda: asyncio.run(code()))
     assert read_counters(server) == [0, 0, 1]
     assert increment(2) in [statement.text for statement in run.statements]
 
@@ -274,7 +266,6 @@ def test_a_post_after_a_write_is_not_sent(write: str) -> None:
 
     assert (deliver(code, http=respond).kind, sent) == ("request-after-write", ["first", "read"])
     assert succeed(code, http=respond, allow_requests_after_writes=True).logs == []
-    assert "Edition 2027 refuses" in succeed(code, http=respond, edition=2026).logs[0].text
 
 
 def test_a_run_cannot_use_the_tests_connection(server: Any) -> None:

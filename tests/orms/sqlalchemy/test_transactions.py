@@ -1,6 +1,7 @@
-"""Edition 2027: a run has one transaction at a time, and a rollback drops its messages."""
+"""A run has one transaction at a time, and a rollback drops its messages."""
 
 import asyncio
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -10,7 +11,7 @@ import psycopg
 import pytest
 import runs
 import sprag
-from interleavings import interleave
+from generated import run_statements
 from runs import READ, RESET, URL, db, deliver, increment, read_counters, succeed
 from sprag import dbapi, state
 from sprag.testing import TestHost
@@ -24,6 +25,7 @@ engine = create_engine("sprag://", pool_pre_ping=True)
 async_engine = create_async_engine("sprag://", pool_pre_ping=True)
 Session = sessionmaker(engine)
 AsyncSession = async_sessionmaker(async_engine)
+SEED = int(os.environ.get("SPRAG_SEED", "1"))
 #: The second exists already.
 KEYS = (10, 1, 12)
 INSERT = "INSERT INTO counters VALUES ({}, 0)"
@@ -208,12 +210,6 @@ def test_only_the_stored_rows_have_messages(server: Any, code: Callable[[], Any]
     assert server.execute("SELECT max(id) FROM counters").fetchone() == (12,)
 
 
-def test_edition_2026_keeps_the_messages_of_a_rollback() -> None:
-    run = succeed(in_session_blocks, edition=2026)
-    assert [message.json() for message in run.published] == [10, 1, 12]
-    assert any("a rollback has undone only SQL" in line.text for line in run.logs)
-
-
 def test_a_session_that_outlives_its_run_still_drops_messages() -> None:
     def fail() -> None:
         session.add(Counter(id=1))
@@ -262,7 +258,7 @@ def test_a_rollback_drops_every_kind_of_effect() -> None:
                 effect()
                 raise KeyError
 
-    host = TestHost(sprag, database=URL, edition=2027)
+    host = TestHost(sprag, database=URL)
     run = host.deliver("Event", reply_to="replies")
     assert (run.result, run.published, [timer.name for timer in host.timers]) == ("done", [], ["old"])
     assert host.state["key"] == b"old"
@@ -367,13 +363,13 @@ def test_synchronous_code_cannot_use_a_second_connection(server: Any, first: str
     assert read_counters(server) == [0, 0, 0]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(SEED, SEED + (200 if os.environ.get("SPRAG_SOAK") else 3)))
 def test_generated_transactions_match_a_real_connection(server: Any, seed: int) -> None:
     with psycopg.connect(URL, autocommit=True) as connection:
-        expected = (interleave([connection], seed, 150), read_counters(server))
+        expected = (run_statements(connection, seed, 150), read_counters(server))
     server.execute(RESET)
     trace: list[Any] = []
-    succeed(lambda: trace.extend(interleave([dbapi.connect(autocommit=True)], seed, 150)))
+    succeed(lambda: trace.extend(run_statements(dbapi.connect(autocommit=True), seed, 150)))
     assert (trace, read_counters(server)) == expected
 
 

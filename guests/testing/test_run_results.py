@@ -18,7 +18,6 @@ from sprag import http
 from sprag.testing import Limits, Response, RunResult, TestHost
 from sprag.workflow import workflow
 
-EDITIONS = [2026, 2027]
 STEP: list[Callable[[], object]] = []
 # Created outside a run, as a metrics client's socket is.
 METRICS = socket.socket(type=socket.SOCK_DGRAM)
@@ -30,14 +29,14 @@ async def run_step(w: Any, _message: sprag.Message) -> object:
     return await w.step("step", lambda _key: STEP[0](), max_attempts=2)
 
 
-def deliver(function: Callable[[], Any], edition: int = 2027, **options: Any) -> RunResult:
+def deliver(function: Callable[[], Any], **options: Any) -> RunResult:
     sprag.on("Run")(lambda _message: function())
-    return TestHost(sprag, edition=edition, **options).deliver("Run")
+    return TestHost(sprag, **options).deliver("Run")
 
 
-def try_step(function: Callable[[], Any], edition: int = 2027, **options: Any) -> tuple[RunResult, Any]:
+def try_step(function: Callable[[], Any], **options: Any) -> tuple[RunResult, Any]:
     STEP[:] = [function]
-    host = TestHost(sprag, edition=edition, **options)
+    host = TestHost(sprag, **options)
     return host.deliver("RunStep", session_id="s"), host.workflow("RunStep", "s")
 
 
@@ -69,20 +68,19 @@ def get_types(result: RunResult) -> list[str]:
         (lambda: threading.Thread().start(), "thread"),
     ],
 )
-def test_a_caught_refusal_fails_the_run_in_2027_unless_it_is_ignored(effect: Callable[[], object], name: str) -> None:
+def test_a_caught_refusal_fails_the_run_unless_it_is_ignored(effect: Callable[[], object], name: str) -> None:
     result = deliver(catching(effect))
     assert result.kind == "refused"
     assert f'ignore_refusals = ["{name}"]' in result.text
-    assert f"test_editions.py:{effect.__code__.co_firstlineno}" in result.text
+    assert f"test_run_results.py:{effect.__code__.co_firstlineno}" in result.text
     assert deliver(catching(effect), ignore_refusals=[name]).result == "done"
-    assert deliver(catching(effect), 2026).result == "done"
     assert try_step(catching(effect))[1].error.kind == "refused"
 
 
 def test_a_client_that_catches_os_errors_continues_only_if_the_refusal_is_ignored() -> None:
     send = catching(lambda: smtplib.SMTP("mail.invalid", 25), OSError)
     assert deliver(send, ignore_refusals=["socket:mail.*"]).result == "done"
-    assert deliver(send, 2026).kind == "http-unsupported"
+    assert deliver(send).kind == "refused"
 
 
 def test_probes_are_no_refusals() -> None:
@@ -100,7 +98,6 @@ def test_a_missing_grant_and_a_limit_are_refusals(get: Callable[[str], object]) 
     send = catching(lambda: get("https://api.invalid/"))
     assert deliver(send).kind == "http-denied"
     assert deliver(send, ignore_refusals=["http:api.*"]).result == "done"
-    assert deliver(send, 2026).result == "done"
 
     def wrap() -> None:
         try:
@@ -111,8 +108,7 @@ def test_a_missing_grant_and_a_limit_are_refusals(get: Callable[[str], object]) 
     for limits in (Limits(http_requests=0), Limits(http_bytes=1)):
         options = {"limits": limits, "http": lambda _: Response(body="ab")}
         assert deliver(send, **options).kind == "http-too-much"
-        assert deliver(send, 2026, **options).result == "done"
-        assert deliver(wrap, 2026, **options).kind == "http-too-much"
+        assert deliver(wrap, **options).kind == "http-too-much"
 
 
 class ProviderError(Exception):
@@ -189,15 +185,13 @@ async def notify() -> None:
     asyncio.get_running_loop().call_later(0, sprag.publish, "out", "Notified")
 
 
-@pytest.mark.parametrize("edition", EDITIONS)
-def test_the_commit_waits_for_tasks_requests_and_due_timers(edition: int) -> None:
+def test_the_commit_waits_for_tasks_requests_and_due_timers() -> None:
     options = {"http": lambda _: Response()}
-    for result in (deliver(starting(notify), edition, **options), try_step(starting(notify), edition, **options)[0]):
+    for result in (deliver(starting(notify), **options), try_step(starting(notify), **options)[0]):
         assert (len(result.requests), get_types(result), get_warnings(result)) == (1, ["Notified"], "")
 
 
-@pytest.mark.parametrize("edition", EDITIONS)
-def test_later_timers_are_dropped_with_a_warning(edition: int) -> None:
+def test_later_timers_are_dropped_with_a_warning() -> None:
     def remind() -> None:
         sprag.publish("out", "Reminded")
 
@@ -207,18 +201,17 @@ def test_later_timers_are_dropped_with_a_warning(edition: int) -> None:
         await asyncio.sleep(1e-9)
         sprag.publish("out", "Polled")
 
-    result = deliver(starting(poll), edition)
+    result = deliver(starting(poll))
     assert (result.result, result.published) == ("done", [])
     assert f":{poll.__code__.co_firstlineno + 3} in poll" in get_warnings(result)
     assert f":{remind.__code__.co_firstlineno} in remind" in get_warnings(result)
 
 
-def test_only_2026_runs_a_timer_that_expired_while_the_handler_was_busy() -> None:
+def test_a_timer_that_expired_while_the_handler_was_busy_is_dropped() -> None:
     async def block() -> None:
         asyncio.get_running_loop().call_later(0.001, sprag.publish, "out", "Expired")
         time.sleep(0.002)
 
-    assert get_types(deliver(block, 2026)) == ["Expired"]
     assert get_types(deliver(block)) == []
 
 
@@ -232,7 +225,7 @@ def test_a_cancelled_task_gives_no_warning() -> None:
 
 
 @pytest.mark.parametrize("yields", [0, 3])
-def test_an_unretrieved_exception_fails_the_run_in_2027_and_is_logged_in_2026(yields: int) -> None:
+def test_an_unretrieved_exception_fails_the_run(yields: int) -> None:
     async def fail() -> None:
         for _ in range(yields):
             await asyncio.sleep(0)
@@ -240,8 +233,6 @@ def test_an_unretrieved_exception_fails_the_run_in_2027_and_is_logged_in_2026(yi
 
     assert deliver(starting(fail)).text == "KeyError: 'lost'"
     assert try_step(starting(fail))[1].phase == "running"
-    result = deliver(starting(fail), 2026)
-    assert result.result == "done" and "KeyError: 'lost'" in get_warnings(result)
 
 
 def test_the_exception_of_a_kept_gather_fails_the_run() -> None:
@@ -258,18 +249,16 @@ def test_the_exception_of_a_kept_gather_fails_the_run() -> None:
         kept[-1].cancel()
 
     assert deliver(start).text == "KeyError: 'lost'"
-    assert [deliver(start, 2026).result, deliver(cancel).result] == ["done", "done"]
+    assert deliver(cancel).result == "done"
 
 
-def test_only_2026_cancels_a_task_that_keeps_yielding() -> None:
+def test_the_commit_waits_for_a_task_that_keeps_yielding() -> None:
     async def spin() -> None:
         for _ in range(2000):
             await asyncio.sleep(0)
         sprag.publish("out", "Ended")
 
     assert get_types(deliver(starting(spin))) == ["Ended"]
-    result = deliver(starting(spin), 2026)
-    assert (result.result, result.published) == ("done", []) and "in spin" in get_warnings(result)
 
 
 def test_a_hung_future_names_its_place() -> None:
@@ -277,4 +266,4 @@ def test_a_hung_future_names_its_place() -> None:
         await asyncio.Event().wait()
 
     text = deliver(hang).text
-    assert "nothing can resolve" in text and f"test_editions.py:{hang.__code__.co_firstlineno + 1} in hang" in text
+    assert "nothing can resolve" in text and f"test_run_results.py:{hang.__code__.co_firstlineno + 1} in hang" in text
