@@ -362,7 +362,7 @@ export class Execution {
       if ("error" in completion) scheduler.afterJobs(() => resolve(scheduler.takeUnhandledRejections()));
       else scheduler.afterWork(resolve);
     });
-    return rejections.then((errors) => this.#endTry(withUnhandledRejection(completion, errors) ?? completion));
+    return rejections.then((errors) => this.#endTry(withUnhandledRejection(completion, errors)));
   }
 
   /** @type {(completion: Completion) => Variant} */

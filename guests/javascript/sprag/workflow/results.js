@@ -59,10 +59,10 @@ export function completionOf(value) {
 
 /**
  * An unhandled rejection fails code that has not failed by itself.
- * @type {(completion: Completion | undefined, errors: unknown[]) => Completion | undefined}
+ * @type {(completion: Completion, errors: unknown[]) => Completion}
  */
 export function withUnhandledRejection(completion, errors) {
-  if (errors.length === 0 || (completion && "error" in completion)) return completion;
+  if (errors.length === 0 || "error" in completion) return completion;
   return { error: errors[0] };
 }
 

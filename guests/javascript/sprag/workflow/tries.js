@@ -18,7 +18,7 @@ export function beginTry() {
 }
 
 /**
- * Returns the host's `step-result`. A misuse of `w` fails the try even if the step has caught it.
+ * Returns the try's result or failure. A misuse of `w` fails the try even if the step has caught it.
  * @type {(completion: Completion, misuseOfContext: Failure | undefined) => Variant}
  */
 export function finishTry(completion, misuseOfContext) {

@@ -18,11 +18,8 @@ const FILE_START = /(?<=\n\n)(?=\/\/ .+\n)/;
 const SYNTAX = { ecmaVersion: "latest", allowImportExportEverywhere: true, allowAwaitOutsideFunction: true };
 const PURE = "/* @__PURE__ */ ";
 
-/**
- * Workflows compare the names that callbacks call (`calleesOf` in the SDK), and do not see a computed member.
- * @type {(target: string, name: string) => string}
- */
-const setName = (target, name) => `Object["defineProperty"](${target}, "name", { value: ${JSON.stringify(name)} })`;
+/** @type {(target: string, name: string) => string} */
+const setName = (target, name) => `Object.defineProperty(${target}, "name", { value: ${JSON.stringify(name)} })`;
 
 /** @type {(path: Path) => unknown} The name that an anonymous function or class gets in this place. */
 function inferredName({ parent: { node: parent } }) {
