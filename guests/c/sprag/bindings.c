@@ -6,170 +6,158 @@
 // The memory of a run is freed all at once: `sprag.c`.
 #define free(memory) (void)(memory)
 
-// Imported Functions from `sprag:handler/state@0.1.6`
+// Imported Functions from `sprag:handler/state@0.1.7`
 
-__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("get")))
+__attribute__((__import_module__("sprag:handler/state@0.1.7"), __import_name__("get")))
 extern void __wasm_import_sprag_handler_state_get(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("set")))
+__attribute__((__import_module__("sprag:handler/state@0.1.7"), __import_name__("set")))
 extern void __wasm_import_sprag_handler_state_set(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("set-with-ttl")))
+__attribute__((__import_module__("sprag:handler/state@0.1.7"), __import_name__("set-with-ttl")))
 extern void __wasm_import_sprag_handler_state_set_with_ttl(uint8_t *, size_t, uint8_t *, size_t, int64_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("delete")))
+__attribute__((__import_module__("sprag:handler/state@0.1.7"), __import_name__("delete")))
 extern void __wasm_import_sprag_handler_state_delete(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("compare-and-set")))
+__attribute__((__import_module__("sprag:handler/state@0.1.7"), __import_name__("compare-and-set")))
 extern void __wasm_import_sprag_handler_state_compare_and_set(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/state@0.1.6"), __import_name__("scan")))
+__attribute__((__import_module__("sprag:handler/state@0.1.7"), __import_name__("scan")))
 extern void __wasm_import_sprag_handler_state_scan(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *);
 
-// Imported Functions from `sprag:handler/sql@0.1.6`
+// Imported Functions from `sprag:handler/sql@0.1.7`
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("query")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.7"), __import_name__("query")))
 extern void __wasm_import_sprag_handler_sql_query(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("execute")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.7"), __import_name__("execute")))
 extern void __wasm_import_sprag_handler_sql_execute(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("query-typed")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.7"), __import_name__("query-typed")))
 extern void __wasm_import_sprag_handler_sql_query_typed(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("query-text")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.7"), __import_name__("query-text")))
 extern void __wasm_import_sprag_handler_sql_query_text(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("connect")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.7"), __import_name__("connect")))
 extern void __wasm_import_sprag_handler_sql_connect(int32_t, uint8_t *, size_t, int32_t, int32_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("query-driver")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.7"), __import_name__("query-driver")))
 extern void __wasm_import_sprag_handler_sql_query_driver(uint8_t *, size_t, uint8_t *, size_t, int32_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("query-in-transaction")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.7"), __import_name__("query-in-transaction")))
 extern void __wasm_import_sprag_handler_sql_query_in_transaction(uint8_t *, size_t, uint8_t *, size_t, int32_t, int32_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/sql@0.1.6"), __import_name__("roll-back-to")))
+__attribute__((__import_module__("sprag:handler/sql@0.1.7"), __import_name__("roll-back-to")))
 extern void __wasm_import_sprag_handler_sql_roll_back_to(int32_t, uint8_t *);
 
-// Imported Functions from `sprag:handler/config@0.1.6`
+// Imported Functions from `sprag:handler/config@0.1.7`
 
-__attribute__((__import_module__("sprag:handler/config@0.1.6"), __import_name__("get")))
+__attribute__((__import_module__("sprag:handler/config@0.1.7"), __import_name__("get")))
 extern void __wasm_import_sprag_handler_config_get(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/config@0.1.6"), __import_name__("all")))
+__attribute__((__import_module__("sprag:handler/config@0.1.7"), __import_name__("all")))
 extern void __wasm_import_sprag_handler_config_all(uint8_t *);
 
-// Imported Functions from `sprag:handler/context@0.1.6`
+// Imported Functions from `sprag:handler/context@0.1.7`
 
-__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("endpoint")))
+__attribute__((__import_module__("sprag:handler/context@0.1.7"), __import_name__("endpoint")))
 extern void __wasm_import_sprag_handler_context_endpoint(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("handler")))
+__attribute__((__import_module__("sprag:handler/context@0.1.7"), __import_name__("handler")))
 extern void __wasm_import_sprag_handler_context_handler(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("attempt")))
+__attribute__((__import_module__("sprag:handler/context@0.1.7"), __import_name__("attempt")))
 extern int32_t __wasm_import_sprag_handler_context_attempt(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("delivery-count")))
+__attribute__((__import_module__("sprag:handler/context@0.1.7"), __import_name__("delivery-count")))
 extern int32_t __wasm_import_sprag_handler_context_delivery_count(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("remaining")))
+__attribute__((__import_module__("sprag:handler/context@0.1.7"), __import_name__("remaining")))
 extern int64_t __wasm_import_sprag_handler_context_remaining(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("trace")))
+__attribute__((__import_module__("sprag:handler/context@0.1.7"), __import_name__("trace")))
 extern void __wasm_import_sprag_handler_context_trace(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("edition")))
+__attribute__((__import_module__("sprag:handler/context@0.1.7"), __import_name__("edition")))
 extern int32_t __wasm_import_sprag_handler_context_edition(void);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("refuse")))
+__attribute__((__import_module__("sprag:handler/context@0.1.7"), __import_name__("refuse")))
 extern void __wasm_import_sprag_handler_context_refuse(uint8_t *, size_t, uint8_t *, size_t);
 
-__attribute__((__import_module__("sprag:handler/context@0.1.6"), __import_name__("classify")))
+__attribute__((__import_module__("sprag:handler/context@0.1.7"), __import_name__("classify")))
 extern void __wasm_import_sprag_handler_context_classify(int32_t, uint8_t *, size_t, int64_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, int32_t, int32_t, uint8_t *);
 
-// Imported Functions from `sprag:handler/envelope@0.1.6`
+// Imported Functions from `sprag:handler/envelope@0.1.7`
 
-__attribute__((__import_module__("sprag:handler/envelope@0.1.6"), __import_name__("payload")))
+__attribute__((__import_module__("sprag:handler/envelope@0.1.7"), __import_name__("payload")))
 extern void __wasm_import_sprag_handler_envelope_payload(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/envelope@0.1.6"), __import_name__("get-metadata")))
+__attribute__((__import_module__("sprag:handler/envelope@0.1.7"), __import_name__("get-metadata")))
 extern void __wasm_import_sprag_handler_envelope_get_metadata(uint8_t *);
 
-// Imported Functions from `sprag:handler/log@0.1.6`
+// Imported Functions from `sprag:handler/log@0.1.7`
 
-__attribute__((__import_module__("sprag:handler/log@0.1.6"), __import_name__("write")))
+__attribute__((__import_module__("sprag:handler/log@0.1.7"), __import_name__("write")))
 extern void __wasm_import_sprag_handler_log_write(int32_t, uint8_t *, size_t);
 
-// Imported Functions from `sprag:handler/outgoing@0.1.6`
+// Imported Functions from `sprag:handler/outgoing@0.1.7`
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("publish")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.7"), __import_name__("publish")))
 extern void __wasm_import_sprag_handler_outgoing_publish(uint8_t *, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("schedule")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.7"), __import_name__("schedule")))
 extern void __wasm_import_sprag_handler_outgoing_schedule(uint8_t *, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("publish-request")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.7"), __import_name__("publish-request")))
 extern void __wasm_import_sprag_handler_outgoing_publish_request(uint8_t *, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("reply")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.7"), __import_name__("reply")))
 extern void __wasm_import_sprag_handler_outgoing_reply(uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("set-timer")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.7"), __import_name__("set-timer")))
 extern void __wasm_import_sprag_handler_outgoing_set_timer(uint8_t *, size_t, int64_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("cancel-timer")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.7"), __import_name__("cancel-timer")))
 extern void __wasm_import_sprag_handler_outgoing_cancel_timer(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("mark")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.7"), __import_name__("mark")))
 extern int32_t __wasm_import_sprag_handler_outgoing_mark(void);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("roll-back")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.7"), __import_name__("roll-back")))
 extern void __wasm_import_sprag_handler_outgoing_roll_back(int32_t);
 
-__attribute__((__import_module__("sprag:handler/outgoing@0.1.6"), __import_name__("release")))
+__attribute__((__import_module__("sprag:handler/outgoing@0.1.7"), __import_name__("release")))
 extern void __wasm_import_sprag_handler_outgoing_release(int32_t);
 
-// Imported Functions from `sprag:handler/workflow@0.1.6`
+// Imported Functions from `sprag:handler/workflow@0.1.7`
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("declare")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("declare")))
 extern void __wasm_import_sprag_handler_workflow_declare(uint8_t *, size_t, uint8_t *, size_t);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("next")))
-extern void __wasm_import_sprag_handler_workflow_next(uint8_t *, size_t, uint8_t *);
-
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("report")))
-extern void __wasm_import_sprag_handler_workflow_report(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
-
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("describe-error")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("describe-error")))
 extern void __wasm_import_sprag_handler_workflow_describe_error(int32_t, uint8_t *, size_t, int32_t, int32_t);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("error-data")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("error-data")))
 extern void __wasm_import_sprag_handler_workflow_error_data(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("get-preview")))
-extern void __wasm_import_sprag_handler_workflow_get_preview(uint8_t *);
-
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("end-step")))
-extern void __wasm_import_sprag_handler_workflow_end_step(int32_t, int32_t, uint8_t *, uint8_t *, uint8_t *, int64_t, size_t, int64_t, uint8_t *);
-
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("get-progress")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("get-progress")))
 extern void __wasm_import_sprag_handler_workflow_get_progress(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("report-progress")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("report-progress")))
 extern void __wasm_import_sprag_handler_workflow_report_progress(int32_t, uint8_t *, size_t, uint8_t *, size_t);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("get-step-progress")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("get-step-progress")))
 extern void __wasm_import_sprag_handler_workflow_get_step_progress(uint8_t *, size_t, uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("get-task")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("get-task")))
 extern void __wasm_import_sprag_handler_workflow_get_task(uint8_t *);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("submit")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("submit")))
 extern void __wasm_import_sprag_handler_workflow_submit(uint8_t *, size_t);
 
-__attribute__((__import_module__("sprag:handler/workflow@0.1.6"), __import_name__("set-step-result")))
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("set-step-result")))
 extern void __wasm_import_sprag_handler_workflow_set_step_result(int32_t, int32_t, uint8_t *, size_t, uint8_t *, size_t);
 
 // Exported Functions from `bindings`
@@ -1952,406 +1940,6 @@ void sprag_handler_workflow_declare(bindings_string_t *event_type, bindings_list
   __wasm_import_sprag_handler_workflow_declare((uint8_t *) (*event_type).ptr, (*event_type).len, (uint8_t *) (*receives).ptr, (*receives).len);
 }
 
-void sprag_handler_workflow_next(sprag_handler_workflow_list_command_t *commands, sprag_handler_workflow_instruction_t *ret) {
-  __attribute__((__aligned__(8)))
-  uint8_t ret_area[(48+30*sizeof(void*))];
-  uint8_t *ptr = (uint8_t *) &ret_area;
-  __wasm_import_sprag_handler_workflow_next((uint8_t *) (*commands).ptr, (*commands).len, ptr);
-  sprag_handler_workflow_instruction_t variant43;
-  variant43.tag = (int32_t) *((uint8_t*) (ptr + 0));
-  switch ((int32_t) variant43.tag) {
-    case 0: {
-      sprag_handler_workflow_outcome_t variant42;
-      variant42.tag = (int32_t) *((uint8_t*) (ptr + 16));
-      switch ((int32_t) variant42.tag) {
-        case 0: {
-          sprag_handler_workflow_option_document_t option33;
-          switch ((int32_t) *((uint8_t*) (ptr + 24))) {
-            case 0: {
-              option33.is_some = false;
-              break;
-            }
-            case 1: {
-              option33.is_some = true;
-              bindings_option_string_t option;
-              switch ((int32_t) *((uint8_t*) (ptr + (24+1*sizeof(void*))))) {
-                case 0: {
-                  option.is_some = false;
-                  break;
-                }
-                case 1: {
-                  option.is_some = true;
-                  option.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+2*sizeof(void*))))), (*((size_t*) (ptr + (24+3*sizeof(void*))))) };
-                  break;
-                }
-              }
-
-              option33.val = (sprag_handler_workflow_document_t) {
-                (bindings_option_string_t) option,
-                (bindings_list_u8_t) (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+4*sizeof(void*))))), (*((size_t*) (ptr + (24+5*sizeof(void*))))) },
-              };
-              break;
-            }
-          }
-          variant42.val.returned = option33;
-          break;
-        }
-        case 1: {
-          bindings_option_string_t option34;
-          switch ((int32_t) *((uint8_t*) (ptr + 24))) {
-            case 0: {
-              option34.is_some = false;
-              break;
-            }
-            case 1: {
-              option34.is_some = true;
-              option34.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+1*sizeof(void*))))), (*((size_t*) (ptr + (24+2*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option35;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+7*sizeof(void*))))) {
-            case 0: {
-              option35.is_some = false;
-              break;
-            }
-            case 1: {
-              option35.is_some = true;
-              option35.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+8*sizeof(void*))))), (*((size_t*) (ptr + (24+9*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option36;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+10*sizeof(void*))))) {
-            case 0: {
-              option36.is_some = false;
-              break;
-            }
-            case 1: {
-              option36.is_some = true;
-              option36.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+11*sizeof(void*))))), (*((size_t*) (ptr + (24+12*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option37;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+13*sizeof(void*))))) {
-            case 0: {
-              option37.is_some = false;
-              break;
-            }
-            case 1: {
-              option37.is_some = true;
-              option37.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+14*sizeof(void*))))), (*((size_t*) (ptr + (24+15*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option38;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+16*sizeof(void*))))) {
-            case 0: {
-              option38.is_some = false;
-              break;
-            }
-            case 1: {
-              option38.is_some = true;
-              option38.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+17*sizeof(void*))))), (*((size_t*) (ptr + (24+18*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option39;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+19*sizeof(void*))))) {
-            case 0: {
-              option39.is_some = false;
-              break;
-            }
-            case 1: {
-              option39.is_some = true;
-              option39.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+20*sizeof(void*))))), (*((size_t*) (ptr + (24+21*sizeof(void*))))) };
-              break;
-            }
-          }
-          sprag_handler_types_body_kind_t variant40;
-          variant40.tag = (int32_t) *((uint8_t*) (ptr + (32+26*sizeof(void*))));
-          switch ((int32_t) variant40.tag) {
-            case 0: {
-              break;
-            }
-            case 1: {
-              break;
-            }
-            case 2: {
-              variant40.val.sections = (bindings_list_u64_t) { (uint64_t*)(*((uint8_t **) (ptr + (32+27*sizeof(void*))))), (*((size_t*) (ptr + (32+28*sizeof(void*))))) };
-              break;
-            }
-            case 3: {
-              break;
-            }
-          }
-          bindings_option_list_u8_t option41;
-          switch ((int32_t) *((uint8_t*) (ptr + (40+28*sizeof(void*))))) {
-            case 0: {
-              option41.is_some = false;
-              break;
-            }
-            case 1: {
-              option41.is_some = true;
-              option41.val = (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (40+29*sizeof(void*))))), (*((size_t*) (ptr + (40+30*sizeof(void*))))) };
-              break;
-            }
-          }
-          variant42.val.received = (sprag_handler_workflow_signal_t) {
-            (sprag_handler_workflow_message_t) (sprag_handler_types_message_t) {
-              (bindings_option_string_t) option34,
-              (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+3*sizeof(void*))))), (*((size_t*) (ptr + (24+4*sizeof(void*))))) },
-              (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+5*sizeof(void*))))), (*((size_t*) (ptr + (24+6*sizeof(void*))))) },
-              (bindings_option_string_t) option35,
-              (bindings_option_string_t) option36,
-              (bindings_option_string_t) option37,
-              (bindings_option_string_t) option38,
-              (bindings_option_string_t) option39,
-              (uint64_t) (uint64_t) (*((int64_t*) (ptr + (24+22*sizeof(void*))))),
-              (sprag_handler_types_list_property_t) (sprag_handler_types_list_property_t) { (sprag_handler_types_property_t*)(*((uint8_t **) (ptr + (32+22*sizeof(void*))))), (*((size_t*) (ptr + (32+23*sizeof(void*))))) },
-              (bindings_list_u8_t) (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (32+24*sizeof(void*))))), (*((size_t*) (ptr + (32+25*sizeof(void*))))) },
-              (sprag_handler_types_body_kind_t) variant40,
-            },
-            (bindings_option_list_u8_t) option41,
-          };
-          break;
-        }
-        case 2: {
-          break;
-        }
-        case 3: {
-          variant42.val.failed = (sprag_handler_workflow_problem_t) {
-            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) },
-            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+2*sizeof(void*))))), (*((size_t*) (ptr + (24+3*sizeof(void*))))) },
-          };
-          break;
-        }
-        case 4: {
-          variant42.val.cancelled = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) };
-          break;
-        }
-      }
-      variant43.val.resume = (sprag_handler_workflow_resumption_t) {
-        (uint32_t) (uint32_t) (*((int32_t*) (ptr + 8))),
-        (sprag_handler_workflow_outcome_t) variant42,
-      };
-      break;
-    }
-    case 1: {
-      variant43.val.run_step = (sprag_handler_workflow_step_try_t) {
-        (uint32_t) (uint32_t) (*((int32_t*) (ptr + 8))),
-        (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (8+1*sizeof(void*))))), (*((size_t*) (ptr + (8+2*sizeof(void*))))) },
-      };
-      break;
-    }
-    case 2: {
-      break;
-    }
-  }
-  *ret = variant43;
-}
-
-void sprag_handler_workflow_report(sprag_handler_workflow_list_command_t *commands, sprag_handler_workflow_list_note_t *notes, sprag_handler_workflow_instruction_t *ret) {
-  __attribute__((__aligned__(8)))
-  uint8_t ret_area[(48+30*sizeof(void*))];
-  uint8_t *ptr = (uint8_t *) &ret_area;
-  __wasm_import_sprag_handler_workflow_report((uint8_t *) (*commands).ptr, (*commands).len, (uint8_t *) (*notes).ptr, (*notes).len, ptr);
-  sprag_handler_workflow_instruction_t variant51;
-  variant51.tag = (int32_t) *((uint8_t*) (ptr + 0));
-  switch ((int32_t) variant51.tag) {
-    case 0: {
-      sprag_handler_workflow_outcome_t variant50;
-      variant50.tag = (int32_t) *((uint8_t*) (ptr + 16));
-      switch ((int32_t) variant50.tag) {
-        case 0: {
-          sprag_handler_workflow_option_document_t option41;
-          switch ((int32_t) *((uint8_t*) (ptr + 24))) {
-            case 0: {
-              option41.is_some = false;
-              break;
-            }
-            case 1: {
-              option41.is_some = true;
-              bindings_option_string_t option;
-              switch ((int32_t) *((uint8_t*) (ptr + (24+1*sizeof(void*))))) {
-                case 0: {
-                  option.is_some = false;
-                  break;
-                }
-                case 1: {
-                  option.is_some = true;
-                  option.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+2*sizeof(void*))))), (*((size_t*) (ptr + (24+3*sizeof(void*))))) };
-                  break;
-                }
-              }
-
-              option41.val = (sprag_handler_workflow_document_t) {
-                (bindings_option_string_t) option,
-                (bindings_list_u8_t) (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+4*sizeof(void*))))), (*((size_t*) (ptr + (24+5*sizeof(void*))))) },
-              };
-              break;
-            }
-          }
-          variant50.val.returned = option41;
-          break;
-        }
-        case 1: {
-          bindings_option_string_t option42;
-          switch ((int32_t) *((uint8_t*) (ptr + 24))) {
-            case 0: {
-              option42.is_some = false;
-              break;
-            }
-            case 1: {
-              option42.is_some = true;
-              option42.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+1*sizeof(void*))))), (*((size_t*) (ptr + (24+2*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option43;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+7*sizeof(void*))))) {
-            case 0: {
-              option43.is_some = false;
-              break;
-            }
-            case 1: {
-              option43.is_some = true;
-              option43.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+8*sizeof(void*))))), (*((size_t*) (ptr + (24+9*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option44;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+10*sizeof(void*))))) {
-            case 0: {
-              option44.is_some = false;
-              break;
-            }
-            case 1: {
-              option44.is_some = true;
-              option44.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+11*sizeof(void*))))), (*((size_t*) (ptr + (24+12*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option45;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+13*sizeof(void*))))) {
-            case 0: {
-              option45.is_some = false;
-              break;
-            }
-            case 1: {
-              option45.is_some = true;
-              option45.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+14*sizeof(void*))))), (*((size_t*) (ptr + (24+15*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option46;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+16*sizeof(void*))))) {
-            case 0: {
-              option46.is_some = false;
-              break;
-            }
-            case 1: {
-              option46.is_some = true;
-              option46.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+17*sizeof(void*))))), (*((size_t*) (ptr + (24+18*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option47;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+19*sizeof(void*))))) {
-            case 0: {
-              option47.is_some = false;
-              break;
-            }
-            case 1: {
-              option47.is_some = true;
-              option47.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+20*sizeof(void*))))), (*((size_t*) (ptr + (24+21*sizeof(void*))))) };
-              break;
-            }
-          }
-          sprag_handler_types_body_kind_t variant48;
-          variant48.tag = (int32_t) *((uint8_t*) (ptr + (32+26*sizeof(void*))));
-          switch ((int32_t) variant48.tag) {
-            case 0: {
-              break;
-            }
-            case 1: {
-              break;
-            }
-            case 2: {
-              variant48.val.sections = (bindings_list_u64_t) { (uint64_t*)(*((uint8_t **) (ptr + (32+27*sizeof(void*))))), (*((size_t*) (ptr + (32+28*sizeof(void*))))) };
-              break;
-            }
-            case 3: {
-              break;
-            }
-          }
-          bindings_option_list_u8_t option49;
-          switch ((int32_t) *((uint8_t*) (ptr + (40+28*sizeof(void*))))) {
-            case 0: {
-              option49.is_some = false;
-              break;
-            }
-            case 1: {
-              option49.is_some = true;
-              option49.val = (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (40+29*sizeof(void*))))), (*((size_t*) (ptr + (40+30*sizeof(void*))))) };
-              break;
-            }
-          }
-          variant50.val.received = (sprag_handler_workflow_signal_t) {
-            (sprag_handler_workflow_message_t) (sprag_handler_types_message_t) {
-              (bindings_option_string_t) option42,
-              (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+3*sizeof(void*))))), (*((size_t*) (ptr + (24+4*sizeof(void*))))) },
-              (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+5*sizeof(void*))))), (*((size_t*) (ptr + (24+6*sizeof(void*))))) },
-              (bindings_option_string_t) option43,
-              (bindings_option_string_t) option44,
-              (bindings_option_string_t) option45,
-              (bindings_option_string_t) option46,
-              (bindings_option_string_t) option47,
-              (uint64_t) (uint64_t) (*((int64_t*) (ptr + (24+22*sizeof(void*))))),
-              (sprag_handler_types_list_property_t) (sprag_handler_types_list_property_t) { (sprag_handler_types_property_t*)(*((uint8_t **) (ptr + (32+22*sizeof(void*))))), (*((size_t*) (ptr + (32+23*sizeof(void*))))) },
-              (bindings_list_u8_t) (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (32+24*sizeof(void*))))), (*((size_t*) (ptr + (32+25*sizeof(void*))))) },
-              (sprag_handler_types_body_kind_t) variant48,
-            },
-            (bindings_option_list_u8_t) option49,
-          };
-          break;
-        }
-        case 2: {
-          break;
-        }
-        case 3: {
-          variant50.val.failed = (sprag_handler_workflow_problem_t) {
-            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) },
-            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+2*sizeof(void*))))), (*((size_t*) (ptr + (24+3*sizeof(void*))))) },
-          };
-          break;
-        }
-        case 4: {
-          variant50.val.cancelled = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) };
-          break;
-        }
-      }
-      variant51.val.resume = (sprag_handler_workflow_resumption_t) {
-        (uint32_t) (uint32_t) (*((int32_t*) (ptr + 8))),
-        (sprag_handler_workflow_outcome_t) variant50,
-      };
-      break;
-    }
-    case 1: {
-      variant51.val.run_step = (sprag_handler_workflow_step_try_t) {
-        (uint32_t) (uint32_t) (*((int32_t*) (ptr + 8))),
-        (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (8+1*sizeof(void*))))), (*((size_t*) (ptr + (8+2*sizeof(void*))))) },
-      };
-      break;
-    }
-    case 2: {
-      break;
-    }
-  }
-  *ret = variant51;
-}
-
 void sprag_handler_workflow_describe_error(sprag_handler_workflow_error_details_t *details) {
   int32_t option;
   uint8_t * option1;
@@ -2398,358 +1986,6 @@ bool sprag_handler_workflow_error_data(bindings_string_t *ret) {
   }
   *ret = option.val;
   return option.is_some;
-}
-
-bool sprag_handler_workflow_get_preview(sprag_handler_workflow_preview_t *ret) {
-  __attribute__((__aligned__(1)))
-  uint8_t ret_area[2];
-  uint8_t *ptr = (uint8_t *) &ret_area;
-  __wasm_import_sprag_handler_workflow_get_preview(ptr);
-  sprag_handler_workflow_option_preview_t option;
-  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
-    case 0: {
-      option.is_some = false;
-      break;
-    }
-    case 1: {
-      option.is_some = true;
-      option.val = (int32_t) *((uint8_t*) (ptr + 1));
-      break;
-    }
-  }
-  *ret = option.val;
-  return option.is_some;
-}
-
-void sprag_handler_workflow_end_step(sprag_handler_workflow_step_result_t *tried, sprag_handler_workflow_instruction_t *ret) {
-  __attribute__((__aligned__(8)))
-  uint8_t ret_area[(48+30*sizeof(void*))];
-  int32_t variant30;
-  int32_t variant31;
-  uint8_t * variant32;
-  uint8_t * variant33;
-  uint8_t * variant34;
-  int64_t variant35;
-  size_t variant36;
-  int64_t variant37;
-  switch ((int32_t) (*tried).tag) {
-    case 0: {
-      const sprag_handler_workflow_option_document_t *payload = &(*tried).val.returned;
-      int32_t option6;
-      int32_t option7;
-      uint8_t * option8;
-      size_t option9;
-      uint8_t * option10;
-      size_t option11;
-      if ((*payload).is_some) {
-        const sprag_handler_workflow_document_t *payload1 = &(*payload).val;
-        int32_t option;
-        uint8_t * option4;
-        size_t option5;
-        if (((*payload1).content_type).is_some) {
-          const bindings_string_t *payload3 = &((*payload1).content_type).val;
-          option = 1;
-          option4 = (uint8_t *) (*payload3).ptr;
-          option5 = (*payload3).len;
-        } else {
-          option = 0;
-          option4 = 0;
-          option5 = 0;
-        }
-        option6 = 1;
-        option7 = option;
-        option8 = option4;
-        option9 = option5;
-        option10 = (uint8_t *) ((*payload1).body).ptr;
-        option11 = ((*payload1).body).len;
-      } else {
-        option6 = 0;
-        option7 = 0;
-        option8 = 0;
-        option9 = 0;
-        option10 = 0;
-        option11 = 0;
-      }
-      variant30 = 0;
-      variant31 = option6;
-      variant32 = (uint8_t *) option7;
-      variant33 = option8;
-      variant34 = (uint8_t *) option9;
-      variant35 = (int64_t) option10;
-      variant36 = option11;
-      variant37 = 0;
-      break;
-    }
-    case 1: {
-      const sprag_handler_workflow_failure_t *payload12 = &(*tried).val.failed;
-      int32_t variant;
-      uint8_t * variant24;
-      size_t variant25;
-      uint8_t * variant26;
-      int64_t variant27;
-      int32_t variant28;
-      int64_t variant29;
-      switch ((int32_t) (*payload12).tag) {
-        case 0: {
-          const sprag_handler_types_transient_t *payload13 = &(*payload12).val.transient;
-          int32_t option16;
-          int64_t option17;
-          if (((*payload13).retry_after).is_some) {
-            const uint64_t *payload15 = &((*payload13).retry_after).val;
-            option16 = 1;
-            option17 = (int64_t) (*payload15);
-          } else {
-            option16 = 0;
-            option17 = 0;
-          }
-          variant = 0;
-          variant24 = (uint8_t *) ((*payload13).text).ptr;
-          variant25 = ((*payload13).text).len;
-          variant26 = (uint8_t *) option16;
-          variant27 = option17;
-          variant28 = 0;
-          variant29 = 0;
-          break;
-        }
-        case 1: {
-          const sprag_handler_types_failed_t *payload18 = &(*payload12).val.failed;
-          int32_t option21;
-          int64_t option22;
-          if (((*payload18).retry_after).is_some) {
-            const uint64_t *payload20 = &((*payload18).retry_after).val;
-            option21 = 1;
-            option22 = (int64_t) (*payload20);
-          } else {
-            option21 = 0;
-            option22 = 0;
-          }
-          variant = 1;
-          variant24 = (uint8_t *) ((*payload18).kind).ptr;
-          variant25 = ((*payload18).kind).len;
-          variant26 = (uint8_t *) ((*payload18).text).ptr;
-          variant27 = (int64_t) ((*payload18).text).len;
-          variant28 = option21;
-          variant29 = option22;
-          break;
-        }
-        case 2: {
-          const sprag_handler_types_dead_letter_t *payload23 = &(*payload12).val.dead_letter;
-          variant = 2;
-          variant24 = (uint8_t *) ((*payload23).reason).ptr;
-          variant25 = ((*payload23).reason).len;
-          variant26 = (uint8_t *) ((*payload23).text).ptr;
-          variant27 = (int64_t) ((*payload23).text).len;
-          variant28 = 0;
-          variant29 = 0;
-          break;
-        }
-      }
-      variant30 = 1;
-      variant31 = variant;
-      variant32 = variant24;
-      variant33 = (uint8_t *) variant25;
-      variant34 = variant26;
-      variant35 = variant27;
-      variant36 = variant28;
-      variant37 = variant29;
-      break;
-    }
-  }
-  uint8_t *ptr = (uint8_t *) &ret_area;
-  __wasm_import_sprag_handler_workflow_end_step(variant30, variant31, variant32, variant33, variant34, variant35, variant36, variant37, ptr);
-  sprag_handler_workflow_instruction_t variant50;
-  variant50.tag = (int32_t) *((uint8_t*) (ptr + 0));
-  switch ((int32_t) variant50.tag) {
-    case 0: {
-      sprag_handler_workflow_outcome_t variant49;
-      variant49.tag = (int32_t) *((uint8_t*) (ptr + 16));
-      switch ((int32_t) variant49.tag) {
-        case 0: {
-          sprag_handler_workflow_option_document_t option39;
-          switch ((int32_t) *((uint8_t*) (ptr + 24))) {
-            case 0: {
-              option39.is_some = false;
-              break;
-            }
-            case 1: {
-              option39.is_some = true;
-              bindings_option_string_t option38;
-              switch ((int32_t) *((uint8_t*) (ptr + (24+1*sizeof(void*))))) {
-                case 0: {
-                  option38.is_some = false;
-                  break;
-                }
-                case 1: {
-                  option38.is_some = true;
-                  option38.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+2*sizeof(void*))))), (*((size_t*) (ptr + (24+3*sizeof(void*))))) };
-                  break;
-                }
-              }
-
-              option39.val = (sprag_handler_workflow_document_t) {
-                (bindings_option_string_t) option38,
-                (bindings_list_u8_t) (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+4*sizeof(void*))))), (*((size_t*) (ptr + (24+5*sizeof(void*))))) },
-              };
-              break;
-            }
-          }
-          variant49.val.returned = option39;
-          break;
-        }
-        case 1: {
-          bindings_option_string_t option40;
-          switch ((int32_t) *((uint8_t*) (ptr + 24))) {
-            case 0: {
-              option40.is_some = false;
-              break;
-            }
-            case 1: {
-              option40.is_some = true;
-              option40.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+1*sizeof(void*))))), (*((size_t*) (ptr + (24+2*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option41;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+7*sizeof(void*))))) {
-            case 0: {
-              option41.is_some = false;
-              break;
-            }
-            case 1: {
-              option41.is_some = true;
-              option41.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+8*sizeof(void*))))), (*((size_t*) (ptr + (24+9*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option42;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+10*sizeof(void*))))) {
-            case 0: {
-              option42.is_some = false;
-              break;
-            }
-            case 1: {
-              option42.is_some = true;
-              option42.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+11*sizeof(void*))))), (*((size_t*) (ptr + (24+12*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option43;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+13*sizeof(void*))))) {
-            case 0: {
-              option43.is_some = false;
-              break;
-            }
-            case 1: {
-              option43.is_some = true;
-              option43.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+14*sizeof(void*))))), (*((size_t*) (ptr + (24+15*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option44;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+16*sizeof(void*))))) {
-            case 0: {
-              option44.is_some = false;
-              break;
-            }
-            case 1: {
-              option44.is_some = true;
-              option44.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+17*sizeof(void*))))), (*((size_t*) (ptr + (24+18*sizeof(void*))))) };
-              break;
-            }
-          }
-          bindings_option_string_t option45;
-          switch ((int32_t) *((uint8_t*) (ptr + (24+19*sizeof(void*))))) {
-            case 0: {
-              option45.is_some = false;
-              break;
-            }
-            case 1: {
-              option45.is_some = true;
-              option45.val = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+20*sizeof(void*))))), (*((size_t*) (ptr + (24+21*sizeof(void*))))) };
-              break;
-            }
-          }
-          sprag_handler_types_body_kind_t variant47;
-          variant47.tag = (int32_t) *((uint8_t*) (ptr + (32+26*sizeof(void*))));
-          switch ((int32_t) variant47.tag) {
-            case 0: {
-              break;
-            }
-            case 1: {
-              break;
-            }
-            case 2: {
-              variant47.val.sections = (bindings_list_u64_t) { (uint64_t*)(*((uint8_t **) (ptr + (32+27*sizeof(void*))))), (*((size_t*) (ptr + (32+28*sizeof(void*))))) };
-              break;
-            }
-            case 3: {
-              break;
-            }
-          }
-          bindings_option_list_u8_t option48;
-          switch ((int32_t) *((uint8_t*) (ptr + (40+28*sizeof(void*))))) {
-            case 0: {
-              option48.is_some = false;
-              break;
-            }
-            case 1: {
-              option48.is_some = true;
-              option48.val = (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (40+29*sizeof(void*))))), (*((size_t*) (ptr + (40+30*sizeof(void*))))) };
-              break;
-            }
-          }
-          variant49.val.received = (sprag_handler_workflow_signal_t) {
-            (sprag_handler_workflow_message_t) (sprag_handler_types_message_t) {
-              (bindings_option_string_t) option40,
-              (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+3*sizeof(void*))))), (*((size_t*) (ptr + (24+4*sizeof(void*))))) },
-              (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+5*sizeof(void*))))), (*((size_t*) (ptr + (24+6*sizeof(void*))))) },
-              (bindings_option_string_t) option41,
-              (bindings_option_string_t) option42,
-              (bindings_option_string_t) option43,
-              (bindings_option_string_t) option44,
-              (bindings_option_string_t) option45,
-              (uint64_t) (uint64_t) (*((int64_t*) (ptr + (24+22*sizeof(void*))))),
-              (sprag_handler_types_list_property_t) (sprag_handler_types_list_property_t) { (sprag_handler_types_property_t*)(*((uint8_t **) (ptr + (32+22*sizeof(void*))))), (*((size_t*) (ptr + (32+23*sizeof(void*))))) },
-              (bindings_list_u8_t) (bindings_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + (32+24*sizeof(void*))))), (*((size_t*) (ptr + (32+25*sizeof(void*))))) },
-              (sprag_handler_types_body_kind_t) variant47,
-            },
-            (bindings_option_list_u8_t) option48,
-          };
-          break;
-        }
-        case 2: {
-          break;
-        }
-        case 3: {
-          variant49.val.failed = (sprag_handler_workflow_problem_t) {
-            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) },
-            (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (24+2*sizeof(void*))))), (*((size_t*) (ptr + (24+3*sizeof(void*))))) },
-          };
-          break;
-        }
-        case 4: {
-          variant49.val.cancelled = (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) };
-          break;
-        }
-      }
-      variant50.val.resume = (sprag_handler_workflow_resumption_t) {
-        (uint32_t) (uint32_t) (*((int32_t*) (ptr + 8))),
-        (sprag_handler_workflow_outcome_t) variant49,
-      };
-      break;
-    }
-    case 1: {
-      variant50.val.run_step = (sprag_handler_workflow_step_try_t) {
-        (uint32_t) (uint32_t) (*((int32_t*) (ptr + 8))),
-        (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + (8+1*sizeof(void*))))), (*((size_t*) (ptr + (8+2*sizeof(void*))))) },
-      };
-      break;
-    }
-    case 2: {
-      break;
-    }
-  }
-  *ret = variant50;
 }
 
 bool sprag_handler_workflow_get_progress(bindings_string_t *event_type, sprag_handler_workflow_progress_t *ret) {
@@ -3342,14 +2578,14 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 f2b708ff18c24554ce7a390ab081331fc51384726d52ab6acc278e97659b68b2
+// The component's type, of the contract with the SHA-256 86b5ede454b99f0acb1d24c223aab1fa6fa1fa8bec210906d45a387ad3d80f65
 
 void __component_type_object_force_link_bindings(void) {}
 
 __asm__(
   ".section \".custom_section.component-type:bindings\",\"\",@\n"
   ".byte 0,97,115,109,13,0,1,0,0,25,22,119,105,116,45,99,111,109,112,111,110,101,110,116,45,101,110,99,111,100,105,110\n"
-  ".byte 103,4,0,7,130,47,1,65,2,1,65,32,1,66,24,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
+  ".byte 103,4,0,7,157,43,1,65,2,1,65,32,1,66,24,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
   ".byte 0,4,0,5,101,110,116,114,121,3,0,1,1,113,2,7,105,110,118,97,108,105,100,1,115,0,11,117,110,97,118,97\n"
   ".byte 105,108,97,98,108,101,0,0,4,0,11,115,116,97,116,101,45,101,114,114,111,114,3,0,3,1,107,0,1,106,1,5\n"
   ".byte 1,4,1,64,1,3,107,101,121,115,0,6,4,0,3,103,101,116,1,7,1,106,0,1,4,1,64,2,3,107,101,121\n"
@@ -3359,7 +2595,7 @@ __asm__(
   ".byte 101,99,116,101,100,5,5,118,97,108,117,101,5,0,12,4,0,15,99,111,109,112,97,114,101,45,97,110,100,45,115,101\n"
   ".byte 116,1,13,1,107,115,1,112,2,1,106,1,15,1,4,1,64,3,6,112,114,101,102,105,120,115,5,97,102,116,101,114\n"
   ".byte 14,5,108,105,109,105,116,121,0,16,4,0,4,115,99,97,110,1,17,3,0,25,115,112,114,97,103,58,104,97,110,100\n"
-  ".byte 108,101,114,47,115,116,97,116,101,64,48,46,49,46,54,5,0,1,66,73,1,112,125,1,113,10,4,110,117,108,108,0\n"
+  ".byte 108,101,114,47,115,116,97,116,101,64,48,46,49,46,55,5,0,1,66,73,1,112,125,1,113,10,4,110,117,108,108,0\n"
   ".byte 0,7,98,111,111,108,101,97,110,1,127,0,7,105,110,116,101,103,101,114,1,120,0,5,102,108,111,97,116,1,117,0\n"
   ".byte 4,116,101,120,116,1,115,0,5,98,121,116,101,115,1,0,0,7,100,101,99,105,109,97,108,1,115,0,9,116,105,109\n"
   ".byte 101,115,116,97,109,112,1,120,0,4,117,117,105,100,1,115,0,4,106,115,111,110,1,115,0,4,0,5,118,97,108,117\n"
@@ -3403,9 +2639,9 @@ __asm__(
   ".byte 97,114,97,109,101,116,101,114,115,60,4,107,101,112,116,121,5,100,101,112,116,104,121,0,56,4,0,20,113,117,101,114\n"
   ".byte 121,45,105,110,45,116,114,97,110,115,97,99,116,105,111,110,1,62,1,106,0,1,34,1,64,1,5,108,101,118,101,108\n"
   ".byte 121,0,63,4,0,12,114,111,108,108,45,98,97,99,107,45,116,111,1,64,3,0,23,115,112,114,97,103,58,104,97,110\n"
-  ".byte 100,108,101,114,47,115,113,108,64,48,46,49,46,54,5,1,1,66,7,1,107,115,1,64,1,3,107,101,121,115,0,0\n"
+  ".byte 100,108,101,114,47,115,113,108,64,48,46,49,46,55,5,1,1,66,7,1,107,115,1,64,1,3,107,101,121,115,0,0\n"
   ".byte 4,0,3,103,101,116,1,1,1,111,2,115,115,1,112,2,1,64,0,0,3,4,0,3,97,108,108,1,4,3,0,26\n"
-  ".byte 115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,102,105,103,64,48,46,49,46,54,5,2,1,66,30,1\n"
+  ".byte 115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,102,105,103,64,48,46,49,46,55,5,2,1,66,30,1\n"
   ".byte 107,115,1,114,2,11,116,114,97,99,101,112,97,114,101,110,116,115,10,116,114,97,99,101,115,116,97,116,101,0,4,0\n"
   ".byte 13,116,114,97,99,101,45,99,111,110,116,101,120,116,3,0,1,1,107,119,1,111,2,115,115,1,112,4,1,112,115,1\n"
   ".byte 114,7,6,115,116,97,116,117,115,123,11,114,101,116,114,121,45,97,102,116,101,114,3,7,104,101,97,100,101,114,115,5\n"
@@ -3420,7 +2656,7 @@ __asm__(
   ".byte 5,116,114,97,99,101,1,18,4,0,7,101,100,105,116,105,111,110,1,15,1,64,2,4,110,97,109,101,115,4,116,101\n"
   ".byte 120,116,115,1,0,4,0,6,114,101,102,117,115,101,1,19,1,64,1,5,101,114,114,111,114,11,0,13,4,0,8,99\n"
   ".byte 108,97,115,115,105,102,121,1,20,3,0,27,115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,116,101,120\n"
-  ".byte 116,64,48,46,49,46,54,5,3,1,66,28,1,112,125,1,113,9,4,110,117,108,108,0,0,7,98,111,111,108,101,97\n"
+  ".byte 116,64,48,46,49,46,55,5,3,1,66,28,1,112,125,1,113,9,4,110,117,108,108,0,0,7,98,111,111,108,101,97\n"
   ".byte 110,1,127,0,7,105,110,116,101,103,101,114,1,120,0,8,117,110,115,105,103,110,101,100,1,119,0,5,102,108,111,97\n"
   ".byte 116,1,117,0,4,116,101,120,116,1,115,0,5,98,121,116,101,115,1,0,0,9,116,105,109,101,115,116,97,109,112,1\n"
   ".byte 120,0,4,117,117,105,100,1,115,0,4,0,14,112,114,111,112,101,114,116,121,45,118,97,108,117,101,3,0,1,1,114\n"
@@ -3441,7 +2677,7 @@ __asm__(
   ".byte 108,101,100,3,0,22,1,114,2,6,114,101,97,115,111,110,115,4,116,101,120,116,115,4,0,11,100,101,97,100,45,108\n"
   ".byte 101,116,116,101,114,3,0,24,1,113,3,9,116,114,97,110,115,105,101,110,116,1,21,0,6,102,97,105,108,101,100,1\n"
   ".byte 23,0,11,100,101,97,100,45,108,101,116,116,101,114,1,25,0,4,0,7,102,97,105,108,117,114,101,3,0,26,3,0\n"
-  ".byte 25,115,112,114,97,103,58,104,97,110,100,108,101,114,47,116,121,112,101,115,64,48,46,49,46,54,5,4,2,3,0,4\n"
+  ".byte 25,115,112,114,97,103,58,104,97,110,100,108,101,114,47,116,121,112,101,115,64,48,46,49,46,55,5,4,2,3,0,4\n"
   ".byte 8,112,114,111,112,101,114,116,121,1,66,13,2,3,2,1,5,4,0,8,112,114,111,112,101,114,116,121,3,0,0,1\n"
   ".byte 112,115,1,107,115,1,112,1,1,114,8,6,102,111,114,109,97,116,115,11,101,118,101,110,116,45,116,121,112,101,115,2\n"
   ".byte 16,100,101,100,117,112,108,105,99,97,116,105,111,110,45,105,100,3,20,112,97,121,108,111,97,100,45,99,111,110,116,101\n"
@@ -3449,10 +2685,10 @@ __asm__(
   ".byte 101,114,116,105,101,115,4,11,97,110,110,111,116,97,116,105,111,110,115,4,6,102,111,111,116,101,114,4,4,0,8,109\n"
   ".byte 101,116,97,100,97,116,97,3,0,5,1,112,125,1,107,7,1,64,0,0,8,4,0,7,112,97,121,108,111,97,100,1\n"
   ".byte 9,1,64,0,0,6,4,0,12,103,101,116,45,109,101,116,97,100,97,116,97,1,10,3,0,28,115,112,114,97,103,58\n"
-  ".byte 104,97,110,100,108,101,114,47,101,110,118,101,108,111,112,101,64,48,46,49,46,54,5,6,1,66,4,1,109,4,5,100\n"
+  ".byte 104,97,110,100,108,101,114,47,101,110,118,101,108,111,112,101,64,48,46,49,46,55,5,6,1,66,4,1,109,4,5,100\n"
   ".byte 101,98,117,103,4,105,110,102,111,4,119,97,114,110,5,101,114,114,111,114,4,0,5,108,101,118,101,108,3,0,0,1\n"
   ".byte 64,2,5,108,101,118,101,108,1,4,116,101,120,116,115,1,0,4,0,5,119,114,105,116,101,1,2,3,0,23,115,112\n"
-  ".byte 114,97,103,58,104,97,110,100,108,101,114,47,108,111,103,64,48,46,49,46,54,5,7,1,66,33,2,3,2,1,5,4\n"
+  ".byte 114,97,103,58,104,97,110,100,108,101,114,47,108,111,103,64,48,46,49,46,55,5,7,1,66,33,2,3,2,1,5,4\n"
   ".byte 0,8,112,114,111,112,101,114,116,121,3,0,0,1,107,115,1,112,1,1,112,125,1,114,8,6,101,110,116,105,116,121\n"
   ".byte 115,10,101,118,101,110,116,45,116,121,112,101,115,10,109,101,115,115,97,103,101,45,105,100,2,10,115,101,115,115,105,111\n"
   ".byte 110,45,105,100,2,14,99,111,114,114,101,108,97,116,105,111,110,45,105,100,2,12,99,111,110,116,101,110,116,45,116,121\n"
@@ -3472,72 +2708,57 @@ __asm__(
   ".byte 4,0,12,99,97,110,99,101,108,45,116,105,109,101,114,1,21,1,64,0,0,121,4,0,4,109,97,114,107,1,22,1\n"
   ".byte 64,1,4,109,97,114,107,121,1,0,4,0,9,114,111,108,108,45,98,97,99,107,1,23,4,0,7,114,101,108,101,97\n"
   ".byte 115,101,1,23,3,0,28,115,112,114,97,103,58,104,97,110,100,108,101,114,47,111,117,116,103,111,105,110,103,64,48,46\n"
-  ".byte 49,46,54,5,8,2,3,0,4,7,109,101,115,115,97,103,101,2,3,0,4,7,102,97,105,108,117,114,101,1,66,107\n"
-  ".byte 2,3,2,1,9,4,0,7,109,101,115,115,97,103,101,3,0,0,2,3,2,1,10,4,0,7,102,97,105,108,117,114\n"
-  ".byte 101,3,0,2,1,107,115,1,112,125,1,114,2,12,99,111,110,116,101,110,116,45,116,121,112,101,4,4,98,111,100,121\n"
-  ".byte 5,4,0,8,100,111,99,117,109,101,110,116,3,0,6,1,107,119,1,114,3,4,110,97,109,101,115,13,103,105,118,101\n"
-  ".byte 45,117,112,45,97,102,116,101,114,8,11,99,97,110,99,101,108,108,97,98,108,101,127,4,0,4,115,116,101,112,3,0\n"
-  ".byte 9,1,112,115,1,114,2,11,101,118,101,110,116,45,116,121,112,101,115,11,7,116,105,109,101,111,117,116,8,4,0,7\n"
-  ".byte 114,101,99,101,105,118,101,3,0,12,1,107,7,1,114,5,6,101,110,116,105,116,121,115,10,101,118,101,110,116,45,116\n"
-  ".byte 121,112,101,115,10,115,101,115,115,105,111,110,45,105,100,4,5,105,110,112,117,116,14,11,99,97,110,99,101,108,108,97\n"
-  ".byte 98,108,101,127,4,0,4,99,97,108,108,3,0,15,1,113,4,4,115,116,101,112,1,10,0,5,115,108,101,101,112,1\n"
-  ".byte 119,0,7,114,101,99,101,105,118,101,1,13,0,4,99,97,108,108,1,16,0,4,0,9,111,112,101,114,97,116,105,111\n"
-  ".byte 110,3,0,17,1,114,2,2,105,100,121,9,111,112,101,114,97,116,105,111,110,18,4,0,7,111,112,101,110,105,110,103\n"
-  ".byte 3,0,19,1,113,4,8,114,101,116,117,114,110,101,100,1,14,0,9,100,105,115,99,97,114,100,101,100,1,115,0,9\n"
-  ".byte 99,97,110,99,101,108,108,101,100,0,0,9,114,101,115,116,97,114,116,101,100,1,14,0,4,0,6,101,110,100,105,110\n"
-  ".byte 103,3,0,21,1,113,4,4,111,112,101,110,1,20,0,7,97,98,97,110,100,111,110,1,121,0,10,115,101,116,45,115\n"
-  ".byte 116,97,116,117,115,1,14,0,3,101,110,100,1,22,0,4,0,7,99,111,109,109,97,110,100,3,0,23,1,107,5,1\n"
-  ".byte 114,2,7,109,101,115,115,97,103,101,1,7,112,97,121,108,111,97,100,25,4,0,6,115,105,103,110,97,108,3,0,26\n"
-  ".byte 1,114,2,4,107,105,110,100,115,4,116,101,120,116,115,4,0,7,112,114,111,98,108,101,109,3,0,28,1,113,5,8\n"
-  ".byte 114,101,116,117,114,110,101,100,1,14,0,8,114,101,99,101,105,118,101,100,1,27,0,7,101,108,97,112,115,101,100,0\n"
-  ".byte 0,6,102,97,105,108,101,100,1,29,0,9,99,97,110,99,101,108,108,101,100,1,115,0,4,0,7,111,117,116,99,111\n"
-  ".byte 109,101,3,0,30,1,114,2,2,105,100,121,7,111,117,116,99,111,109,101,31,4,0,10,114,101,115,117,109,112,116,105\n"
-  ".byte 111,110,3,0,32,1,114,2,2,105,100,121,3,107,101,121,115,4,0,8,115,116,101,112,45,116,114,121,3,0,34,1\n"
-  ".byte 113,3,6,114,101,115,117,109,101,1,33,0,8,114,117,110,45,115,116,101,112,1,35,0,4,115,116,111,112,0,0,4\n"
-  ".byte 0,11,105,110,115,116,114,117,99,116,105,111,110,3,0,36,1,113,2,8,114,101,116,117,114,110,101,100,1,14,0,6\n"
-  ".byte 102,97,105,108,101,100,1,3,0,4,0,11,115,116,101,112,45,114,101,115,117,108,116,3,0,38,1,109,4,7,97,119\n"
-  ".byte 97,105,116,101,100,10,98,97,99,107,103,114,111,117,110,100,4,105,100,108,101,10,99,111,110,116,105,110,103,101,110,116\n"
-  ".byte 4,0,9,97,116,116,101,110,116,105,111,110,3,0,40,1,109,2,12,97,102,116,101,114,45,111,116,104,101,114,115,5\n"
-  ".byte 97,108,111,110,101,4,0,7,112,114,101,118,105,101,119,3,0,42,1,107,121,1,114,2,7,116,105,109,101,111,117,116\n"
-  ".byte 8,12,109,97,120,45,97,116,116,101,109,112,116,115,44,4,0,11,115,116,101,112,45,108,105,109,105,116,115,3,0,45\n"
-  ".byte 1,114,3,4,115,116,101,112,115,7,97,116,116,101,109,112,116,121,5,118,97,108,117,101,7,4,0,13,115,116,101,112\n"
-  ".byte 45,112,114,111,103,114,101,115,115,3,0,47,1,111,2,121,5,1,111,2,121,115,1,111,2,121,41,1,111,2,121,46\n"
-  ".byte 1,113,4,9,97,114,103,117,109,101,110,116,115,1,49,0,3,107,101,121,1,50,0,9,97,116,116,101,110,116,105,111\n"
-  ".byte 110,1,51,0,6,108,105,109,105,116,115,1,52,0,4,0,4,110,111,116,101,3,0,53,1,114,2,4,100,97,116,97\n"
-  ".byte 4,6,115,105,103,110,97,108,44,4,0,13,101,114,114,111,114,45,100,101,116,97,105,108,115,3,0,55,1,109,4,7\n"
-  ".byte 114,117,110,110,105,110,103,9,99,111,109,112,108,101,116,101,100,9,99,97,110,99,101,108,108,101,100,6,102,97,105,108\n"
-  ".byte 101,100,4,0,5,112,104,97,115,101,3,0,57,1,107,29,1,114,5,5,112,104,97,115,101,58,6,115,116,97,116,117\n"
-  ".byte 115,14,6,111,117,116,112,117,116,14,7,112,114,111,98,108,101,109,59,11,119,97,105,116,105,110,103,45,102,111,114,11\n"
-  ".byte 4,0,8,112,114,111,103,114,101,115,115,3,0,60,1,113,3,5,115,116,97,114,116,0,0,6,114,101,115,117,109,101\n"
-  ".byte 1,33,0,8,114,117,110,45,115,116,101,112,1,35,0,4,0,4,116,97,115,107,3,0,62,1,114,3,2,105,100,121\n"
-  ".byte 5,115,99,111,112,101,121,11,99,97,110,99,101,108,108,97,98,108,101,127,4,0,10,109,101,109,98,101,114,115,104,105\n"
-  ".byte 112,3,0,64,1,107,46,1,114,5,6,109,101,109,98,101,114,193,0,9,111,112,101,114,97,116,105,111,110,18,9,97\n"
-  ".byte 114,103,117,109,101,110,116,115,25,3,107,101,121,4,6,108,105,109,105,116,115,194,0,4,0,17,111,112,101,114,97,116\n"
-  ".byte 105,111,110,45,114,101,113,117,101,115,116,3,0,67,1,114,2,6,109,101,109,98,101,114,193,0,7,116,105,109,101,111\n"
-  ".byte 117,116,8,4,0,13,115,99,111,112,101,45,114,101,113,117,101,115,116,3,0,69,1,114,2,2,105,100,121,6,102,97\n"
-  ".byte 105,108,101,100,127,4,0,13,115,99,111,112,101,45,99,108,111,115,105,110,103,3,0,71,1,113,7,4,111,112,101,110\n"
-  ".byte 1,196,0,0,10,111,112,101,110,45,115,99,111,112,101,1,198,0,0,11,99,108,111,115,101,45,115,99,111,112,101,1\n"
-  ".byte 200,0,0,6,99,97,110,99,101,108,1,121,0,4,100,114,111,112,1,121,0,10,115,101,116,45,115,116,97,116,117,115\n"
-  ".byte 1,14,0,3,101,110,100,1,22,0,4,0,7,114,101,113,117,101,115,116,3,0,73,1,64,2,10,101,118,101,110,116\n"
-  ".byte 45,116,121,112,101,115,8,114,101,99,101,105,118,101,115,11,1,0,4,0,7,100,101,99,108,97,114,101,1,75,1,112\n"
-  ".byte 24,1,64,1,8,99,111,109,109,97,110,100,115,204,0,0,37,4,0,4,110,101,120,116,1,77,1,112,54,1,64,2\n"
-  ".byte 8,99,111,109,109,97,110,100,115,204,0,5,110,111,116,101,115,206,0,0,37,4,0,6,114,101,112,111,114,116,1,79\n"
-  ".byte 1,64,1,7,100,101,116,97,105,108,115,56,1,0,4,0,14,100,101,115,99,114,105,98,101,45,101,114,114,111,114,1\n"
-  ".byte 80,1,64,0,0,4,4,0,10,101,114,114,111,114,45,100,97,116,97,1,81,1,107,43,1,64,0,0,210,0,4,0\n"
-  ".byte 11,103,101,116,45,112,114,101,118,105,101,119,1,83,1,64,1,5,116,114,105,101,100,39,0,37,4,0,8,101,110,100\n"
-  ".byte 45,115,116,101,112,1,84,1,107,61,1,64,1,10,101,118,101,110,116,45,116,121,112,101,115,0,213,0,4,0,12,103\n"
-  ".byte 101,116,45,112,114,111,103,114,101,115,115,1,86,1,64,1,5,118,97,108,117,101,7,1,0,4,0,15,114,101,112,111\n"
-  ".byte 114,116,45,112,114,111,103,114,101,115,115,1,87,1,112,48,1,64,1,10,101,118,101,110,116,45,116,121,112,101,115,0\n"
-  ".byte 216,0,4,0,17,103,101,116,45,115,116,101,112,45,112,114,111,103,114,101,115,115,1,89,1,64,0,0,63,4,0,8\n"
-  ".byte 103,101,116,45,116,97,115,107,1,90,1,112,202,0,1,64,1,8,114,101,113,117,101,115,116,115,219,0,1,0,4,0\n"
-  ".byte 6,115,117,98,109,105,116,1,92,1,64,1,5,118,97,108,117,101,14,1,0,4,0,15,115,101,116,45,115,116,101,112\n"
-  ".byte 45,114,101,115,117,108,116,1,93,3,0,28,115,112,114,97,103,58,104,97,110,100,108,101,114,47,119,111,114,107,102,108\n"
-  ".byte 111,119,64,48,46,49,46,54,5,11,2,3,0,4,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,12,104,97\n"
-  ".byte 110,100,108,101,114,45,105,110,102,111,3,0,12,3,0,7,109,101,115,115,97,103,101,3,0,9,2,3,0,4,7,115\n"
-  ".byte 117,99,99,101,115,115,3,0,7,115,117,99,99,101,115,115,3,0,15,3,0,7,102,97,105,108,117,114,101,3,0,10\n"
-  ".byte 1,64,0,0,13,4,0,8,100,101,115,99,114,105,98,101,1,18,1,106,1,16,1,17,1,64,1,7,109,101,115,115\n"
-  ".byte 97,103,101,14,0,19,4,0,6,104,97,110,100,108,101,1,20,4,0,18,115,112,114,97,103,58,115,100,107,47,98,105\n"
-  ".byte 110,100,105,110,103,115,4,0,11,14,1,0,8,98,105,110,100,105,110,103,115,3,0,0,0,47,9,112,114,111,100,117\n"
-  ".byte 99,101,114,115,1,12,112,114,111,99,101,115,115,101,100,45,98,121,1,13,119,105,116,45,99,111,109,112,111,110,101,110\n"
-  ".byte 116,7,48,46,50,53,52,46,50\n"
+  ".byte 49,46,55,5,8,2,3,0,4,7,109,101,115,115,97,103,101,1,66,76,2,3,2,1,9,4,0,7,109,101,115,115\n"
+  ".byte 97,103,101,3,0,0,1,107,115,1,112,125,1,114,2,12,99,111,110,116,101,110,116,45,116,121,112,101,2,4,98,111\n"
+  ".byte 100,121,3,4,0,8,100,111,99,117,109,101,110,116,3,0,4,1,107,119,1,114,3,4,110,97,109,101,115,13,103,105\n"
+  ".byte 118,101,45,117,112,45,97,102,116,101,114,6,11,99,97,110,99,101,108,108,97,98,108,101,127,4,0,4,115,116,101,112\n"
+  ".byte 3,0,7,1,112,115,1,114,2,11,101,118,101,110,116,45,116,121,112,101,115,9,7,116,105,109,101,111,117,116,6,4\n"
+  ".byte 0,7,114,101,99,101,105,118,101,3,0,10,1,107,5,1,114,5,6,101,110,116,105,116,121,115,10,101,118,101,110,116\n"
+  ".byte 45,116,121,112,101,115,10,115,101,115,115,105,111,110,45,105,100,2,5,105,110,112,117,116,12,11,99,97,110,99,101,108\n"
+  ".byte 108,97,98,108,101,127,4,0,4,99,97,108,108,3,0,13,1,113,4,4,115,116,101,112,1,8,0,5,115,108,101,101\n"
+  ".byte 112,1,119,0,7,114,101,99,101,105,118,101,1,11,0,4,99,97,108,108,1,14,0,4,0,9,111,112,101,114,97,116\n"
+  ".byte 105,111,110,3,0,15,1,113,4,8,114,101,116,117,114,110,101,100,1,12,0,9,100,105,115,99,97,114,100,101,100,1\n"
+  ".byte 115,0,9,99,97,110,99,101,108,108,101,100,0,0,9,114,101,115,116,97,114,116,101,100,1,12,0,4,0,6,101,110\n"
+  ".byte 100,105,110,103,3,0,17,1,107,3,1,114,2,7,109,101,115,115,97,103,101,1,7,112,97,121,108,111,97,100,19,4\n"
+  ".byte 0,6,115,105,103,110,97,108,3,0,20,1,114,2,4,107,105,110,100,115,4,116,101,120,116,115,4,0,7,112,114,111\n"
+  ".byte 98,108,101,109,3,0,22,1,113,5,8,114,101,116,117,114,110,101,100,1,12,0,8,114,101,99,101,105,118,101,100,1\n"
+  ".byte 21,0,7,101,108,97,112,115,101,100,0,0,6,102,97,105,108,101,100,1,23,0,9,99,97,110,99,101,108,108,101,100\n"
+  ".byte 1,115,0,4,0,7,111,117,116,99,111,109,101,3,0,24,1,114,2,2,105,100,121,7,111,117,116,99,111,109,101,25\n"
+  ".byte 4,0,10,114,101,115,117,109,112,116,105,111,110,3,0,26,1,114,2,2,105,100,121,3,107,101,121,115,4,0,8,115\n"
+  ".byte 116,101,112,45,116,114,121,3,0,28,1,107,121,1,114,2,7,116,105,109,101,111,117,116,6,12,109,97,120,45,97,116\n"
+  ".byte 116,101,109,112,116,115,30,4,0,11,115,116,101,112,45,108,105,109,105,116,115,3,0,31,1,114,3,4,115,116,101,112\n"
+  ".byte 115,7,97,116,116,101,109,112,116,121,5,118,97,108,117,101,5,4,0,13,115,116,101,112,45,112,114,111,103,114,101,115\n"
+  ".byte 115,3,0,33,1,114,2,4,100,97,116,97,2,6,115,105,103,110,97,108,30,4,0,13,101,114,114,111,114,45,100,101\n"
+  ".byte 116,97,105,108,115,3,0,35,1,109,4,7,114,117,110,110,105,110,103,9,99,111,109,112,108,101,116,101,100,9,99,97\n"
+  ".byte 110,99,101,108,108,101,100,6,102,97,105,108,101,100,4,0,5,112,104,97,115,101,3,0,37,1,107,23,1,114,5,5\n"
+  ".byte 112,104,97,115,101,38,6,115,116,97,116,117,115,12,6,111,117,116,112,117,116,12,7,112,114,111,98,108,101,109,39,11\n"
+  ".byte 119,97,105,116,105,110,103,45,102,111,114,9,4,0,8,112,114,111,103,114,101,115,115,3,0,40,1,113,3,5,115,116\n"
+  ".byte 97,114,116,0,0,6,114,101,115,117,109,101,1,27,0,8,114,117,110,45,115,116,101,112,1,29,0,4,0,4,116,97\n"
+  ".byte 115,107,3,0,42,1,114,3,2,105,100,121,5,115,99,111,112,101,121,11,99,97,110,99,101,108,108,97,98,108,101,127\n"
+  ".byte 4,0,10,109,101,109,98,101,114,115,104,105,112,3,0,44,1,107,32,1,114,5,6,109,101,109,98,101,114,45,9,111\n"
+  ".byte 112,101,114,97,116,105,111,110,16,9,97,114,103,117,109,101,110,116,115,19,3,107,101,121,2,6,108,105,109,105,116,115\n"
+  ".byte 46,4,0,17,111,112,101,114,97,116,105,111,110,45,114,101,113,117,101,115,116,3,0,47,1,114,2,6,109,101,109,98\n"
+  ".byte 101,114,45,7,116,105,109,101,111,117,116,6,4,0,13,115,99,111,112,101,45,114,101,113,117,101,115,116,3,0,49,1\n"
+  ".byte 114,2,2,105,100,121,6,102,97,105,108,101,100,127,4,0,13,115,99,111,112,101,45,99,108,111,115,105,110,103,3,0\n"
+  ".byte 51,1,113,7,4,111,112,101,110,1,48,0,10,111,112,101,110,45,115,99,111,112,101,1,50,0,11,99,108,111,115,101\n"
+  ".byte 45,115,99,111,112,101,1,52,0,6,99,97,110,99,101,108,1,121,0,4,100,114,111,112,1,121,0,10,115,101,116,45\n"
+  ".byte 115,116,97,116,117,115,1,12,0,3,101,110,100,1,18,0,4,0,7,114,101,113,117,101,115,116,3,0,53,1,64,2\n"
+  ".byte 10,101,118,101,110,116,45,116,121,112,101,115,8,114,101,99,101,105,118,101,115,9,1,0,4,0,7,100,101,99,108,97\n"
+  ".byte 114,101,1,55,1,64,1,7,100,101,116,97,105,108,115,36,1,0,4,0,14,100,101,115,99,114,105,98,101,45,101,114\n"
+  ".byte 114,111,114,1,56,1,64,0,0,2,4,0,10,101,114,114,111,114,45,100,97,116,97,1,57,1,107,41,1,64,1,10\n"
+  ".byte 101,118,101,110,116,45,116,121,112,101,115,0,58,4,0,12,103,101,116,45,112,114,111,103,114,101,115,115,1,59,1,64\n"
+  ".byte 1,5,118,97,108,117,101,5,1,0,4,0,15,114,101,112,111,114,116,45,112,114,111,103,114,101,115,115,1,60,1,112\n"
+  ".byte 34,1,64,1,10,101,118,101,110,116,45,116,121,112,101,115,0,61,4,0,17,103,101,116,45,115,116,101,112,45,112,114\n"
+  ".byte 111,103,114,101,115,115,1,62,1,64,0,0,43,4,0,8,103,101,116,45,116,97,115,107,1,63,1,112,54,1,64,1\n"
+  ".byte 8,114,101,113,117,101,115,116,115,192,0,1,0,4,0,6,115,117,98,109,105,116,1,65,1,64,1,5,118,97,108,117\n"
+  ".byte 101,12,1,0,4,0,15,115,101,116,45,115,116,101,112,45,114,101,115,117,108,116,1,66,3,0,28,115,112,114,97,103\n"
+  ".byte 58,104,97,110,100,108,101,114,47,119,111,114,107,102,108,111,119,64,48,46,49,46,55,5,10,2,3,0,4,12,104,97\n"
+  ".byte 110,100,108,101,114,45,105,110,102,111,3,0,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,11,3,0,7,109\n"
+  ".byte 101,115,115,97,103,101,3,0,9,2,3,0,4,7,115,117,99,99,101,115,115,3,0,7,115,117,99,99,101,115,115,3\n"
+  ".byte 0,14,2,3,0,4,7,102,97,105,108,117,114,101,3,0,7,102,97,105,108,117,114,101,3,0,16,1,64,0,0,12\n"
+  ".byte 4,0,8,100,101,115,99,114,105,98,101,1,18,1,106,1,15,1,17,1,64,1,7,109,101,115,115,97,103,101,13,0\n"
+  ".byte 19,4,0,6,104,97,110,100,108,101,1,20,4,0,18,115,112,114,97,103,58,115,100,107,47,98,105,110,100,105,110,103\n"
+  ".byte 115,4,0,11,14,1,0,8,98,105,110,100,105,110,103,115,3,0,0,0,47,9,112,114,111,100,117,99,101,114,115,1\n"
+  ".byte 12,112,114,111,99,101,115,115,101,100,45,98,121,1,13,119,105,116,45,99,111,109,112,111,110,101,110,116,7,48,46,50\n"
+  ".byte 53,52,46,50\n"
 );

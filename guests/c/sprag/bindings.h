@@ -732,8 +732,6 @@ typedef struct {
 
 typedef sprag_handler_types_message_t sprag_handler_workflow_message_t;
 
-typedef sprag_handler_types_failure_t sprag_handler_workflow_failure_t;
-
 // The content of a result, a status or a call.
 typedef struct sprag_handler_workflow_document_t {
   bindings_option_string_t   content_type;
@@ -744,7 +742,7 @@ typedef struct sprag_handler_workflow_step_t {
   bindings_string_t   name;
   // Milliseconds after the first try. A try that fails after that time is the last.
   bindings_option_u64_t   give_up_after;
-  // Whether a cancellation ends the wait between two tries.
+  // Ignored. The flag of the operation's `membership` applies.
   bool   cancellable;
 } sprag_handler_workflow_step_t;
 
@@ -767,7 +765,7 @@ typedef struct sprag_handler_workflow_call_t {
   // Defaults to the workflow's session.
   bindings_option_string_t   session_id;
   sprag_handler_workflow_option_document_t   input;
-  // Whether a cancellation is passed on to the callee, and keeps a call that is opened during it from being sent.
+  // Ignored. The flag of the operation's `membership` applies.
   bool   cancellable;
 } sprag_handler_workflow_call_t;
 
@@ -787,12 +785,6 @@ typedef struct sprag_handler_workflow_operation_t {
 #define SPRAG_HANDLER_WORKFLOW_OPERATION_RECEIVE 2
 #define SPRAG_HANDLER_WORKFLOW_OPERATION_CALL 3
 
-typedef struct sprag_handler_workflow_opening_t {
-  // Counts the function's operations from 0. An abandoned operation can be opened again under its id.
-  uint32_t   id;
-  sprag_handler_workflow_operation_t   operation;
-} sprag_handler_workflow_opening_t;
-
 typedef struct sprag_handler_workflow_ending_t {
   uint8_t tag;
   union {
@@ -809,26 +801,6 @@ typedef struct sprag_handler_workflow_ending_t {
 #define SPRAG_HANDLER_WORKFLOW_ENDING_CANCELLED 2
 // Starts the function again with this input and an empty journal.
 #define SPRAG_HANDLER_WORKFLOW_ENDING_RESTARTED 3
-
-typedef struct sprag_handler_workflow_command_t {
-  uint8_t tag;
-  union {
-    sprag_handler_workflow_opening_t     open;
-    uint32_t     abandon;
-    sprag_handler_workflow_option_document_t     set_status;
-    sprag_handler_workflow_ending_t     end;
-  } val;
-} sprag_handler_workflow_command_t;
-
-#define SPRAG_HANDLER_WORKFLOW_COMMAND_OPEN 0
-// The function no longer waits for this operation. A call continues, and its outcome is still delivered. So does a
-// step's try that is running, if the function uses `report`.
-// In response to an operation's own failure, it says that nothing awaits that operation yet.
-#define SPRAG_HANDLER_WORKFLOW_COMMAND_ABANDON 1
-// Sets what `get-progress` returns as `status`. At most 64 KiB.
-#define SPRAG_HANDLER_WORKFLOW_COMMAND_SET_STATUS 2
-// The last command. The host responds with `stop`.
-#define SPRAG_HANDLER_WORKFLOW_COMMAND_END 3
 
 typedef struct sprag_handler_workflow_signal_t {
   sprag_handler_workflow_message_t   message;
@@ -871,56 +843,6 @@ typedef struct sprag_handler_workflow_step_try_t {
   bindings_string_t   key;
 } sprag_handler_workflow_step_try_t;
 
-typedef struct sprag_handler_workflow_instruction_t {
-  uint8_t tag;
-  union {
-    sprag_handler_workflow_resumption_t     resume;
-    sprag_handler_workflow_step_try_t     run_step;
-  } val;
-} sprag_handler_workflow_instruction_t;
-
-// Pass the outcome to the function, run it until it cannot continue, and call `next`.
-#define SPRAG_HANDLER_WORKFLOW_INSTRUCTION_RESUME 0
-// Run the step's code, and call `end-step`. The function gets the result only from a later `resume`.
-#define SPRAG_HANDLER_WORKFLOW_INSTRUCTION_RUN_STEP 1
-// Return `done` from `handle`, without running any more of the function.
-#define SPRAG_HANDLER_WORKFLOW_INSTRUCTION_STOP 2
-
-typedef struct sprag_handler_workflow_step_result_t {
-  uint8_t tag;
-  union {
-    sprag_handler_workflow_option_document_t     returned;
-    sprag_handler_workflow_failure_t     failed;
-  } val;
-} sprag_handler_workflow_step_result_t;
-
-#define SPRAG_HANDLER_WORKFLOW_STEP_RESULT_RETURNED 0
-// `transient` is retried. `failed` and `dead-letter` end the step.
-#define SPRAG_HANDLER_WORKFLOW_STEP_RESULT_FAILED 1
-
-// What waits for an open operation. It is `awaited` until a note says otherwise, also when it is opened again.
-typedef uint8_t sprag_handler_workflow_attention_t;
-
-// The function cannot continue without it, or without a race or join that it is part of.
-#define SPRAG_HANDLER_WORKFLOW_ATTENTION_AWAITED 0
-// Only code that the function does not await, such as a task that collects signals. It gets the signals that no
-// awaited `receive` takes, and a cancellation only together with the awaited operations.
-#define SPRAG_HANDLER_WORKFLOW_ATTENTION_BACKGROUND 1
-// Nothing. It takes no signal and no cancellation. A step still runs, and a timeout still counts.
-#define SPRAG_HANDLER_WORKFLOW_ATTENTION_IDLE 2
-// Of a `receive` that would be idle, but that may hold a lock or a slot which the function waits for. It takes a
-// signal only if no other `receive` does, and a preview shows that the function depends on it.
-#define SPRAG_HANDLER_WORKFLOW_ATTENTION_CONTINGENT 3
-
-// An instance that the host discards gets a contingent receive's signal first. It responds with `attention` notes:
-// `background` takes the signal, and `idle` leaves it in the mailbox until the function gets another outcome.
-typedef uint8_t sprag_handler_workflow_preview_t;
-
-// Is the receive needed once the other contingent ones have ended? Without a note for it, `alone` follows.
-#define SPRAG_HANDLER_WORKFLOW_PREVIEW_AFTER_OTHERS 0
-// Does the receive suffice to continue the function?
-#define SPRAG_HANDLER_WORKFLOW_PREVIEW_ALONE 1
-
 typedef struct {
   bool is_some;
   uint32_t val;
@@ -941,46 +863,6 @@ typedef struct sprag_handler_workflow_step_progress_t {
   uint32_t   attempt;
   sprag_handler_workflow_document_t   value;
 } sprag_handler_workflow_step_progress_t;
-
-typedef struct {
-  uint32_t f0;
-  bindings_list_u8_t f1;
-} bindings_tuple2_u32_list_u8_t;
-
-typedef struct {
-  uint32_t f0;
-  bindings_string_t f1;
-} bindings_tuple2_u32_string_t;
-
-typedef struct {
-  uint32_t f0;
-  sprag_handler_workflow_attention_t f1;
-} sprag_handler_workflow_tuple2_u32_attention_t;
-
-typedef struct {
-  uint32_t f0;
-  sprag_handler_workflow_step_limits_t f1;
-} sprag_handler_workflow_tuple2_u32_step_limits_t;
-
-// Adds to the commands that it is reported with. Each `u32` is an operation's id.
-typedef struct sprag_handler_workflow_note_t {
-  uint8_t tag;
-  union {
-    bindings_tuple2_u32_list_u8_t     arguments;
-    bindings_tuple2_u32_string_t     key;
-    sprag_handler_workflow_tuple2_u32_attention_t     attention;
-    sprag_handler_workflow_tuple2_u32_step_limits_t     limits;
-  } val;
-} sprag_handler_workflow_note_t;
-
-// Of a step that these commands open: its arguments, as bytes that are the same in every replay.
-#define SPRAG_HANDLER_WORKFLOW_NOTE_ARGUMENTS 0
-// Of a `receive` that these commands open: a JSON object. It takes only a signal whose payload has these members.
-#define SPRAG_HANDLER_WORKFLOW_NOTE_KEY 1
-// Applies after the commands.
-#define SPRAG_HANDLER_WORKFLOW_NOTE_ATTENTION 2
-// Of a step that these commands open.
-#define SPRAG_HANDLER_WORKFLOW_NOTE_LIMITS 3
 
 typedef struct sprag_handler_workflow_error_details_t {
   // JSON for the code that catches the error. At most 16 KiB.
@@ -1011,8 +893,6 @@ typedef struct sprag_handler_workflow_progress_t {
   bindings_list_string_t   waiting_for;
 } sprag_handler_workflow_progress_t;
 
-// Edition 2027 uses the following in place of `next`, `report` and `end-step`. The host calls `handle` once for each
-// task, and the function's state stays in the guest's memory between the calls.
 typedef struct sprag_handler_workflow_task_t {
   uint8_t tag;
   union {
@@ -1033,7 +913,7 @@ typedef struct sprag_handler_workflow_task_t {
 typedef struct sprag_handler_workflow_membership_t {
   uint32_t   id;
   uint32_t   scope;
-  // False shields it from the cancellation of the enclosing scopes. It replaces the flag of a step or a call.
+  // False shields it from the cancellation of the enclosing scopes.
   bool   cancellable;
 } sprag_handler_workflow_membership_t;
 
@@ -1045,7 +925,7 @@ typedef struct {
 typedef struct sprag_handler_workflow_operation_request_t {
   sprag_handler_workflow_membership_t   member;
   sprag_handler_workflow_operation_t   operation;
-  // Of a step, as bytes that are the same in every replay.
+  // Of a step or a call, as bytes that are the same in every replay.
   bindings_option_list_u8_t   arguments;
   // Of a `receive`: a JSON object. It takes only a signal whose payload has these members.
   bindings_option_string_t   key;
@@ -1094,21 +974,6 @@ typedef struct sprag_handler_workflow_request_t {
 #define SPRAG_HANDLER_WORKFLOW_REQUEST_END 6
 
 typedef struct {
-  sprag_handler_workflow_command_t *ptr;
-  size_t len;
-} sprag_handler_workflow_list_command_t;
-
-typedef struct {
-  sprag_handler_workflow_note_t *ptr;
-  size_t len;
-} sprag_handler_workflow_list_note_t;
-
-typedef struct {
-  bool is_some;
-  sprag_handler_workflow_preview_t val;
-} sprag_handler_workflow_option_preview_t;
-
-typedef struct {
   bool is_some;
   sprag_handler_workflow_progress_t val;
 } sprag_handler_workflow_option_progress_t;
@@ -1139,7 +1004,7 @@ typedef struct {
   } val;
 } bindings_result_success_failure_t;
 
-// Imported Functions from `sprag:handler/state@0.1.6`
+// Imported Functions from `sprag:handler/state@0.1.7`
 extern bool sprag_handler_state_get(bindings_string_t *key, bindings_option_list_u8_t *ret, sprag_handler_state_state_error_t *err);
 // Removes any time to live that the key had, as `compare-and-set` does.
 extern bool sprag_handler_state_set(bindings_string_t *key, bindings_list_u8_t *value, sprag_handler_state_state_error_t *err);
@@ -1152,7 +1017,7 @@ extern bool sprag_handler_state_compare_and_set(bindings_string_t *key, bindings
 // Entries whose key starts with `prefix`, in byte order of the keys, after the key `after`, at most `limit` (1 to 1,000).
 extern bool sprag_handler_state_scan(bindings_string_t *prefix, bindings_string_t *maybe_after, uint32_t limit, sprag_handler_state_list_entry_t *ret, sprag_handler_state_state_error_t *err);
 
-// Imported Functions from `sprag:handler/sql@0.1.6`
+// Imported Functions from `sprag:handler/sql@0.1.7`
 // Rows of one statement. Parameters are written `$1`, `$2` on the embedded engine and PostgreSQL, `@P1`, `@P2` on SQL Server.
 extern bool sprag_handler_sql_query(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_value_t *parameters, sprag_handler_sql_rows_t *ret, sprag_handler_sql_sql_error_t *err);
 // Executes a statement and returns the number of affected rows.
@@ -1164,7 +1029,7 @@ extern bool sprag_handler_sql_query_typed(bindings_string_t *database, bindings_
 // the same statements as for `query-typed`. SQL Server refuses the call.
 extern bool sprag_handler_sql_query_text(bindings_string_t *database, bindings_string_t *statement, sprag_handler_sql_list_text_parameter_t *parameters, sprag_handler_sql_text_rows_t *ret, sprag_handler_sql_text_error_t *err);
 // For drivers, before a connection's first statement in a run. Refuses an address that is not the store's or one of
-// its aliases. `is-only` says that the program has given its drivers no other address; edition 2026 then only warns.
+// its aliases. The host ignores `is-only`.
 extern bool sprag_handler_sql_connect(sprag_handler_sql_address_t *address, bool is_only, sprag_handler_sql_server_t *ret, sprag_handler_sql_sql_error_t *err);
 // Like `query-text` on the endpoint's store. With `in-transaction`, the driver has a savepoint open, and its next
 // statement after a failure is a `ROLLBACK TO`. The statement then needs no subtransaction of its own.
@@ -1178,12 +1043,12 @@ extern bool sprag_handler_sql_query_in_transaction(bindings_string_t *statement,
 // Undoes the statements since the start of a level, which stays open. Ignores a level that has had no statement.
 extern bool sprag_handler_sql_roll_back_to(uint32_t level, sprag_handler_sql_text_error_t *err);
 
-// Imported Functions from `sprag:handler/config@0.1.6`
+// Imported Functions from `sprag:handler/config@0.1.7`
 // Returns a string unchanged, and any other value as JSON.
 extern bool sprag_handler_config_get(bindings_string_t *key, bindings_string_t *ret);
 extern void sprag_handler_config_all(bindings_list_tuple2_string_string_t *ret);
 
-// Imported Functions from `sprag:handler/context@0.1.6`
+// Imported Functions from `sprag:handler/context@0.1.7`
 // The endpoint's configured name.
 extern void sprag_handler_context_endpoint(bindings_string_t *ret);
 // The handler's configured name.
@@ -1196,25 +1061,25 @@ extern uint32_t sprag_handler_context_delivery_count(void);
 // Milliseconds that are left before the run is stopped as `timeout`.
 extern uint64_t sprag_handler_context_remaining(void);
 extern bool sprag_handler_context_trace(sprag_handler_context_trace_context_t *ret);
-// The edition that the build has written into the component: 2026, which is also the default, or 2027.
+// Always 2027. Do not call it: it exists so that the SDKs of contract 0.1.6 can be built without an update.
 extern uint32_t sprag_handler_context_edition(void);
-// Reports an effect that the component cannot perform, just before it raises its own error. In edition 2027 the run
-// then fails as `refused` whatever its result, unless the handler's `ignore_refusals` has the name. In 2026 the host
-// logs a warning. `name` is short and stable, such as `socket:mail.example.com:25`. `text` includes the remedy.
+// Reports an effect that the component cannot perform, just before it raises its own error. The run then fails as
+// `refused` whatever its result, unless the handler's `ignore_refusals` has the name. `name` is short and stable,
+// such as `socket:mail.example.com:25`. `text` includes the remedy.
 extern void sprag_handler_context_refuse(bindings_string_t *name, bindings_string_t *text);
 // Decides whether the error of an HTTP request is transient.
 extern void sprag_handler_context_classify(sprag_handler_context_request_error_t *error, sprag_handler_context_error_class_t *ret);
 
-// Imported Functions from `sprag:handler/envelope@0.1.6`
+// Imported Functions from `sprag:handler/envelope@0.1.7`
 // The business payload without its envelope. None: `message.body` is the payload.
 extern bool sprag_handler_envelope_payload(bindings_list_u8_t *ret);
 extern void sprag_handler_envelope_get_metadata(sprag_handler_envelope_metadata_t *ret);
 
-// Imported Functions from `sprag:handler/log@0.1.6`
+// Imported Functions from `sprag:handler/log@0.1.7`
 // Lines beyond `limits.log` are dropped, and the host logs their number.
 extern void sprag_handler_log_write(sprag_handler_log_level_t level, bindings_string_t *text);
 
-// Imported Functions from `sprag:handler/outgoing@0.1.6`
+// Imported Functions from `sprag:handler/outgoing@0.1.7`
 // Publishes the message when the run commits. Returns its message id.
 extern bool sprag_handler_outgoing_publish(sprag_handler_outgoing_outgoing_message_t *message, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
 // Like `publish`, but delivered at a time given in milliseconds since 1970-01-01T00:00:00Z.
@@ -1232,25 +1097,19 @@ extern bool sprag_handler_outgoing_set_timer(bindings_string_t *name, uint64_t d
 extern bool sprag_handler_outgoing_cancel_timer(bindings_string_t *name, sprag_handler_outgoing_publish_error_t *err);
 // For database drivers, at the start of a transaction or a savepoint. Returns a mark for `roll-back`.
 extern uint32_t sprag_handler_outgoing_mark(void);
-// In edition 2027, drops what the run has published, scheduled, replied, written to state and done to timers since
-// the mark, and logs that. In 2026 it only logs a warning. The mark stays open.
+// Drops what the run has published, scheduled, replied, written to state and done to timers since the mark, and logs
+// that. The mark stays open.
 extern void sprag_handler_outgoing_roll_back(uint32_t mark);
 // Closes a mark at the end of its transaction or savepoint. Both functions ignore a mark that is not open.
 extern void sprag_handler_outgoing_release(uint32_t mark);
 
-// Imported Functions from `sprag:handler/workflow@0.1.6`
+// Imported Functions from `sprag:handler/workflow@0.1.7`
 // Makes an event type start a workflow. Call it from `describe`. The handler then also claims `receives`.
 extern void sprag_handler_workflow_declare(bindings_string_t *event_type, bindings_list_string_t *receives);
-extern void sprag_handler_workflow_next(sprag_handler_workflow_list_command_t *commands, sprag_handler_workflow_instruction_t *ret);
-// As `next`, for a function that reports what it awaits. A function uses only one of the two.
-extern void sprag_handler_workflow_report(sprag_handler_workflow_list_command_t *commands, sprag_handler_workflow_list_note_t *notes, sprag_handler_workflow_instruction_t *ret);
-// Adds to the failure that follows, in `end-step` or as the result of `handle`.
+// Adds to the failure that this call of `handle` returns.
 extern void sprag_handler_workflow_describe_error(sprag_handler_workflow_error_details_t *details);
 // The `data` of the `failed` outcome that the function has just got.
 extern bool sprag_handler_workflow_error_data(bindings_string_t *ret);
-// Set if the signal that the function has just got is only a preview.
-extern bool sprag_handler_workflow_get_preview(sprag_handler_workflow_preview_t *ret);
-extern void sprag_handler_workflow_end_step(sprag_handler_workflow_step_result_t *tried, sprag_handler_workflow_instruction_t *ret);
 // The workflow of this type in the session of the message or query. None if it has not started, or has expired.
 extern bool sprag_handler_workflow_get_progress(bindings_string_t *event_type, sprag_handler_workflow_progress_t *ret);
 // Replaces what the running step has reported. At most 64 KiB. It does not wait, and readers can miss a value.
@@ -1260,7 +1119,9 @@ extern void sprag_handler_workflow_report_progress(sprag_handler_workflow_docume
 extern void sprag_handler_workflow_get_step_progress(bindings_string_t *event_type, sprag_handler_workflow_list_step_progress_t *ret);
 // What this call of `handle` has to do.
 extern void sprag_handler_workflow_get_task(sprag_handler_workflow_task_t *ret);
+// Passes what the function has requested during this task. Call it once, unless the task is a step.
 extern void sprag_handler_workflow_submit(sprag_handler_workflow_list_request_t *requests);
+// Sets the result of a step's try. The function gets it only from a later `resume`.
 extern void sprag_handler_workflow_set_step_result(sprag_handler_workflow_document_t *maybe_value);
 
 // Exported Functions from `bindings`

@@ -220,7 +220,7 @@ mod bare {
             None
         }
         fn edition(&mut self) -> u32 {
-            2026
+            2027
         }
         fn refuse(&mut self, name: String, _: String) {
             panic!("the benchmark's handler was refused {name}")
@@ -272,21 +272,9 @@ mod bare {
     }
     impl workflow::Host for State {
         fn declare(&mut self, _: String, _: Vec<String>) {}
-        fn next(&mut self, _: Vec<workflow::Command>) -> workflow::Instruction {
-            panic!("the bare benchmark host runs no workflows")
-        }
-        fn report(&mut self, commands: Vec<workflow::Command>, _: Vec<workflow::Note>) -> workflow::Instruction {
-            self.next(commands)
-        }
         fn describe_error(&mut self, _: workflow::ErrorDetails) {}
         fn error_data(&mut self) -> Option<String> {
             None
-        }
-        fn get_preview(&mut self) -> Option<workflow::Preview> {
-            None
-        }
-        fn end_step(&mut self, _: workflow::StepResult) -> workflow::Instruction {
-            panic!("the bare benchmark host runs no workflows")
         }
         fn get_progress(&mut self, _: String) -> Option<workflow::Progress> {
             None

@@ -1,6 +1,6 @@
 //! The contract in `wit/`, as Rust. Generated from the same files that guests use.
 //!
-//! These bindings serve 0.1.0 components too: the linker matches an import with any semver-compatible definition.
+//! These bindings serve the older supported versions too: the linker matches an import with any semver-compatible definition.
 //!
 //! The message goes into the guest borrowed, so that a run copies it once: into the guest's memory. Only `state`, `sql`,
 //! `http`, `workflow` and `compute` are async, because only they wait for something.

@@ -9,14 +9,7 @@ use sprag_core::ids::HandlerName;
 use wasmparser::{ComponentTypeRef, Encoding, Parser, Payload};
 use wit_component::ComponentEncoder;
 
-use crate::{
-    config::HandlerConfig,
-    edition::{self, Edition, UnknownEdition},
-    snapshot::binary::{custom_section, find_nested},
-};
-
-/// The contract's versions that this host speaks.
-const CONTRACT: &str = "sprag:handler@0.1.0 to 0.1.6";
+use crate::{config::HandlerConfig, contract::VERSIONS};
 
 /// Why a file does not become a handler. Each is one line that names what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,17 +23,25 @@ pub enum LoadError {
     #[error("this component uses a feature that Sprag does not support (docs/handlers/components.md): {0}")]
     Unsupported(String),
     #[error(
-        "this is a plain core module without component type information; build it against the `handler` world of {CONTRACT} (`sprag build` does)"
+        "this is a plain core module without component type information; build it against the `handler` world of {VERSIONS} (`sprag build` does)"
     )]
     PlainModule,
-    #[error("this component is for another world: it does not export `{0}`, as the `handler` world of {CONTRACT} does")]
+    #[error("this component is for another world: it does not export `{0}`, as the `handler` world of {VERSIONS} does")]
     MissingExport(String),
     #[error("this component is for another world: {0}")]
     WrongWorld(String),
-    #[error("this component was built for {found}; rebuild it against {CONTRACT}, which this host supports")]
+    #[error("this component was built for {found}; rebuild it against {VERSIONS}, which this host supports")]
     WrongVersion { found: String },
-    #[error("this component needs a newer host: {0}")]
-    Edition(#[source] UnknownEdition),
+    #[error(
+        "this component was built for {found}, and this host supports {VERSIONS}; rebuild it with \
+         `sprag build --update-sdk`, or without an SDK against the current wit/handler.wit (docs/upgrade.md)"
+    )]
+    OldContract { found: String },
+    #[error(
+        "this component was built for edition 2026, whose rules this host no longer has; rebuild it with \
+         `sprag build --update-sdk`, or without an SDK against the current wit/handler.wit (docs/upgrade.md)"
+    )]
+    OldRules,
     #[error("it imports `{import}`, which is not granted; to grant it: {fix}")]
     NotGranted { import: String, fix: String },
     #[error("it imports `{import}`, which this host does not have{hint}")]
@@ -83,6 +84,11 @@ pub enum LoadError {
 }
 
 impl LoadError {
+    /// Whether the component is one that only earlier releases could run.
+    pub fn needs_rebuild(&self) -> bool {
+        matches!(self, Self::OldContract { .. } | Self::OldRules)
+    }
+
     /// The advice for a conflict changes with the other handlers, which is no reason to report it again.
     pub(crate) fn has_same_cause(&self, other: &Self) -> bool {
         match (self, other) {
@@ -114,28 +120,10 @@ impl Outside {
         [self.imports("state"), self.imports("sql"), self.imports("config"), self.imports_http()]
     }
 
-    /// The last number of the contract's version.
-    pub(crate) fn contract_patch(&self) -> u32 {
-        let imports = self.imports.iter().filter_map(|name| parts(name));
-        let versions = imports.filter(|(package, ..)| *package == "sprag:handler").map(|(.., version)| version);
-        versions.filter_map(|version| version.strip_prefix("0.1.")?.parse().ok()).max().unwrap_or(0)
-    }
-
-    /// The contract's versions that it was built against. Every handler imports at least `types`. The build adds the
-    /// current `compute` to handlers of any version, so that import does not count.
-    fn sdk_versions(&self) -> impl Iterator<Item = &str> {
-        let imports = self.imports.iter().filter_map(|name| parts(name));
-        let own = imports.filter(|(package, interface, _)| *package == "sprag:handler" && *interface != "compute");
-        own.map(|(.., version)| version)
-    }
-
-    pub(crate) fn reads_envelopes(&self) -> bool {
-        self.sdk_versions().any(|version| version != "0.1.0")
-    }
-
-    /// Consumers of older components may filter or deduplicate on the correlation id, so it stays unset for those.
-    pub(crate) fn inherits_correlation(&self) -> bool {
-        self.sdk_versions().any(|version| !matches!(version, "0.1" | "0.1.0" | "0.1.1"))
+    /// The versions of the contract that it names. Every handler imports at least `types`.
+    pub(crate) fn contract_versions(&self) -> impl Iterator<Item = &str> {
+        let names = self.imports.iter().chain(&self.exports).filter_map(|name| parts(name));
+        names.filter(|(package, ..)| *package == "sprag:handler").map(|(.., version)| version)
     }
 
     pub(crate) fn imports(&self, interface: &str) -> bool {
@@ -234,16 +222,8 @@ pub(crate) fn outside(component: &[u8]) -> Result<Outside, LoadError> {
     Ok(outside)
 }
 
-/// Version, world and grants, in the order in which a person wants to hear of them.
+/// Checks the world, and then the grants.
 pub(crate) fn check(outside: &Outside, name: &HandlerName, config: &HandlerConfig) -> Result<(), LoadError> {
-    for import in outside.imports.iter().chain(&outside.exports) {
-        if let Some((package, _, version)) = parts(import)
-            && package == "sprag:handler"
-            && !compatible(version)
-        {
-            return Err(LoadError::WrongVersion { found: format!("{package}@{version}") });
-        }
-    }
     for export in ["describe", "handle"] {
         if !outside.exports.iter().any(|name| name == export) {
             return Err(LoadError::MissingExport(export.into()));
@@ -286,26 +266,11 @@ fn check_import(import: &str, name: &HandlerName, config: &HandlerConfig) -> Res
     }
 }
 
-/// `sprag:handler/state@0.1.0` in its parts.
+/// `sprag:handler/state@0.1.7` in its parts.
 fn parts(import: &str) -> Option<(&str, &str, &str)> {
     let (package, rest) = import.split_once('/')?;
     let (interface, version) = rest.split_once('@').unwrap_or((rest, ""));
     Some((package, interface, version))
-}
-
-/// Below 1.0 the minor number is what must not change.
-fn compatible(version: &str) -> bool {
-    version == "0.1" || version.starts_with("0.1.")
-}
-
-impl Edition {
-    pub(crate) fn of(component: &[u8]) -> Result<Self, LoadError> {
-        let found = find_nested(component, |id, section| custom_section(edition::SECTION, id, section));
-        let Some(year) = found.map_err(|error| LoadError::Invalid(error.to_string()))? else {
-            return Ok(Self::default());
-        };
-        String::from_utf8_lossy(year).parse().map_err(LoadError::Edition)
-    }
 }
 
 #[cfg(test)]
@@ -324,25 +289,12 @@ mod tests {
     }
 
     #[test]
-    fn envelopes_are_read_from_version_0_1_1_and_correlation_is_inherited_from_0_1_2() {
-        for (version, expected) in [("0.1.0", false), ("0.1.1", false), ("0.1.2", true), ("0.1.10", true)] {
-            let outside = imports(&[
-                "wasi:io/poll@0.2.0",
-                "sprag:handler/compute@0.1.7",
-                &format!("sprag:handler/types@{version}"),
-            ]);
-            assert_eq!(outside.inherits_correlation(), expected, "{version}");
-            assert_eq!(outside.reads_envelopes(), version != "0.1.0", "{version}");
-        }
-    }
-
-    #[test]
     fn granted_to_everybody_and_extra_exports_are_ignored() {
         let names = [
-            "sprag:handler/types@0.1.0",
+            "sprag:handler/types@0.1.7",
             "sprag:handler/context@0.1.7",
-            "sprag:handler/log@0.1.0",
-            "sprag:handler/outgoing@0.1.0",
+            "sprag:handler/log@0.1.7",
+            "sprag:handler/outgoing@0.1.7",
             "wasi:clocks/monotonic-clock@0.2.9",
             "wasi:sockets/tcp@0.2.0",
             "wasi:filesystem/preopens@0.2.9",
@@ -353,15 +305,15 @@ mod tests {
     #[test]
     fn what_is_not_granted_is_named_with_the_line_that_grants_it() {
         let mut config = HandlerConfig { grant: vec!["sql:main".into()], ..HandlerConfig::default() };
-        let error = checked(&["sprag:handler/state@0.1.0"], &config).unwrap_err().to_string();
-        assert!(error.contains("`sprag:handler/state@0.1.0`"), "{error}");
+        let error = checked(&["sprag:handler/state@0.1.7"], &config).unwrap_err().to_string();
+        assert!(error.contains("`sprag:handler/state@0.1.7`"), "{error}");
         assert!(error.contains(r#"[handler.payment] grant = ["sql:main", "state"]"#), "{error}");
         config.grant.push("state".into());
-        assert_eq!(checked(&["sprag:handler/state@0.1.0"], &config), Ok(()));
+        assert_eq!(checked(&["sprag:handler/state@0.1.7"], &config), Ok(()));
 
-        assert_eq!(checked(&["sprag:handler/sql@0.1.0"], &config), Ok(()));
+        assert_eq!(checked(&["sprag:handler/sql@0.1.7"], &config), Ok(()));
         config.grant.retain(|grant| grant == "state");
-        let error = checked(&["sprag:handler/sql@0.1.0"], &config).unwrap_err().to_string();
+        let error = checked(&["sprag:handler/sql@0.1.7"], &config).unwrap_err().to_string();
         assert!(error.contains(r#"grant = ["state", "sql:NAME"]"#), "{error}");
 
         for import in ["wasi:http/outgoing-handler@0.2.0", "sprag:handler/http@0.1.7"] {
@@ -370,10 +322,10 @@ mod tests {
             assert!(imports(&[import]).imports_http() && imports(&[import]).imports_wasi(), "{import}");
         }
 
-        let error = checked(&["sprag:handler/config@0.1.0"], &config).unwrap_err().to_string();
+        let error = checked(&["sprag:handler/config@0.1.7"], &config).unwrap_err().to_string();
         assert!(error.contains("[handler.payment] config = "), "{error}");
         config.config = Some(std::collections::BTreeMap::new());
-        assert_eq!(checked(&["sprag:handler/config@0.1.0"], &config), Ok(()));
+        assert_eq!(checked(&["sprag:handler/config@0.1.7"], &config), Ok(()));
     }
 
     #[test]
@@ -383,14 +335,6 @@ mod tests {
             assert!(matches!(&error, LoadError::UnknownImport { import, .. } if import == name), "{error}");
             assert!(!error.to_string().contains('\n'));
         }
-    }
-
-    #[test]
-    fn another_version_of_the_contract_is_named_first() {
-        let error =
-            checked(&["wasi:http/x@0.2.0", "sprag:handler/context@0.2.0"], &HandlerConfig::default()).unwrap_err();
-        assert_eq!(error, LoadError::WrongVersion { found: "sprag:handler@0.2.0".into() });
-        assert!(error.to_string().contains("sprag:handler@0.1.0"), "{error}");
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod envelope;
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
 use sprag_core::{
     decimal,
     format::dotnet_value,
@@ -15,31 +16,15 @@ use sprag_core::{
 
 use crate::{bindings::sprag::handler::types as wit, input::RunInput, reply};
 
-/// Which form of a message a component receives.
-#[derive(Clone, Copy, PartialEq)]
-enum View {
-    /// The raw body. The component fetches the payload through `envelope`.
-    Envelope,
-    /// A 0.1.0 component that matches the message without decoding, and may unwrap the envelope itself.
-    Undecoded,
-    /// A 0.1.0 component that matches only a decoded type. It cannot fetch the payload, so that is its body.
-    Payload,
-}
-
-/// The view for a handler with these claims, and the event type to show it. SDKs dispatch on that name.
-fn select_view(input: &RunInput, claims: &[EventType], reads_envelopes: bool) -> (View, EventType) {
+/// The event type to show a handler with these claims. SDKs dispatch on that name.
+fn claimed_type(input: &RunInput, claims: &[EventType]) -> EventType {
     let decoded = &input.decoded.event_types;
     let undecoded = if decoded.is_empty() { input.event_type.clone() } else { input.message.event_type() };
-    if !reads_envelopes && claims.iter().any(|claim| *claim == undecoded || claim.as_str() == "*") {
-        return (View::Undecoded, undecoded);
-    }
-    let claimed = std::iter::once(&undecoded).chain(decoded).find(|name| claims.contains(name));
-    (if reads_envelopes { View::Envelope } else { View::Payload }, claimed.unwrap_or(&input.event_type).clone())
+    std::iter::once(&undecoded).chain(decoded).find(|name| claims.contains(name)).unwrap_or(&input.event_type).clone()
 }
 
 /// The converted values that the guest's `message` record borrows.
 pub(crate) struct Parts<'a> {
-    view: View,
     event_type: EventType,
     properties: Vec<(&'a str, wit::PropertyValueResult)>,
     body: Cow<'a, [u8]>,
@@ -48,34 +33,27 @@ pub(crate) struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    pub(crate) fn of(input: &'a RunInput, claims: &[EventType], reads_envelopes: bool) -> Self {
+    pub(crate) fn of(input: &'a RunInput, claims: &[EventType]) -> Self {
         let message = &*input.message;
-        let (view, event_type) = select_view(input, claims, reads_envelopes);
-        let message_type = message.producer_message_type().filter(|_| reads_envelopes);
+        let event_type = claimed_type(input, claims);
         let properties = (message.properties.iter())
-            .filter(|(name, _)| !is_host_name(name) || (reads_envelopes && is_set_by_producer(message, name)))
-            .map(|(name, value)| match value {
-                Value::Decimal(bytes) if !reads_envelopes => (&**name, wit::PropertyValueResult::Bytes(bytes.to_vec())),
-                _ => (&**name, property_value(value)),
-            })
-            .chain(message_type.map(|value| (property::MESSAGE_TYPE, property_value(value))))
+            .filter(|(name, _)| !is_host_name(name) || is_set_by_producer(message, name))
+            .map(|(name, value)| (&**name, property_value(value)))
+            .chain(message.producer_message_type().map(|value| (property::MESSAGE_TYPE, property_value(value))))
             .collect();
-        let json = |value: &Value| if view == View::Undecoded { json(value) } else { json(&simplify(value)) };
-        let payload = input.decoded.payload.as_ref().filter(|_| view == View::Payload);
-        let (body, sections) = match (payload, &message.body) {
-            (Some(bytes), _) | (_, Body::Data(bytes)) => (Cow::Borrowed(&bytes[..]), Vec::new()),
-            (_, Body::None) => (Cow::Borrowed(&[][..]), Vec::new()),
-            (_, Body::Sections(parts)) => {
-                (Cow::Owned(parts.concat()), parts.iter().map(|part| part.len() as u64).collect())
-            }
-            (_, Body::Value(value)) => (Cow::Owned(json(value).to_string().into_bytes()), Vec::new()),
-            (_, Body::Lists(lists)) => {
+        let json = |value: &Value| json(&simplify(value));
+        let (body, sections) = match &message.body {
+            Body::Data(bytes) => (Cow::Borrowed(&bytes[..]), Vec::new()),
+            Body::None => (Cow::Borrowed(&[][..]), Vec::new()),
+            Body::Sections(parts) => (Cow::Owned(parts.concat()), parts.iter().map(|part| part.len() as u64).collect()),
+            Body::Value(value) => (Cow::Owned(json(value).to_string().into_bytes()), Vec::new()),
+            Body::Lists(lists) => {
                 let lists: serde_json::Value =
                     lists.iter().map(|list| list.iter().map(json).collect::<serde_json::Value>()).collect();
                 (Cow::Owned(lists.to_string().into_bytes()), Vec::new())
             }
         };
-        Self { view, event_type, properties, body, sections, caller_address: reply::caller_address(input) }
+        Self { event_type, properties, body, sections, caller_address: reply::caller_address(input) }
     }
 }
 
@@ -164,22 +142,19 @@ pub(crate) fn to_guest<'a>(
     properties: &'a [wit::PropertyParam<'a>],
 ) -> wit::MessageParam<'a> {
     let message = &*input.message;
-    let correlation_id = input.decoded.correlation_id.as_deref().filter(|_| parts.view != View::Undecoded);
-    let is_unwrapped = parts.view == View::Payload && input.decoded.payload.is_some();
     wit::MessageParam {
         message_id: input.message_id.as_ref().map(|id| id.as_str()),
         event_id: input.event_id.as_str(),
         event_type: parts.event_type.as_str(),
         session_id: input.session.as_ref().map(|id| id.as_str()),
-        correlation_id: correlation_id.or(message.correlation_id.as_deref()),
-        content_type: if is_unwrapped { payload_content_type(input) } else { message.content_type.as_deref() },
+        correlation_id: input.decoded.correlation_id.as_deref().or(message.correlation_id.as_deref()),
+        content_type: message.content_type.as_deref(),
         subject: message.subject.as_deref(),
         reply_to: parts.caller_address.as_deref().or(message.reply_to.as_deref()).or(reply::framework_address(input)),
         enqueued_at: u64::try_from(input.enqueued_at.0).unwrap_or(0),
         properties,
         body: &parts.body,
         body_kind: match &message.body {
-            _ if is_unwrapped => wit::BodyKindParam::Data,
             Body::None => wit::BodyKindParam::None,
             Body::Data(_) => wit::BodyKindParam::Data,
             Body::Sections(_) => wit::BodyKindParam::Sections(&parts.sections),
@@ -190,12 +165,12 @@ pub(crate) fn to_guest<'a>(
 
 /// The body as a handler receives it.
 pub fn body_bytes(input: &RunInput) -> Vec<u8> {
-    Parts::of(input, &[], true).body.into_owned()
+    Parts::of(input, &[]).body.into_owned()
 }
 
 /// A workflow's signal, which an import returns.
 pub(crate) fn owned_message(input: &RunInput) -> wit::MessageResult {
-    let parts = Parts::of(input, std::slice::from_ref(&input.event_type), true);
+    let parts = Parts::of(input, std::slice::from_ref(&input.event_type));
     let message = to_guest(input, &parts, &[]);
     let own = |text: Option<&str>| text.map(str::to_owned);
     let properties = parts.properties.iter();
@@ -256,15 +231,7 @@ fn parse_uuid(text: &str) -> Option<[u8; 16]> {
         return None;
     }
     let digits: Vec<u8> = bytes.iter().filter(|byte| **byte != b'-').copied().collect();
-    let mut uuid = [0; 16];
-    if digits.len() != 32 {
-        return None;
-    }
-    for (at, pair) in digits.chunks(2).enumerate() {
-        let digit = |byte: u8| char::from(byte).to_digit(16);
-        uuid[at] = u8::try_from(digit(pair[0])? * 16 + digit(pair[1])?).ok()?;
-    }
-    Some(uuid)
+    HEXLOWER_PERMISSIVE.decode(&digits).ok()?.try_into().ok()
 }
 
 /// An AMQP value as JSON. What JSON has no word for becomes text: bytes in base64, times in RFC 3339.
@@ -286,7 +253,7 @@ fn json(value: &Value) -> serde_json::Value {
         Value::Char(it) => it.to_string().into(),
         Value::Timestamp(it) => it.to_string().into(),
         Value::Uuid(it) => uuid_text(it).into(),
-        Value::Binary(it) | Value::Decimal(it) => base64(it).into(),
+        Value::Binary(it) | Value::Decimal(it) => BASE64.encode(it).into(),
         Value::Described(it) => json(&it.1),
         Value::String(it) | Value::Symbol(it) => (**it).into(),
         Value::List(items) | Value::Array(items) => items.iter().map(json).collect(),
@@ -301,24 +268,6 @@ fn key_text(key: &Value) -> String {
     }
 }
 
-fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for three in bytes.chunks(3) {
-        let bits = (u32::from(three[0]) << 16)
-            | (u32::from(three.get(1).copied().unwrap_or(0)) << 8)
-            | u32::from(three.get(2).copied().unwrap_or(0));
-        for at in 0..4 {
-            if at <= three.len() {
-                text.push(char::from(ALPHABET[(bits >> (18 - 6 * at)) as usize & 63]));
-            } else {
-                text.push('=');
-            }
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -328,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn type_and_body_depend_on_the_version_and_the_claims() {
+    fn the_type_depends_on_the_claims_and_the_body_stays_raw() {
         let input = RunInput {
             message: Arc::new(Message {
                 subject: Some("subject".into()),
@@ -343,40 +292,17 @@ mod tests {
             event_type: "Shop.Order".into(),
             ..crate::input::nothing()
         };
-        for (reads_envelopes, claims, event_type, body) in [
-            (false, "subject", "subject", "raw"),
-            (false, "*", "subject", "raw"),
-            (false, "Order *", "subject", "raw"),
-            (false, "Order subject", "subject", "raw"),
-            (false, "Order", "Order", "payload"),
-            (true, "subject", "subject", "raw"),
-            (true, "*", "Shop.Order", "raw"),
-            (true, "Order *", "Order", "raw"),
-            (true, "Order Shop.Order", "Shop.Order", "raw"),
+        for (claims, event_type) in [
+            ("subject", "subject"),
+            ("Order subject", "subject"),
+            ("*", "Shop.Order"),
+            ("Order *", "Order"),
+            ("Order Shop.Order", "Shop.Order"),
         ] {
             let claims: Vec<EventType> = claims.split(' ').map(EventType::from).collect();
-            let parts = Parts::of(&input, &claims, reads_envelopes);
+            let parts = Parts::of(&input, &claims);
             let message = to_guest(&input, &parts, &[]);
-            assert_eq!(
-                (message.event_type, message.body),
-                (event_type, body.as_bytes()),
-                "{reads_envelopes} {claims:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn base64_vectors_of_rfc_4648() {
-        for (plain, coded) in [
-            ("", ""),
-            ("f", "Zg=="),
-            ("fo", "Zm8="),
-            ("foo", "Zm9v"),
-            ("foob", "Zm9vYg=="),
-            ("fooba", "Zm9vYmE="),
-            ("foobar", "Zm9vYmFy"),
-        ] {
-            assert_eq!(base64(plain.as_bytes()), coded);
+            assert_eq!((message.event_type, message.body), (event_type, &b"raw"[..]), "{claims:?}");
         }
     }
 

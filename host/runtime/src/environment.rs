@@ -36,8 +36,8 @@ pub trait Environment: Send + Sync + 'static {
     /// Receives a log line in place of the host's log.
     fn log(&self, _level: &'static str, _text: &str) {}
 
-    /// Also receives each warning about code that a later edition refuses.
-    fn warn_about_edition(&self, _text: &str) {}
+    /// Receives a warning for the author, which `sprag test` prints.
+    fn warn(&self, _text: &str) {}
 
     /// Receives the inputs and effects of the finished run, with secrets and regardless of `limits.recording`.
     fn finish(&self, _recording: &Recording) {}

@@ -1,40 +1,21 @@
 //! The one table that decides whether the error of an HTTP request is transient, for every SDK and library.
 
-use crate::{
-    bindings::sprag::handler::context::{ErrorClass, ErrorResponse, RequestError},
-    edition::Edition,
-    log::Level,
-    run_state::RunState,
-};
+use crate::bindings::sprag::handler::context::{ErrorClass, ErrorResponse, RequestError};
 
-/// The statuses below 500 that pass by themselves.
-const TRANSIENT_STATUSES: [u16; 3] = [408, 425, 429];
-/// An operator replaces an expired key, and a concurrent request with the same idempotency key ends. Edition 2026
-/// retries these only for a library's error in a step, because its programs may catch them as failures elsewhere.
-const TRANSIENT_SINCE_2027: [u16; 2] = [401, 409];
+/// The statuses below 500 that pass without a change to the request. After 401 an operator replaces an expired key, and
+/// after 409 a concurrent request with the same idempotency key ends.
+const TRANSIENT_STATUSES: [u16; 5] = [401, 408, 409, 425, 429];
 /// The headers by which providers ask for a retry, or report an exhausted quota.
 const RETRY_HEADERS: [(&str, &str); 3] =
     [("x-should-retry", "true"), ("stripe-should-retry", "true"), ("x-ratelimit-remaining", "0")];
 /// Parts of providers' codes for throttling. AWS and Stripe can report it as 400, and GitHub and Google as 403.
 const THROTTLING: [&str; 5] = ["throttl", "ratelimit", "toomanyrequests", "throughputexceeded", "requestlimitexceeded"];
 
-impl RunState {
-    pub(crate) fn classify_error(&self, error: &RequestError) -> ErrorClass {
-        let response = match error {
-            RequestError::NoResponse((code, detail)) => return classify_fault(code, detail.as_deref()),
-            RequestError::Response(response) => response,
-        };
-        if is_transient(response) {
-            return ErrorClass::Transient(response.retry_after);
-        }
-        if TRANSIENT_SINCE_2027.contains(&response.status) {
-            if self.shared.edition >= Edition::E2027 || response.is_from_library && self.workflow.is_some() {
-                return ErrorClass::Transient(None);
-            }
-            let text = format!("the status {} is a failure here, and is transient in edition 2027", response.status);
-            self.sink.line(Level::Warn, &text);
-        }
-        ErrorClass::Failed("http-status".to_owned())
+pub(crate) fn classify(error: &RequestError) -> ErrorClass {
+    match error {
+        RequestError::NoResponse((code, detail)) => classify_fault(code, detail.as_deref()),
+        RequestError::Response(response) if is_transient(response) => ErrorClass::Transient(response.retry_after),
+        RequestError::Response(_) => ErrorClass::Failed("http-status".to_owned()),
     }
 }
 

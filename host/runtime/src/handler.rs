@@ -9,7 +9,6 @@ mod reconfigure;
 mod restore;
 mod service;
 mod undo;
-mod workflow;
 mod workflow_instance;
 mod workflow_tasks;
 
@@ -46,15 +45,14 @@ use crate::{
     budget::RunKind,
     component::{self, LoadError, Outside},
     config::{Folder, HandlerConfig, Isolation},
+    contract,
     convert::{Parts, properties, to_guest},
-    edition::Edition,
     ends::{self, Came, Stop},
     engine::Runtime,
     http::{Http, Outbound},
     input::{RunInput, RunOutput, nothing},
     instances::{IdleHolder, Kept, Key, Live, Restored},
     log::{Pipe, Sink, Stdio},
-    random::HashKeys,
     recording::{Redactor, SecretMask},
     refusals::{Refusals, effects::refuse_sockets},
     run_clock::RunClock,
@@ -64,8 +62,8 @@ use crate::{
     snapshot::{
         MIN_DATA,
         faults::{PageFaults, watch_faults},
-        hash_order::{find_address, hash_order},
         memory::Image,
+        symbols::find_address,
     },
 };
 
@@ -99,11 +97,7 @@ pub struct Handler {
     info: Info,
     took: Duration,
     cached: bool,
-    contract_patch: u32,
     gated_imports: [bool; 4],
-    reads_envelopes: bool,
-    /// Set only for a Rust handler with workflows.
-    rust_hash_keys: Option<HashKeys>,
     code: Code,
     image: Option<Arc<Image>>,
     uninitialized: Option<Arc<Uninitialized>>,
@@ -150,15 +144,6 @@ impl Runtime {
         let mut handler = self.prepare(bytes, config, component::check, false, &progress)?;
         handler.initialize()?;
         handler.info = handler.describe()?;
-        if !handler.info.workflows.is_empty() && handler.shared.edition == Edition::E2026 {
-            let order = match handler.rust_hash_keys {
-                Some(keys) => keys.hash_order(handler.digest),
-                None => hash_order(bytes).map_err(|error| invalid(&error))?,
-            };
-            for workflow in &mut handler.info.workflows {
-                workflow.hash_order.clone_from(&order);
-            }
-        }
         handler.took = started.elapsed();
         Ok(handler.into_arc())
     }
@@ -179,6 +164,7 @@ impl Runtime {
         }
         let whole = component::from_file(bytes)?;
         let outside = component::outside(&whole)?;
+        contract::check(&outside, &whole)?;
         check(&outside, &name, &config)?;
         let http = outside.imports_http().then(|| Outbound::of(&config)).transpose()?;
         let redactor = Redactor::for_handler(&config);
@@ -190,17 +176,13 @@ impl Runtime {
         }
         let shared = Arc::new(Shared {
             name,
-            edition: Edition::of(&whole)?,
             imports_wasi: outside.imports_wasi(),
-            inherits_correlation: outside.inherits_correlation(),
             mask: SecretMask::for_handler(&config),
-            argument_mask: SecretMask::for_whole_values(&config),
             settings: config.settings(),
             is_initialized: mark.is_some(),
             // Only a timeout's text needs it, so a component with another layout still loads.
             python_runtime: find_address(&whole, crate::python_stack::RUNTIME_SYMBOL).ok().flatten(),
             source_lines: crate::javascript_stack::find_source_lines(&whole).map_err(|error| invalid(&error))?,
-            sql_warnings: Default::default(),
             config,
             http,
             redactor,
@@ -208,12 +190,8 @@ impl Runtime {
         shared.config.folders.iter().try_for_each(check_folder)?;
 
         let needs_snapshot = needs_snapshot || mark.is_some();
-        // From edition 2027, a step's changes to memory are undone, so the keys of its hash maps cannot affect a replay.
-        let has_tasks = outside.imports("workflow") && shared.edition != Edition::E2026;
-        let prepared = if outside.imports("workflow") && !has_tasks { HashKeys::prepare(&whole) } else { Ok(None) };
-        let (rust_hash_keys, rewritten) = prepared.map_err(|error| invalid(&error))?.unzip();
-        let whole = rewritten.flatten().map_or(whole, Into::into);
-        let snapshot_need = match (needs_snapshot, has_tasks) {
+        // Without a snapshot, a step's changes to memory cannot be undone, and each step needs a replay.
+        let snapshot_need = match (needs_snapshot, outside.imports("workflow")) {
             (true, _) => SnapshotNeed::Required,
             (false, true) => SnapshotNeed::Preferred,
             (false, false) => SnapshotNeed::IfFaster,
@@ -229,10 +207,7 @@ impl Runtime {
             info: Info { event_types: Vec::new(), workflows: Vec::new() },
             took: Duration::ZERO,
             cached,
-            contract_patch: outside.contract_patch(),
             gated_imports: outside.gated_imports(),
-            reads_envelopes: outside.reads_envelopes(),
-            rust_hash_keys,
             code: Code::Component(LinkedComponent::new(&component, outside, pool_slots)?),
             uninitialized: mark.zip(image.clone()).map(|(mark, image)| Arc::new(Uninitialized { mark, image })),
             max_snapshot: if bytes.len() >= MIN_DATA { MAX_SNAPSHOT } else { 0 },
@@ -291,6 +266,7 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
         wit::log::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         wit::outgoing::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         wit::workflow::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+        contract::add_removed_functions(&mut linker)?;
         if outside.imports("compute") {
             wit::compute::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         }
@@ -363,16 +339,6 @@ impl Handler {
     /// Whether the grants that `other` needs to load are also enough for this component.
     pub fn loads_with_grants_of(&self, other: &Self) -> bool {
         self.gated_imports.into_iter().zip(other.gated_imports).all(|(own, others)| !own || others)
-    }
-
-    /// For example, 4 if the component was built against contract 0.1.4.
-    pub fn contract_patch(&self) -> u32 {
-        self.contract_patch
-    }
-
-    /// Whether the component was built against a version of the contract that separates payload and envelope.
-    pub fn reads_envelopes(&self) -> bool {
-        self.reads_envelopes
     }
 
     pub fn config(&self) -> &HandlerConfig {
@@ -449,7 +415,7 @@ impl Handler {
             live.store.data_mut().begin(input.clone(), Arc::clone(&clock));
             live.store.data_mut().begin_http();
             live.store.set_epoch_deadline(1);
-            let parts = Parts::of(&input, &self.info.event_types, self.reads_envelopes);
+            let parts = Parts::of(&input, &self.info.event_types);
             let properties = properties(&parts);
             let message = to_guest(&input, &parts, &properties);
             let (called, faults) = {
@@ -477,7 +443,7 @@ impl Handler {
             }
         };
         store.data_mut().begin_http();
-        let parts = Parts::of(&input, &self.info.event_types, self.reads_envelopes);
+        let parts = Parts::of(&input, &self.info.event_types);
         let properties = properties(&parts);
         let message = to_guest(&input, &parts, &properties);
         let call = async {

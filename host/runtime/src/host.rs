@@ -74,7 +74,7 @@ impl context::Host for RunState {
     }
 
     fn edition(&mut self) -> wasmtime::Result<u32> {
-        Ok(self.shared.edition.year())
+        Ok(crate::contract::EDITION)
     }
 
     fn refuse(&mut self, name: String, text: String) -> wasmtime::Result<()> {
@@ -82,7 +82,7 @@ impl context::Host for RunState {
     }
 
     fn classify(&mut self, error: context::RequestError) -> wasmtime::Result<context::ErrorClass> {
-        Ok(self.classify_error(&error))
+        Ok(crate::error_classes::classify(&error))
     }
 }
 
@@ -291,7 +291,7 @@ impl RunState {
                 Timer { id: id.as_str(), name }.mark(&mut message);
             }
         }
-        if self.shared.inherits_correlation && message.correlation_id.is_none() {
+        if message.correlation_id.is_none() {
             let inherited = reply::correlation(&self.input).filter(|(id, _)| id.len() <= MAX_SHORT);
             reply::set_correlation(&mut message, inherited);
         }

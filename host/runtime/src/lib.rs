@@ -17,8 +17,8 @@ mod clock;
 mod component;
 mod compute;
 mod config;
+mod contract;
 mod convert;
-mod edition;
 mod ends;
 mod engine;
 mod environment;
@@ -63,8 +63,8 @@ pub use self::{
     cache::default_cache_dir,
     component::LoadError,
     config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig, ServiceConfig, ServiceTarget},
+    contract::{check_contract, is_unmarked, mark_rules},
     convert::body_bytes,
-    edition::{Edition, UnknownEdition},
     engine::{Error, Mode, Runtime},
     environment::Environment,
     handler::{Compile, Handler, Info, query},

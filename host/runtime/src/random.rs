@@ -3,9 +3,6 @@
 //! Recordings store only the seed, so the derivation is part of their format.
 
 mod generator;
-mod hash_counter;
-mod hash_keys;
-mod hash_tables;
 
 use wasmtime::{Result, ensure};
 use wasmtime_wasi::{
@@ -13,8 +10,8 @@ use wasmtime_wasi::{
     p2::bindings::random::{insecure, insecure_seed, random},
 };
 
-pub(crate) use self::{generator::Generator, hash_keys::HashKeys};
-use self::{generator::Stream, hash_counter::MARKED_KEY};
+pub(crate) use self::generator::Generator;
+use self::generator::Stream;
 use crate::run_state::RunState;
 
 /// Bytes per call. The host generates them before it knows whether the guest has room for them.
@@ -33,11 +30,10 @@ impl RunState {
 
     fn random_bytes(&mut self, stream: Stream, len: u64) -> Result<Vec<u8>> {
         ensure!(len <= MAX_BYTES, "{len} random bytes were requested; the limit is {MAX_BYTES} per call");
-        if let Some(workflow) = &mut self.workflow {
-            workflow.note_random(len as usize);
-            if !workflow.is_in_step() {
-                return Ok(workflow.generator.bytes(stream, len as usize));
-            }
+        if let Some(workflow) = &mut self.workflow
+            && !workflow.is_in_step()
+        {
+            return Ok(workflow.generator.bytes(stream, len as usize));
         }
         let generator = match self.generator.take() {
             Some(generator) => generator,
@@ -57,9 +53,6 @@ impl random::Host for RunState {
     }
 
     fn get_random_u64(&mut self) -> Result<u64> {
-        if let Some(workflow) = &mut self.workflow {
-            workflow.note_random_word();
-        }
         self.random_u64(Stream::Secure)
     }
 }
@@ -76,14 +69,6 @@ impl insecure::Host for RunState {
 
 impl insecure_seed::Host for RunState {
     fn insecure_seed(&mut self) -> Result<(u64, u64)> {
-        if let Some(workflow) = &mut self.workflow {
-            workflow.note_hash_seed();
-            if workflow.has_fixed_hash_key {
-                // The function and its steps get the same key, whichever creates the first map.
-                let secret = Generator::new(workflow.generator.seed).bytes(Stream::HashSeed, 8);
-                return Ok((MARKED_KEY.cast_unsigned(), u64::from_le_bytes(secret[..].try_into()?)));
-            }
-        }
         Ok((self.random_u64(Stream::HashSeed)?, self.random_u64(Stream::HashSeed)?))
     }
 }

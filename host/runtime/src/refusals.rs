@@ -12,7 +12,6 @@ use sprag_core::{outcome::clip, run::End};
 
 pub(crate) use self::refusal::Refusal;
 use crate::{
-    edition::Edition,
     log::{Level, Sink},
     shared::Shared,
 };
@@ -55,11 +54,7 @@ impl Refusals {
             self.sink.line(Level::Debug, &refusal.text);
             return;
         }
-        let warning = match self.shared.edition {
-            Edition::E2026 => format!("{}. In edition 2027, the run fails even if it catches this error", refusal.text),
-            Edition::E2027 => refusal.text.clone(),
-        };
-        self.sink.line(Level::Warn, &warning);
+        self.sink.line(Level::Warn, &refusal.text);
         let mut decisive = self.decisive.lock();
         if decisive.as_ref().is_none_or(|earlier| refusal.is_limit() && !earlier.is_limit()) {
             *decisive = Some(refusal);
@@ -68,7 +63,7 @@ impl Refusals {
 
     /// Whether the run is going to fail, whatever it returns.
     pub(crate) fn fails_run(&self) -> bool {
-        self.shared.edition >= Edition::E2027 && self.decisive.lock().is_some()
+        self.decisive.lock().is_some()
     }
 
     /// The result of a run that would otherwise end as `own`.
@@ -80,15 +75,9 @@ impl Refusals {
             End::Done | End::Discard { .. } | End::Handoff { .. } | End::DeadLetter { .. } => None,
         };
         let Refusal { kind, name, text } = &refusal;
-        let mut text = text.clone();
-        if self.shared.edition >= Edition::E2027 {
-            let handler = &self.shared.name;
-            text =
-                format!("{text}. If the handler can do without it: [handler.{handler}] ignore_refusals = [{name:?}]");
-        } else if !refusal.is_limit() || reported.is_none() {
-            // An error that wraps a limit must not hide it, or the run would be repeated.
-            return own;
-        }
+        let handler = &self.shared.name;
+        let mut text =
+            format!("{text}. If the handler can do without it: [handler.{handler}] ignore_refusals = [{name:?}]");
         if let Some(reported) = reported.filter(|reported| !reported.contains(&refusal.text)) {
             match source {
                 EndSource::Handler => text = format!("{text}; the handler reported: {reported}"),

@@ -1,32 +1,25 @@
 //! The settings of a loaded handler, which all its runs share.
 
-use std::{collections::HashSet, sync::Arc};
+use std::sync::Arc;
 
-use parking_lot::Mutex;
 use sprag_core::ids::HandlerName;
 
 use crate::{
     config::HandlerConfig,
-    edition::Edition,
     http::Outbound,
     recording::{Redactor, SecretMask},
 };
 
-/// The bytes that a guest may pass in one call in addition to a body: properties, ids, or a state value of 1 MiB.
 const CALL_EXTRA: usize = 2 << 20;
 
 pub(crate) struct Shared {
     pub(crate) name: HandlerName,
     pub(crate) config: HandlerConfig,
-    pub(crate) edition: Edition,
     pub(crate) imports_wasi: bool,
-    pub(crate) inherits_correlation: bool,
     /// Set only if the component imports `http` or `wasi:http`.
     pub(crate) http: Option<Outbound>,
     pub(crate) redactor: Redactor,
     pub(crate) mask: Option<Arc<SecretMask>>,
-    /// Lets a workflow of edition 2026 continue after the rotation of a secret in its arguments.
-    pub(crate) argument_mask: Option<SecretMask>,
     pub(crate) settings: sprag_core::workflow::Settings,
     /// The component gets its variables when it is loaded, and not through WASI.
     pub(crate) is_initialized: bool,
@@ -34,8 +27,6 @@ pub(crate) struct Shared {
     pub(crate) python_runtime: Option<usize>,
     /// In a JavaScript component, the table from the lines of its bundle to those of its sources.
     pub(crate) source_lines: Option<Arc<[u8]>>,
-    /// The warnings about SQL that have been logged.
-    pub(crate) sql_warnings: Mutex<HashSet<String>>,
 }
 
 impl Shared {

@@ -6,10 +6,10 @@
 pub(crate) mod binary;
 pub(crate) mod faults;
 pub(crate) mod handles;
-pub(crate) mod hash_order;
 pub(crate) mod memory;
 mod reset;
 pub(crate) mod resources;
+pub(crate) mod symbols;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +27,7 @@ use self::{
     binary::{WASM_PAGE, constant, custom_section, memory_type, sections},
     reset::CoreModule,
 };
-use crate::{edition, initialization::mark_in};
+use crate::{contract::MARK_SECTION, initialization::mark_in};
 
 /// The custom section that maps the lines of a JavaScript bundle to those of its sources.
 pub(crate) const LINES_SECTION: &str = "sprag:componentize-js-0.23-lines";
@@ -216,12 +216,12 @@ fn inspect(component: &[u8]) -> Result<(wasmparser::types::Types, usize)> {
     bail!("the component is truncated")
 }
 
-/// Leaves out the initialisation mark, the edition and the source lines, which differ between builds that share their code.
-pub(crate) fn map_modules(component: &[u8], map: impl Fn(&[u8]) -> Result<Cow<'_, [u8]>>) -> Result<Vec<u8>> {
+/// Leaves out the marks and the source lines, which differ between builds that share their code.
+fn map_modules(component: &[u8], map: impl Fn(&[u8]) -> Result<Cow<'_, [u8]>>) -> Result<Vec<u8>> {
     let mut output = wasm_encoder::Component::new();
     for (id, section) in sections(component)? {
         let is_named = |name: &str| custom_section(name, id, section).is_some();
-        if mark_in(id, section).is_some() || is_named(edition::SECTION) || is_named(LINES_SECTION) {
+        if mark_in(id, section).is_some() || is_named(MARK_SECTION) || is_named(LINES_SECTION) {
             continue;
         }
         let data = if id == ComponentSectionId::CoreModule as u8 { map(section)? } else { section.into() };

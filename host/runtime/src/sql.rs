@@ -17,10 +17,8 @@ use sprag_core::{
 use crate::{
     bindings::sprag::handler::sql::{self, Host, Scalar, SqlError, TypedValue},
     config::size,
-    edition::Edition,
     ends::Stop,
     input::RunSql,
-    log::Level,
     refusals::Refusal,
     run_state::RunState,
     sql_address::SqlAddress,
@@ -39,12 +37,12 @@ pub const EMBEDDED: &str = "embedded";
 type Answer<T, E = SqlError> = wasmtime::Result<Result<T, E>>;
 
 impl Host for RunState {
-    async fn connect(&mut self, address: sql::Address, is_only: bool) -> Answer<sql::Server> {
+    async fn connect(&mut self, address: sql::Address, _is_only: bool) -> Answer<sql::Server> {
         let server = match self.describe_server().await? {
             Ok(server) => server,
             Err(error) => return Ok(Err(to_guest_error(error))),
         };
-        Ok(self.check_sql_address(&address, is_only).map(|()| server).map_err(SqlError::Refused))
+        Ok(self.check_sql_address(&address).map(|()| server).map_err(SqlError::Refused))
     }
 
     async fn query_driver(
@@ -230,7 +228,7 @@ impl RunState {
     }
 
     /// Refuses another database than the store, which would otherwise receive its statements.
-    fn check_sql_address(&mut self, given: &sql::Address, is_only: bool) -> Result<(), String> {
+    fn check_sql_address(&mut self, given: &sql::Address) -> Result<(), String> {
         let addresses = &self.shared.config.sql_addresses;
         let assumed = &mut self.work.sql.assumed_addresses;
         let store = self.input.sql.as_ref().and_then(|sql| addresses.stores.get(sql.database()));
@@ -255,10 +253,6 @@ impl RunState {
             "the database {address} is not the endpoint's store, and a handler can use no other. If that address means \
              the store, add it in sprag.toml: [handler.{handler}] sql_aliases = [{address:?}]"
         );
-        if is_only && self.shared.edition == Edition::E2026 {
-            self.warn_about_edition(format!("{text}. The store gets its statements; edition 2027 refuses them"));
-            return Ok(());
-        }
         self.record_sql_refusal(kind::SQL_REFUSED, &format!("sql:{address}"), &text);
         Err(text)
     }
@@ -305,17 +299,6 @@ impl RunState {
         // Top-level code has no run to fail.
         if self.input.attempt > 0 {
             self.refusals.add(Refusal { kind, name: clip(name), text: clip(text) });
-        }
-    }
-
-    /// Logs each text once, until the handler is reloaded.
-    pub(crate) fn warn_about_edition(&self, text: String) {
-        let text = self.shared.mask.as_ref().map(|mask| mask.apply(&text)).unwrap_or(text);
-        if let Some(environment) = &self.input.environment {
-            environment.warn_about_edition(&text);
-        }
-        if self.shared.sql_warnings.lock().insert(text.clone()) {
-            self.sink.line(Level::Warn, &text);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! It imports WASI preview 1, as C programs do, so that the host has to wrap it with the adapter.
 
-wit_bindgen::generate!({ world: "handler", path: "../../../wit/0.1.0" });
+wit_bindgen::generate!({ world: "handler", path: "../../../wit" });
 
 #[link(wasm_import_module = "wasi_snapshot_preview1")]
 unsafe extern "C" {

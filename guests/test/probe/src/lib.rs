@@ -7,12 +7,12 @@ wit_bindgen::generate!({
     inline: "
         package sprag:probe;
         world probe {
-            include sprag:handler/handler@0.1.0;
-            import sprag:handler/state@0.1.0;
-            import sprag:handler/config@0.1.0;
+            include sprag:handler/handler@0.1.7;
+            import sprag:handler/state@0.1.7;
+            import sprag:handler/config@0.1.7;
         }
     ",
-    path: "../../../wit/0.1.0",
+    path: "../../../wit",
     generate_all,
 });
 

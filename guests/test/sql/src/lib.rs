@@ -4,11 +4,11 @@ wit_bindgen::generate!({
     inline: "
         package sprag:statements;
         world statements {
-            include sprag:handler/handler@0.1.0;
-            import sprag:handler/sql@0.1.0;
+            include sprag:handler/handler@0.1.7;
+            import sprag:handler/sql@0.1.7;
         }
     ",
-    path: "../../../wit/0.1.0",
+    path: "../../../wit",
     generate_all,
 });
 

@@ -1,4 +1,4 @@
-//! A workflow that uses the protocol of edition 2027 without an SDK, so that tests control its memory and handles.
+//! A workflow that uses the contract without an SDK, so that tests control its memory and handles.
 //!
 //! Each task runs a list of commands: the start message's body, the text of an outcome, or the key of a try. The
 //! function reports their output as its status, and a step as its result.
@@ -52,7 +52,6 @@ fn execute(command: &str, state: &mut State) -> Option<String> {
             forget(stream);
             return Some(format!("{handles:?}"));
         }
-        "next" => drop(workflow::next(&[])),
         "trap" => wasm32::unreachable(),
         other => panic!("unknown command {other}"),
     }

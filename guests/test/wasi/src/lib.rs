@@ -11,7 +11,7 @@ use wasip2::{
     sockets::{instance_network, network::IpAddressFamily, tcp_create_socket},
 };
 
-wit_bindgen::generate!({ world: "handler", path: "../../../wit/0.1.0" });
+wit_bindgen::generate!({ world: "handler", path: "../../../wit" });
 
 use sprag::handler::types::Failed;
 

@@ -157,7 +157,7 @@ impl Handler {
         store: &mut Store<RunState>,
         input: &RunInput,
     ) -> Result<Result<wit::Success, wit::Failure>> {
-        let parts = Parts::of(input, &[], true);
+        let parts = Parts::of(input, &[]);
         let properties = properties(&parts);
         let exports = self.instantiate(store).await?;
         exports.call_handle(store, to_guest(input, &parts, &properties)).await

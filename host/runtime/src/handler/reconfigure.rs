@@ -80,7 +80,6 @@ impl Handler {
     fn with_outbound(&self, config: HandlerConfig, http: Option<Outbound>) -> Self {
         let redactor = Redactor::for_handler(&config);
         let mask = SecretMask::for_handler(&config);
-        let argument_mask = SecretMask::for_whole_values(&config);
         let settings = config.settings();
         Self {
             this: Weak::new(),
@@ -88,12 +87,10 @@ impl Handler {
             shared: Arc::new(Shared {
                 name: self.name().clone(),
                 source_lines: self.shared.source_lines.clone(),
-                sql_warnings: Default::default(),
                 config,
                 http,
                 redactor,
                 mask,
-                argument_mask,
                 settings,
                 ..*self.shared
             }),

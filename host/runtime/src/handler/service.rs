@@ -11,7 +11,6 @@ use super::{Code, Handler, Info};
 use crate::{
     component::LoadError,
     config::HandlerConfig,
-    edition::Edition,
     ends::Came,
     engine::Runtime,
     input::{RunInput, RunOutput},
@@ -39,18 +38,14 @@ impl Runtime {
         let event_types = settings.event_types.clone();
         let shared = Shared {
             name,
-            edition: Edition::E2027,
             imports_wasi: false,
-            inherits_correlation: true,
             http: None,
             redactor: Redactor::for_handler(&config),
             mask: None,
-            argument_mask: None,
             settings: config.settings(),
             is_initialized: false,
             python_runtime: None,
             source_lines: None,
-            sql_warnings: Default::default(),
             config,
         };
         let handler = Handler {
@@ -62,10 +57,7 @@ impl Runtime {
             info: Info { event_types, workflows: Vec::new() },
             took: Duration::ZERO,
             cached: false,
-            contract_patch: 0,
             gated_imports: Default::default(),
-            reads_envelopes: true,
-            rust_hash_keys: None,
             code: Code::Service(Arc::new(service)),
             image: None,
             uninitialized: None,

@@ -1,4 +1,4 @@
-//! Creates, parks and ends the instance of a workflow's function, in both editions.
+//! Creates, parks and ends the instance of a workflow's function.
 
 use std::sync::Arc;
 
@@ -7,24 +7,22 @@ use wasmtime::Store;
 
 use super::{Handler, restore};
 use crate::{
-    bindings::Everything,
+    bindings::{Everything, sprag::handler::workflow as wit},
     convert::{Parts, properties, to_guest},
     ends::{self, Came},
     gauge::Usage,
     headroom::{self, Parked},
     input::RunInput,
     instances::Live,
-    random::{Generator, HashKeys},
+    random::Generator,
     run_clock::RunClock,
     run_state::RunState,
     snapshot::faults::PageFaults,
     workflow::{
         FunctionError, Moment,
-        section::{Protocol, Section, WorkflowState},
+        section::{Section, TaskCall, WorkflowState},
     },
 };
-
-pub(super) const ENDED: &str = "the function's instance has ended";
 
 /// The room of an instance that is not running. A running one was admitted by its endpoint, and never waits for room.
 #[derive(Default)]
@@ -75,7 +73,6 @@ impl Handler {
         moment: &Moment,
         seed: [u8; 32],
         clock: Arc<RunClock>,
-        protocol: Protocol,
     ) -> Result<WorkflowInstance, FunctionError> {
         let mut instance = match self.image.as_ref().and_then(|_| self.restored.take()) {
             Some(mut live) => {
@@ -97,16 +94,9 @@ impl Handler {
             at: moment.at,
             started_at: moment.at,
             generator: Generator::new(seed),
-            has_drawn_bulk: self.rust_hash_keys == Some(HashKeys::Hidden),
-            has_drawn_hash_seed: false,
-            has_fixed_hash_key: matches!(self.rust_hash_keys, Some(HashKeys::Fixed(_) | HashKeys::Mixed(_))),
-            is_rust: self.rust_hash_keys.is_some(),
-            drawn_words: 0,
-            reports_attention: false,
             error_details: workflow::ErrorDetails::default(),
             outcome_data: None,
-            preview: None,
-            protocol,
+            call: TaskCall::new(wit::Task::Start),
         }));
         Ok(instance)
     }
@@ -114,7 +104,7 @@ impl Handler {
     /// Calls `handle` with the start message.
     pub(super) async fn call_function(&self, instance: &mut WorkflowInstance, input: &RunInput) -> Came {
         let WorkflowInstance { store, exports, .. } = instance;
-        let parts = Parts::of(input, std::slice::from_ref(&input.event_type), true);
+        let parts = Parts::of(input, std::slice::from_ref(&input.event_type));
         let properties = properties(&parts);
         let called = async {
             let exports = match exports {
@@ -129,20 +119,17 @@ impl Handler {
         called.await.map_or_else(Came::Broke, Came::Answered)
     }
 
-    /// Ends a function whose `handle` has ended without a response. `complaint` is the error if it has succeeded.
-    pub(super) async fn fail_function(
-        &self,
-        mut instance: WorkflowInstance,
-        came: Came,
-        complaint: &str,
-    ) -> FunctionError {
+    /// Ends a function whose `handle` has ended without a response.
+    pub(super) async fn fail_function(&self, mut instance: WorkflowInstance, came: Came) -> FunctionError {
         let is_healthy = matches!(came, Came::Answered(_));
         let state = instance.store.data_mut();
         state.sink.end();
         let is_raised = matches!(came, Came::Answered(Err(_))) && state.limiter.denied.is_none();
         let raised = is_raised.then(|| state.take_error_details());
         let end = match ends::name(came, state) {
-            End::Done | End::Discard { .. } | End::Handoff { .. } => End::failed(workflow::kind::INVALID, complaint),
+            End::Done | End::Discard { .. } | End::Handoff { .. } => {
+                End::failed(workflow::kind::INVALID, "`handle` returned without calling `submit`")
+            }
             failed => failed,
         };
         let log_tail = state.sink.take_tail(self.config());

@@ -1,4 +1,4 @@
-//! Runs a workflow's function of edition 2027, with one call of `handle` for each task.
+//! Runs a workflow's function, with one call of `handle` for each task.
 //!
 //! Each try of a step starts from a checkpoint, to which the instance then returns. Where that is impossible, the
 //! instance ends, and the worker replays the function in a new one.
@@ -16,7 +16,7 @@ use sprag_macros::async_trait;
 use super::{
     Handler,
     undo::Checkpoint,
-    workflow_instance::{ENDED, Place, WorkflowInstance, host_error},
+    workflow_instance::{Place, WorkflowInstance, host_error},
 };
 use crate::{
     bindings::sprag::handler::{types, workflow as wit},
@@ -25,13 +25,12 @@ use crate::{
     input::RunInput,
     run_clock::RunClock,
     snapshot::faults::{PageFaults, watch_faults},
-    workflow::{
-        Moment, Response, Signal, StepResult, WorkflowFunction,
-        section::{Protocol, TaskCall},
-    },
+    workflow::{Moment, Response, Signal, StepResult, WorkflowFunction},
 };
 
-pub(super) struct TaskFunction {
+const ENDED: &str = "the function's instance has ended";
+
+struct TaskFunction {
     handler: Arc<Handler>,
     /// `None` before the start, after a failure of the function, and after a try that could not be undone.
     instance: Option<WorkflowInstance>,
@@ -43,24 +42,27 @@ pub(super) struct TaskFunction {
     recording: Option<Bytes>,
 }
 
-impl TaskFunction {
-    pub(super) fn new(handler: Arc<Handler>) -> Self {
-        Self {
-            handler,
+impl Handler {
+    /// A new instance for one of the handler's workflows. It is fresh or restored, whatever the handler's isolation is.
+    pub fn workflow_function(&self) -> Box<dyn WorkflowFunction> {
+        Box::new(TaskFunction {
+            handler: self.this.upgrade().expect("a loaded handler is in an `Arc`"),
             instance: None,
             checkpoint: None,
             place: Place::Running,
             keepable_size: None,
             was_try_local: false,
             recording: None,
-        }
+        })
     }
+}
 
+impl TaskFunction {
     async fn respond(&mut self, mut instance: WorkflowInstance, came: Came, is_replay: bool) -> Response {
         let state = instance.store.data_mut();
         let is_done = matches!(came, Came::Answered(Ok(types::Success::Done)));
         let Some(commands) = state.finish_task().commands.filter(|_| is_done) else {
-            return Err(self.handler.fail_function(instance, came, "`handle` returned without calling `submit`").await);
+            return Err(self.handler.fail_function(instance, came).await);
         };
         state.sink.end();
         self.keepable_size = state.limiter.keepable_size();
@@ -145,8 +147,7 @@ impl WorkflowFunction for TaskFunction {
     async fn start(&mut self, moment: Moment, seed: [u8; 32]) -> Response {
         self.place = Place::Running;
         let clock = RunClock::start(self.handler.config().limits.time);
-        let protocol = Protocol::Tasks(Box::new(TaskCall { task: Some(wit::Task::Start), ..TaskCall::default() }));
-        let mut instance = self.handler.prepare_function(&moment, seed, Arc::clone(&clock), protocol)?;
+        let mut instance = self.handler.prepare_function(&moment, seed, Arc::clone(&clock))?;
         let (came, faults) = {
             let call = pin!(self.handler.call_function(&mut instance, &moment.input));
             watch_faults(clock.drive_in_budget(&moment.input.endpoint, RunKind::Uninterrupted, call)).await
@@ -201,10 +202,6 @@ impl WorkflowFunction for TaskFunction {
 
     fn was_try_local(&self) -> bool {
         self.was_try_local
-    }
-
-    fn reports_attention(&self) -> bool {
-        true
     }
 
     fn settings(&self) -> workflow::Settings {

@@ -7,9 +7,7 @@ use wasmtime_wasi_http::{
     p2::bindings::http::{outgoing_handler::Host as _, types},
 };
 
-use crate::{
-    bindings::sprag::handler::http as wit, edition::Edition, ends::Stop, input::PendingRequest, run_state::RunState,
-};
+use crate::{bindings::sprag::handler::http as wit, ends::Stop, input::PendingRequest, run_state::RunState};
 
 /// The hooks of `wasi:http` cannot trap, so its `handle` is wrapped.
 pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<()> {
@@ -76,10 +74,6 @@ impl RunState {
              use two steps of a workflow, or publish a message and send the request from its handler. If the request is \
              safe to repeat: [handler.{handler}] allow_requests_after_writes = true"
         );
-        if self.shared.edition == Edition::E2026 {
-            self.warn_about_edition(format!("{text}. Edition 2027 refuses the request"));
-            return Ok(());
-        }
         Err(Stop::Workflow(kind::REQUEST_AFTER_WRITE, format!("the request was not sent: {text}")).into())
     }
 }

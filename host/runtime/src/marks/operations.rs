@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use sprag_core::timer;
 
 use super::{Change, Mark, Marks};
-use crate::{config::size, edition::Edition, ends::Stop, log::Level, run_state::RunState};
+use crate::{config::size, ends::Stop, log::Level, run_state::RunState};
 
 impl RunState {
     pub(crate) fn add_mark(&mut self) -> wasmtime::Result<u32> {
@@ -33,11 +33,6 @@ impl RunState {
         let work = &mut self.work;
         let Some(mark) = work.marks.open.iter().find(|mark| mark.id == id).copied() else { return };
         let Some(changed) = describe(&work.marks.changes[mark.changes..]) else { return };
-        if self.shared.edition == Edition::E2026 {
-            let text = format!("a rollback has undone only SQL, and keeps {changed}; edition 2027 drops them too");
-            self.sink.line(Level::Warn, &text);
-            return;
-        }
         self.sink.line(Level::Info, &format!("a rollback has dropped {changed}"));
         for change in work.marks.changes.split_off(mark.changes).into_iter().rev() {
             work.marks.saved_bytes -= change.bytes();

@@ -139,23 +139,16 @@ pub(crate) struct SecretMask(Replacer);
 impl SecretMask {
     /// Also finds the parts of a value, such as the password in a URL. `None` if the handler has no secret variable.
     pub(crate) fn for_handler(config: &HandlerConfig) -> Option<Arc<Self>> {
-        let secrets = &config.secret_variables;
-        (!secrets.is_empty()).then(|| Arc::new(Self::new(config, usize::MAX)))
-    }
-
-    /// Replaces only whole values, so that the members of a list stay distinct.
-    pub(crate) fn for_whole_values(config: &HandlerConfig) -> Option<Self> {
-        (!config.secret_variables.is_empty()).then(|| Self::new(config, 1))
-    }
-
-    fn new(config: &HandlerConfig, parts_per_value: usize) -> Self {
+        if config.secret_variables.is_empty() {
+            return None;
+        }
         let mut pairs = Vec::new();
         for (name, value) in config.env.iter().filter(|(name, _)| config.secret_variables.contains(*name)) {
-            for part in parts(value).iter().take(parts_per_value).filter(|part| part.len() >= MIN_SECRET) {
+            for part in parts(value).iter().filter(|part| part.len() >= MIN_SECRET) {
                 pairs.extend(encodings(part).map(|(text, _)| (text, format!("[env:{name}]"))));
             }
         }
-        Self(Replacer::new(pairs))
+        Some(Arc::new(Self(Replacer::new(pairs))))
     }
 
     /// For a log line or an error.

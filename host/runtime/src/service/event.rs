@@ -62,7 +62,7 @@ pub(super) fn trace(input: &RunInput) -> Option<Trace> {
 }
 
 pub(super) fn encode(input: &RunInput, claims: &[EventType], key: &str) -> Vec<u8> {
-    let parts = Parts::of(input, claims, true);
+    let parts = Parts::of(input, claims);
     let message = to_guest(input, &parts, &[]);
     let trace = trace(input);
     let is_set = |text: &&str| !text.trim().is_empty();

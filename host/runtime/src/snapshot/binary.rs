@@ -42,17 +42,6 @@ pub(super) fn constant<'a>(expression: &wasmparser::ConstExpr<'a>) -> Result<Ope
     Ok(operator)
 }
 
-/// `part` must not be empty. `windows` would be nine times slower in the unoptimised build that the tests run.
-pub(crate) fn contains(mut bytes: &[u8], part: &[u8]) -> bool {
-    while let [first, rest @ ..] = bytes {
-        if *first == part[0] && bytes.starts_with(part) {
-            return true;
-        }
-        bytes = rest;
-    }
-    false
-}
-
 /// The first section that `select` accepts, also in nested components. A composed handler is one of those.
 pub(crate) fn find_nested(component: &[u8], select: fn(u8, &[u8]) -> Option<&[u8]>) -> Result<Option<&[u8]>> {
     let mut components = vec![component];

@@ -7,7 +7,7 @@ use sprag_core::{
     ids::EndpointName,
     run::UnitOfWork,
     time::Timestamp,
-    workflow::{Command, Document, FunctionError, OperationId, Preview, Problem, Resolution, Settings},
+    workflow::{Command, Document, FunctionError, OperationId, Problem, Resolution, Settings},
 };
 use sprag_macros::async_trait;
 
@@ -25,7 +25,6 @@ pub struct Moment {
     pub at: Timestamp,
     /// It has run here before, so its log lines are not repeated.
     pub is_replay: bool,
-    pub preview: Option<Preview>,
 }
 
 pub type Response = Result<Vec<Command>, FunctionError>;
@@ -71,16 +70,6 @@ pub trait WorkflowFunction: Send {
     /// [speculative](RunInput::speculative) try before either takes effect.
     fn was_try_local(&self) -> bool {
         false
-    }
-
-    /// Whether the function says which of its operations it awaits.
-    fn reports_attention(&self) -> bool {
-        false
-    }
-
-    /// Whether the instance may have created a hash map. `None` unless the function is written in Rust.
-    fn may_have_hash_maps(&self) -> Option<bool> {
-        None
     }
 
     /// The digests of the handler's environment variables.

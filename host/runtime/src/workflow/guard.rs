@@ -16,16 +16,6 @@ impl RunState {
         self.refuse_in_function(action, "move that code into a step")
     }
 
-    /// The error for an import of the other edition's protocol.
-    pub(super) fn wrong_edition(&self, import: &str) -> wasmtime::Error {
-        let edition = self.shared.edition;
-        let text = format!(
-            "the handler has edition {edition}, but its SDK calls `{import}`, which belongs to another edition; run \
-             `sprag build --update-sdk`"
-        );
-        wasmtime::Error::new(Stop::Workflow(kind::INVALID, text))
-    }
-
     pub(crate) fn refuse_in_function(&self, action: &str, advice: &str) -> wasmtime::Result<()> {
         if self.function().is_none() {
             return Ok(());

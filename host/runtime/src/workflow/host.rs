@@ -7,18 +7,17 @@ use sprag_core::{
     time::Timestamp,
     workflow::{Command, Definition, ErrorDetails, OperationId, Resolution, RunningStep, Workflow, keys, kind},
 };
-use wasmtime::{Error, Result, bail, ensure};
+use wasmtime::{Error, Result, ensure};
 
 use super::{
     convert,
     function::{Moment, Signal},
-    section::{Directive, Protocol, Report, Section, Yielded},
+    section::{Section, WorkflowState},
 };
 use crate::{
-    bindings::sprag::handler::{types, workflow as wit},
+    bindings::sprag::handler::workflow as wit,
     config::size,
-    edition::Edition,
-    ends::{Came, Stop},
+    ends::Stop,
     input::{ProgressReporter, RunInput},
     run_clock::RunClock,
     run_state::RunState,
@@ -34,22 +33,8 @@ impl wit::Host for RunState {
     async fn declare(&mut self, event_type: String, receives: Vec<String>) -> Result<()> {
         ensure!(self.definitions.len() < MAX_DEFINITIONS, "a handler can have at most {MAX_DEFINITIONS} workflows");
         let receives = receives.into_iter().map(EventType::from).collect();
-        let edition = (self.shared.edition != Edition::default()).then(|| self.shared.edition.year());
-        self.definitions.push(Definition { event_type: event_type.into(), receives, hash_order: None, edition });
+        self.definitions.push(Definition { event_type: event_type.into(), receives });
         Ok(())
-    }
-
-    async fn next(&mut self, commands: Vec<wit::Command>) -> Result<wit::Instruction> {
-        self.require_first_edition("next")?;
-        self.pass_commands(commands, Vec::new()).await
-    }
-
-    async fn report(&mut self, commands: Vec<wit::Command>, notes: Vec<wit::Note>) -> Result<wit::Instruction> {
-        self.require_first_edition("report")?;
-        if let Some(workflow) = &mut self.workflow {
-            workflow.reports_attention = true;
-        }
-        self.pass_commands(commands, notes).await
     }
 
     async fn describe_error(&mut self, mut details: wit::ErrorDetails) -> Result<()> {
@@ -69,22 +54,6 @@ impl wit::Host for RunState {
 
     async fn error_data(&mut self) -> Result<Option<String>> {
         Ok(self.workflow.as_ref().and_then(|workflow| workflow.outcome_data.clone()))
-    }
-
-    async fn get_preview(&mut self) -> Result<Option<wit::Preview>> {
-        Ok(self.workflow.as_ref().and_then(|workflow| workflow.preview).map(convert::to_preview))
-    }
-
-    async fn end_step(&mut self, tried: wit::StepResult) -> Result<wit::Instruction> {
-        self.require_first_edition("end-step")?;
-        ensure!(matches!(self.section()?, Section::Step { .. }), "`end-step` was called outside a step");
-        let result = match tried {
-            wit::StepResult::Returned(value) => {
-                self.finish_step(Came::Answered(Ok(types::Success::Done)), convert::from_document(value))
-            }
-            wit::StepResult::Failed(failure) => self.finish_step(Came::Answered(Err(failure)), None),
-        };
-        self.exchange(Yielded::Step(Box::new(result))).await
     }
 
     async fn report_progress(&mut self, value: wit::Document) -> Result<()> {
@@ -163,36 +132,15 @@ impl RunState {
         Ok(Some(Workflow::decode(&value)?))
     }
 
-    async fn pass_commands(&mut self, commands: Vec<wit::Command>, notes: Vec<wit::Note>) -> Result<wit::Instruction> {
-        match self.section()? {
-            Section::Function => {}
-            Section::Step { .. } => bail!("`next` was called during a step"),
-            Section::Stopping => return Ok(wit::Instruction::Stop),
-        }
-        let mask = self.shared.mask.as_deref();
-        let mut commands: Vec<Command> = commands.into_iter().map(|it| convert::from_command(it, mask)).collect();
-        convert::add_notes(&mut commands, notes, self.shared.argument_mask.as_ref()).map_err(|error| {
-            Error::new(Stop::Workflow(kind::INVALID, format!("the key of a receive is not JSON: {error}")))
-        })?;
-        commands.iter().try_for_each(|command| self.check_size(command))?;
-        self.sink.end();
-        self.exchange(Yielded::Commands(commands)).await
-    }
-
-    fn require_first_edition(&self, import: &str) -> Result<()> {
-        if self.shared.edition == Edition::E2026 { Ok(()) } else { Err(self.wrong_edition(import)) }
-    }
-
-    pub(super) fn section(&self) -> Result<Section> {
-        let Some(workflow) = &self.workflow else {
+    pub(super) fn running_workflow(&mut self) -> Result<&mut WorkflowState> {
+        self.workflow.as_deref_mut().ok_or_else(|| {
             let text = format!(
                 "{} is a workflow, which a query, `sprag invoke` and `sprag replay` cannot run; send it to a host, or \
                  use a scenario",
                 self.input.event_type
             );
-            return Err(Error::new(Stop::Workflow(kind::UNAVAILABLE, text)));
-        };
-        Ok(workflow.section)
+            Error::new(Stop::Workflow(kind::UNAVAILABLE, text))
+        })
     }
 
     pub(super) fn check_size(&self, command: &Command) -> Result<()> {
@@ -205,37 +153,6 @@ impl RunState {
         Ok(())
     }
 
-    /// Suspends the guest until the worker has decided how it continues.
-    async fn exchange(&mut self, yielded: Yielded) -> Result<wit::Instruction> {
-        let Some(workflow) = &mut self.workflow else { bail!("no workflow is running") };
-        let Protocol::Suspended(channels) = &mut workflow.protocol else { bail!("the workflow cannot be suspended") };
-        workflow.drawn_words = 0;
-        let report = Report {
-            yielded,
-            keepable_size: self.limiter.keepable_size(),
-            reports_attention: workflow.reports_attention,
-            has_drawn_bulk: workflow.has_drawn_bulk,
-            has_drawn_hash_seed: workflow.has_drawn_hash_seed,
-        };
-        ensure!(channels.reports.send(report).is_ok(), "the workflow's turn has ended");
-        let Some((directive, clock)) = channels.directives.recv().await else { bail!("the workflow's turn has ended") };
-        Ok(match directive {
-            Directive::Resume { moment, id, resolution } => {
-                wit::Instruction::Resume(self.begin_resumption(moment, id, resolution, clock))
-            }
-            Directive::RunStep { input, now, id, key } => {
-                self.begin_try(input, now, clock);
-                wit::Instruction::RunStep(wit::StepTry { id, key })
-            }
-            Directive::Stop => {
-                let at = workflow.at;
-                self.begin_section(Section::Stopping, Arc::clone(&self.input), at, clock);
-                self.sink.set_muted(true);
-                wit::Instruction::Stop
-            }
-        })
-    }
-
     pub(crate) fn begin_resumption(
         &mut self,
         moment: Moment,
@@ -245,11 +162,8 @@ impl RunState {
     ) -> wit::Resumption {
         self.begin_section(Section::Function, moment.input, moment.at, clock);
         self.sink.set_muted(moment.is_replay);
-        if let Some(workflow) = &mut self.workflow {
-            workflow.preview = moment.preview;
-            if let Resolution::Failed(problem) = &resolution {
-                workflow.outcome_data.clone_from(&problem.data);
-            }
+        if let (Some(workflow), Resolution::Failed(problem)) = (&mut self.workflow, &resolution) {
+            workflow.outcome_data.clone_from(&problem.data);
         }
         wit::Resumption { id, outcome: convert::to_outcome(resolution) }
     }

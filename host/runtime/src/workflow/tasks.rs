@@ -1,42 +1,35 @@
-//! The imports of edition 2027, in which each call of `handle` performs one task.
+//! The imports through which each call of `handle` gets its task and reports its result.
 
 use std::time::Duration;
 
-use sprag_core::workflow::{Command, Document, Membership, Operation, StepLimits, kind};
-use wasmtime::{Error, Result, bail};
+use sprag_core::workflow::{Call, Command, Document, Membership, Operation, StepLimits, kind};
+use wasmtime::{Error, Result};
 
-use super::{
-    convert,
-    section::{Protocol, Section, TaskCall},
-};
-use crate::{
-    bindings::sprag::handler::workflow as wit, edition::Edition, ends::Stop, recording::SecretMask, run_state::RunState,
-};
+use super::{convert, section::TaskCall};
+use crate::{bindings::sprag::handler::workflow as wit, ends::Stop, recording::SecretMask, run_state::RunState};
 
 impl RunState {
     pub(crate) fn set_task(&mut self, task: wit::Task) {
         if let Some(workflow) = &mut self.workflow {
-            workflow.protocol = Protocol::Tasks(Box::new(TaskCall { task: Some(task), ..TaskCall::default() }));
+            workflow.call = TaskCall::new(task);
         }
     }
 
     /// Takes the output of the call that has ended.
     pub(crate) fn finish_task(&mut self) -> TaskCall {
-        match self.workflow.as_mut().map(|workflow| &mut workflow.protocol) {
-            Some(Protocol::Tasks(call)) => std::mem::take(call.as_mut()),
-            _ => TaskCall::default(),
-        }
+        self.workflow.as_mut().map(|workflow| std::mem::take(&mut workflow.call)).unwrap_or_default()
     }
 
     pub(super) fn take_task(&mut self) -> Result<wit::Task> {
-        self.task_call("get-task")?.task.take().ok_or_else(|| invalid("`get-task` was called twice for one task"))
+        self.running_workflow()?.call.task.take().ok_or_else(|| invalid("`get-task` was called twice for one task"))
     }
 
     pub(super) fn submit_requests(&mut self, requests: Vec<wit::Request>) -> Result<()> {
-        if self.task_call("submit")?.commands.is_some() {
+        let workflow = self.running_workflow()?;
+        if workflow.call.commands.is_some() {
             return Err(invalid("`submit` was called twice for one task"));
         }
-        if self.section()? != Section::Function {
+        if workflow.is_in_step() {
             return Err(invalid("`submit` was called during a step"));
         }
         let mask = self.shared.mask.as_deref();
@@ -45,29 +38,18 @@ impl RunState {
             add_commands(&mut commands, request, mask)?;
         }
         commands.iter().try_for_each(|command| self.check_size(command))?;
-        self.task_call("submit")?.commands = Some(commands);
+        self.running_workflow()?.call.commands = Some(commands);
         Ok(())
     }
 
     pub(super) fn store_step_result(&mut self, value: Option<Document>) -> Result<()> {
-        let call = self.task_call("set-step-result")?;
-        call.has_step_result = true;
-        call.step_result = value;
-        if self.section()? == Section::Function {
+        let workflow = self.running_workflow()?;
+        if !workflow.is_in_step() {
             return Err(invalid("`set-step-result` was called outside a step"));
         }
+        workflow.call.has_step_result = true;
+        workflow.call.step_result = value;
         Ok(())
-    }
-
-    fn task_call(&mut self, import: &str) -> Result<&mut TaskCall> {
-        self.section()?;
-        if self.shared.edition == Edition::E2026 {
-            return Err(self.wrong_edition(import));
-        }
-        match self.workflow.as_mut().map(|workflow| &mut workflow.protocol) {
-            Some(Protocol::Tasks(call)) => Ok(call),
-            _ => bail!("no workflow is running"),
-        }
     }
 }
 
@@ -85,7 +67,7 @@ fn add_commands(commands: &mut Vec<Command>, request: wit::Request, mask: Option
         wit::Request::Cancel(id) => commands.push(Command::Cancel(id)),
         wit::Request::Drop(id) => commands.push(Command::Abandon(id)),
         wit::Request::SetStatus(status) => commands.push(Command::SetStatus(convert::from_document(status))),
-        wit::Request::End(ending) => commands.push(convert::from_command(wit::Command::End(ending), mask)),
+        wit::Request::End(ending) => commands.push(Command::End(convert::from_ending(ending, mask))),
     }
     Ok(())
 }
@@ -96,25 +78,35 @@ fn open(member: wit::Membership, operation: Operation) -> [Command; 2] {
 }
 
 fn from_request(request: wit::OperationRequest) -> Result<Operation> {
-    let digest = request.arguments.map(|bytes| Operation::digest_arguments(&bytes));
-    let mut operation = convert::from_operation(request.operation);
-    match &mut operation {
-        Operation::Step { is_cancellable, arguments, limits, .. } => {
-            *is_cancellable = request.member.cancellable;
-            *arguments = digest;
-            if let Some(wit::StepLimits { timeout, max_attempts }) = request.limits {
-                *limits = StepLimits { timeout: timeout.map(Duration::from_millis), max_attempts };
+    let arguments = request.arguments.map(|bytes| Operation::digest_arguments(&bytes));
+    let is_cancellable = request.member.cancellable;
+    Ok(match request.operation {
+        wit::Operation::Step(step) => Operation::Step {
+            name: step.name,
+            give_up_after: step.give_up_after.map(Duration::from_millis),
+            is_cancellable,
+            arguments,
+            limits: request.limits.map_or_else(StepLimits::default, |limits| StepLimits {
+                timeout: limits.timeout.map(Duration::from_millis),
+                max_attempts: limits.max_attempts,
+            }),
+        },
+        wit::Operation::Sleep(delay) => Operation::Sleep(Duration::from_millis(delay)),
+        wit::Operation::Receive(receive) => {
+            let key = request.key.map(|text| serde_json::from_str(&text)).transpose();
+            Operation::Receive {
+                event_types: receive.event_types.into_iter().map(Into::into).collect(),
+                timeout: receive.timeout.map(Duration::from_millis),
+                key: key.map_err(|error| invalid(format!("the key of a receive is not JSON: {error}")))?,
             }
         }
-        Operation::Call(call) => {
-            call.is_cancellable = request.member.cancellable;
-            call.arguments = digest;
-        }
-        Operation::Receive { key, .. } => {
-            let parsed = request.key.map(|text| serde_json::from_str(&text)).transpose();
-            *key = parsed.map_err(|error| invalid(format!("the key of a receive is not JSON: {error}")))?;
-        }
-        Operation::Sleep(_) | Operation::Scope { .. } => {}
-    }
-    Ok(operation)
+        wit::Operation::Call(call) => Operation::Call(Call {
+            entity: call.entity,
+            event_type: call.event_type.into(),
+            session: call.session_id.map(Into::into),
+            input: convert::from_document(call.input),
+            is_cancellable,
+            arguments,
+        }),
+    })
 }

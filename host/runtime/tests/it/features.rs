@@ -99,8 +99,6 @@ fn the_marks_of_a_nested_handler_are_not_ignored() {
             .append_to_component(&mut bytes);
         runtime().load(&bytes, HandlerConfig::default(), |_| {}).err()
     };
-    let edition = wasm_encoder::CustomSection { name: "sprag:edition".into(), data: b"2099".into() };
-    assert!(matches!(load(&|bytes| edition.append_to_component(bytes)), Some(LoadError::Edition(_))));
     assert!(matches!(load(&|bytes| sprag_runtime::mark_initialization(bytes, true)), Some(LoadError::Unsupported(_))));
     assert_eq!(load(&|bytes| sprag_runtime::mark_initialization(bytes, false)), None);
 }

@@ -81,7 +81,7 @@ impl Fixture {
 }
 
 fn from_hex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    data_encoding::HEXLOWER.decode(text.as_bytes()).unwrap()
 }
 
 #[tokio::test]
@@ -194,16 +194,22 @@ async fn headers_may_have_every_form_of_the_rfcs() {
 }
 
 #[tokio::test]
-async fn text_and_json_follow_the_charset() {
+async fn text_follows_the_charset_and_json_is_utf8() {
     let it = Fixture::start().await;
-    for (parameters, body) in [
-        ("", "22c3a9e282ac22"),
-        (";charset=ISO-8859-1", "22c3a9e282ac22"),
-        (r#"; note="x;charset=utf-16" ; CharSet="Windows-1252""#, "22e98022"),
-        ("; charset=utf-16", "feff002200e920ac0022"),
+    for (parameters, body, text, is_utf8) in [
+        ("", "22c3a9e282ac22", "é€", true),
+        (";charset=ISO-8859-1", "22c3a9e282ac22", "Ã©â‚¬", true),
+        (r#"; note="x;charset=utf-16" ; CharSet="Windows-1252""#, "22e98022", "é€", false),
+        ("; charset=utf-16", "feff002200e920ac0022", "é€", false),
     ] {
         it.serve(200, format!("Content-Type: application/json{parameters}"), body);
-        assert_eq!((it.say("text").await, it.say("success").await), ("[] \"é€\"".into(), "é€".into()), "{parameters}");
+        assert_eq!(it.say("text").await, format!("[] \"{text}\""), "{parameters}");
+        if is_utf8 {
+            assert_eq!(it.say("success").await, "é€", "{parameters}");
+        } else {
+            let (kind, text) = failure(it.end("success").await);
+            assert!(kind == "http-answer" && text.contains("UTF-8"), "{parameters}: {kind}: {text}");
+        }
     }
     it.serve(200, "Content-Type: text/plain; charset=koi8-r", "f0");
     assert!(failure(it.end("text").await).1.contains("cannot decode the charset \"koi8-r\""));

@@ -84,21 +84,14 @@ fn another_world_is_named_by_what_it_lacks() {
 }
 
 #[test]
-fn another_version_of_the_contract_is_named() {
-    let error = refused(&patched(&component("noop"), "@0.1.7", "@0.2.0"), HandlerConfig::default());
-    assert_eq!(error, LoadError::WrongVersion { found: "sprag:handler@0.2.0".into() });
-    assert!(error.to_string().contains("sprag:handler@0.1.0"));
-}
-
-#[test]
 fn what_is_not_granted_is_refused_with_the_line_that_grants_it() {
     let error = refused(&guest("probe"), HandlerConfig { grant: Vec::new(), ..config("payment") });
     let LoadError::NotGranted { import, fix } = &error else { panic!("{error}") };
-    assert_eq!(import, "sprag:handler/state@0.1.0");
+    assert_eq!(import, "sprag:handler/state@0.1.7");
     assert_eq!(fix, "[handler.payment] grant = [\"state\"]");
     let error = refused(&guest("probe"), HandlerConfig { config: None, ..config("payment") });
     assert!(
-        matches!(&error, LoadError::NotGranted { import, .. } if import == "sprag:handler/config@0.1.0"),
+        matches!(&error, LoadError::NotGranted { import, .. } if import == "sprag:handler/config@0.1.7"),
         "{error}"
     );
     let error =

@@ -4,7 +4,7 @@
 
 mod cache;
 mod capabilities;
-mod editions;
+mod contract;
 mod ends;
 mod fake_network;
 mod features;
@@ -16,6 +16,7 @@ mod http_responses;
 mod isolation;
 mod load;
 mod pool;
+mod refusals;
 mod registry;
 mod reload;
 mod replay;

@@ -8,12 +8,9 @@ use serde_json::json;
 use sprag_core::sql::{Mode, Rows, Statement, StatementError, Value};
 use sprag_macros::async_trait;
 use sprag_replay::{DecodeError, Recording, Replay, Report, Sandbox, Verdict, stand_in, stub::Stubs};
-use sprag_runtime::{
-    Edition, Folder, Handler, HandlerConfig, Isolation, Limits, RunInput, RunSql, Runtime, RuntimeConfig,
-};
+use sprag_runtime::{Folder, Handler, HandlerConfig, Isolation, Limits, RunInput, RunSql, Runtime, RuntimeConfig};
 
 use crate::{
-    editions::load_as,
     http::{self, Server},
     support::*,
 };
@@ -214,7 +211,7 @@ async fn sql_refusals_replay() {
         }
     }
 
-    let handler = load_as(Edition::E2027, "query", query_config());
+    let handler = load(&runtime(), "query", query_config());
     for (error, kind) in [
         (StatementError::TooMuch("too many rows (limits.sql_rows)".into()), "sql-too-much"),
         (StatementError::TooMuch("too many bytes (limits.sql_bytes)".into()), "sql-too-much"),
@@ -256,8 +253,7 @@ async fn an_upload_is_refused_another_database_unless_its_address_comes_from_a_s
 
     let config = Some([("key".to_owned(), "topsecret".to_owned())].into());
     let settings = HandlerConfig { config, secret_keys: ["key".into()].into(), ..query_config() };
-    let mut bytes = component("query");
-    Edition::E2027.write_into(&mut bytes);
+    let bytes = component("query");
     let deployed = runtime().load(&bytes, untimed(settings), |_| {}).unwrap();
     let body = "connect reports.invalid:5432/shop\nfail own error";
     let recording = record(&deployed, RunInput { sql: Some(Arc::new(Store)), ..input(body) }).await;

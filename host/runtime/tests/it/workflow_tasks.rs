@@ -1,4 +1,4 @@
-//! The workflow protocol of edition 2027, in which a step passes data on only by returning it.
+//! The workflow protocol, in which a step passes data on only by returning it.
 
 use std::sync::Arc;
 
@@ -7,22 +7,22 @@ use sprag_core::{
     workflow::{Command, Document, Resolution},
 };
 use sprag_runtime::{
-    Edition, Handler, HandlerConfig, Limits, RunInput, Runtime,
+    Handler, HandlerConfig, Limits, RunInput, Runtime,
     workflow::{Moment, Response, StepResult, WorkflowFunction},
 };
 
-use crate::{editions::load_as, http, support::*};
+use crate::{http, support::*};
 
 fn config() -> HandlerConfig {
     http::with(&["http:unused.invalid".into()], Limits { memory: 8 << 20, ..Limits::default() })
 }
 
 fn handler() -> Arc<Handler> {
-    load_as(Edition::E2027, "tasks", config())
+    load(&runtime(), "tasks", config())
 }
 
 fn moment(commands: &str) -> Moment {
-    Moment { input: Arc::new(input(commands)), at: Timestamp(0), is_replay: false, preview: None }
+    Moment { input: Arc::new(input(commands)), at: Timestamp(0), is_replay: false }
 }
 
 fn text(document: Option<&Document>) -> String {
@@ -60,9 +60,7 @@ impl Function {
 
 #[tokio::test]
 async fn neither_the_function_nor_a_later_try_sees_a_steps_writes() {
-    let mut bytes = component("tasks");
-    Edition::E2027.write_into(&mut bytes);
-    let without_pool = Runtime::new(pool_off()).unwrap().load(&bytes, untimed(config()), |_| {}).unwrap();
+    let without_pool = load(&Runtime::new(pool_off()).unwrap(), "tasks", config());
     for handler in [handler(), without_pool] {
         let mut function = Function::start(&handler, "count").await;
         assert_eq!(function.step("count count fail").await, "error: 2 3");
@@ -137,16 +135,10 @@ async fn an_instance_ends_if_a_try_cannot_be_undone() {
 
 #[tokio::test]
 async fn a_broken_protocol_is_invalid_and_names_the_remedy() {
-    for (edition, commands, expected) in [
-        (Edition::E2026, "", "calls `get-task`, which belongs to another edition; run `sprag build --update-sdk`"),
-        (Edition::E2027, "next", "calls `next`, which belongs to another edition; run `sprag build --update-sdk`"),
-        (Edition::E2027, "return", "without calling `submit`"),
-    ] {
-        let mut function = load_as(edition, "tasks", config()).workflow_function();
-        let (kind, text) = failure(function.start(moment(commands), [0; 32]).await.unwrap_err().end);
-        assert_eq!(kind, "workflow-invalid");
-        assert!(text.ends_with(expected), "{text}");
-    }
+    let mut function = handler().workflow_function();
+    let (kind, text) = failure(function.start(moment("return"), [0; 32]).await.unwrap_err().end);
+    assert_eq!(kind, "workflow-invalid");
+    assert!(text.ends_with("without calling `submit`"), "{text}");
     let error = Function::start(&handler(), "").await.step("return").await;
     assert!(error.ends_with("without calling `set-step-result`"), "{error}");
 }
