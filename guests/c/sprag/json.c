@@ -180,39 +180,16 @@ static sprag_json *read_value(reader *reader, int depth) {
   return value->text.data == NULL ? NULL : value;
 }
 
-// Converts UTF-16. Anything else, and UTF-16 that is cut off or has an unpaired surrogate, is left for the reader to judge.
-static sprag_bytes to_utf8(sprag_bytes text) {
-  if (text.length == 0 || text.length % 2 != 0) return text;
-  // JSON starts with an ASCII character, so a zero among the first two bytes gives UTF-16 away.
-  const unsigned char *bytes = (const unsigned char *)text.data;
-  bool is_little_endian = bytes[1] == 0 || (bytes[0] == 0xff && bytes[1] == 0xfe);
-  if (!is_little_endian && bytes[0] != 0 && !(bytes[0] == 0xfe && bytes[1] == 0xff)) return text;
-  char *start = sprag_allocate(text.length / 2 * 3 + 1);
-  char *to = start;
-  int32_t high = 0;
-  for (size_t i = 0; i < text.length; i += 2) {
-    int32_t unit = is_little_endian ? bytes[i + 1] << 8 | bytes[i] : bytes[i] << 8 | bytes[i + 1];
-    if ((high != 0) != ((unit & 0xfc00) == 0xdc00)) return text;
-    if ((unit & 0xfc00) == 0xd800) {
-      high = unit;
-      continue;
-    }
-    to = write_character(to, high == 0 ? unit : 0x10000 + (high - 0xd800) * 0x400 + (unit - 0xdc00));
-    high = 0;
-  }
-  *to = 0;
-  return high == 0 ? (sprag_bytes){start, (size_t)(to - start)} : text;
-}
-
 const sprag_json *sprag_json_read(sprag_bytes text) {
   if (text.data == NULL) return NULL;
-  text = to_utf8(text);
   reader reader = {text.data, text.data + text.length, text.data, NULL};
   take(&reader, "\xef\xbb\xbf");
   sprag_json *value = read_value(&reader, 0);
   skip_space(&reader);
   if (value != NULL && reader.at == reader.end) return value;
   wrong(&reader, "more than one value");
+  // JSON in UTF-16 or UTF-32 has zero bytes, which are never valid in UTF-8 JSON.
+  if (memchr(text.data, 0, text.length) != NULL) reader.wrong = "JSON must be encoded as UTF-8";
   const char *what = sprag_format("invalid JSON at byte %zu: %s", (size_t)(reader.at - reader.start), reader.wrong);
   sprag_refuse((sprag_error){.name = "bad-body", .text = what, .end = sprag_dead_letter("bad-body", "%s", what)});
   return NULL;

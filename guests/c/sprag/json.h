@@ -26,7 +26,7 @@ typedef struct sprag_json {
   struct sprag_json *next;
 } sprag_json;
 
-/// Reads UTF-8 or UTF-16, with or without a byte order mark.
+/// Reads UTF-8, with or without a byte order mark.
 /// Returns NULL for absent input. Invalid JSON also records an error, which dead-letters the message as `bad-body`.
 const sprag_json *sprag_json_read(sprag_bytes text);
 
