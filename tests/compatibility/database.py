@@ -2,8 +2,9 @@
 
 import os
 import re
+import sqlite3
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from release import psql, run
@@ -32,15 +33,28 @@ def temporary_database() -> Iterator[None]:
 
 def configure_postgres(sprag: Path, embedded_configuration: Path) -> None:
     """Writes sprag.toml and database.txt, and creates Sprag's tables."""
-    configuration = embedded_configuration.read_text().replace("embedded", "main") + STORE
-    if "sql:main" in configuration:
-        configuration += 'sql_role = "fixture_handlers"\n'
-    Path("sprag.toml").write_text(configuration)
+    configuration = embedded_configuration.read_text().replace("embedded", "main")
+    store = STORE + ('sql_role = "fixture_handlers"\n' if "sql:main" in configuration else "")
+    Path("sprag.toml").write_text(configuration + store)
+    # The placeholders in sprag.toml can make it invalid.
+    Path("schema.toml").write_text(f'[host]\nengine = "main"\n{store}')
     url = "postgres://{PGUSER}:{PGPASSWORD}@{PGHOST}:{PGPORT}/{PGDATABASE}?sslmode=disable"
     Path("database.txt").write_text(url.format_map(os.environ))
     # A host would create them while the clock is shifted, and bind a column's default to that temporary function.
-    Path("schema.sql").write_text(run(sprag, "schema", "main"))
+    Path("schema.sql").write_text(run(sprag, "schema", "main", "--config", "schema.toml"))
     run("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--file=schema.sql")
+
+
+def delete_components(engine: str) -> None:
+    """The engine stores the components of running workflows. VACUUM also removes their bytes from the file."""
+    if engine == "postgres":
+        count = psql("DELETE FROM sprag_component").split()[1]
+    else:
+        with closing(sqlite3.connect(".sprag/engine.db", isolation_level=None)) as connection:
+            count = str(connection.execute("DELETE FROM sprag_component").rowcount)
+            connection.execute("VACUUM")
+    if count == "0":
+        raise RuntimeError("the table sprag_component is empty; find out where this release stores components")
 
 
 def write_dump() -> None:

@@ -5,7 +5,13 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 
-ERROR_STATUSES = {"retrying/charge": 503, "join/charge": 503, "failed/charge": 402}
+ERROR_STATUSES = {
+    "retrying/charge": 503,
+    "join/charge": 503,
+    "arguments/pay": 503,
+    "cancelled/refund": 503,
+    "failed/charge": 402,
+}
 UNANSWERED = "interrupted/charge"
 
 

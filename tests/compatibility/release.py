@@ -20,8 +20,8 @@ def run(*command: str | Path) -> str:
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def psql(statements: str) -> None:
-    run("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--command", statements)
+def psql(statements: str) -> str:
+    return run("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--command", statements)
 
 
 def wait_until(description: str, condition: Callable[[], bool]) -> None:

@@ -2,14 +2,20 @@
 
 The workflow in `checkout` takes a list of operations, performs them in order, and returns the list of their results:
 
-    sleep    sleeps for an hour
-    receive  returns the body of the signal `Approved`
-    timeout  the same, or null after an hour
-    call     runs `reserve`, `receive` and `ship` in a workflow of the session `child`
-    join     runs `charge` and `reserve` concurrently
-    count    a step that increments the session's counter in state, and returns it
-    draw     returns whether a random number and the time, read outside a step, are the same as in the first run
-    NAME     a step that increments the counter, posts its key to the provider, and returns the response
+    sleep       sleeps for an hour
+    receive     returns the body of the signal `Approved`
+    timeout     the same, or null after an hour
+    scope       like `receive`, inside a scope
+    refundable  like `receive`, but runs the step `refund` if it is cancelled
+    call        runs `reserve`, `receive` and `ship` in a workflow of the session `child`
+    call A B    runs the operations A and B in a workflow of the session `SESSION-child`
+    join        runs `charge` and `reserve` concurrently
+    count       a step that increments the session's counter in state, and returns it
+    draw        returns whether a random number and the time, read outside a step, are the same as in the first run
+    NAME        a step that increments the counter, posts its key to the provider, and returns the response
+    pay         the same, with the session as the step's argument
+
+A message of the type `Block` fails, and so blocks its session.
 """
 
 import json
@@ -37,10 +43,13 @@ PAST_WORKFLOWS: Workflows = {
     "join": (["join", "ship"], "failing", "step charge"),
     "failed": (["reserve", "charge", "ship"], "failed", "step charge"),
     "interrupted": (["reserve", "receive", "charge"], "waiting", "receive Approved"),
+    "arguments": (["reserve", "pay", "ship"], "failing", "step pay"),
+    "answered": (["reserve", "call reserve receive", "ship"], "waiting", "call Checkout"),
     "random": (["draw", "draw", "receive"], "waiting", "receive Approved"),
     # This journal is too long for the workflow's record, so parts of it have their own keys.
     "long": (["count"] * 40 + ["receive", "count"], "waiting", "receive Approved"),
 }
+SCOPED_WORKFLOWS: Workflows = {"scoped": (["reserve", "scope", "ship"], "waiting", "receive Approved")}
 
 
 def send(sprag: Path, session: str, event_type: str, body: object, event_id: str) -> None:
@@ -48,16 +57,22 @@ def send(sprag: Path, session: str, event_type: str, body: object, event_id: str
     run(sprag, "send", "checkout", *identity, "--type", event_type, "--body", json.dumps(body))
 
 
+def wait_for_outcome(host: Host, event_id: str, outcome: str) -> None:
+    wait_until(event_id, lambda: host.exchange(f"/api/events/{event_id}")["body"].get("outcome") == outcome)
+
+
 def send_signal(sprag: Path, host: Host, session: str, body: str) -> None:
     event_id = f"{session}-{body}"
     send(sprag, session, "Approved", body, event_id)
-    wait_until(event_id, lambda: host.exchange(f"/api/events/{event_id}")["body"].get("outcome") == "completed")
+    wait_for_outcome(host, event_id, "completed")
 
 
 def wait_for_status(host: Host, session: str, status: str, operation: str | None) -> None:
     def has_status() -> bool:
         workflows = host.get(f"/api/workflows?session={session}&status={status}")["items"]
-        return [workflow["waiting_for"] for workflow in workflows] == [[operation] if operation else []]
+        if operation is None:
+            return [workflow["waiting_for"] for workflow in workflows] == [[]]
+        return any(wait.startswith(operation) for workflow in workflows for wait in workflow["waiting_for"])
 
     wait_until(f"the workflow {session} to be {status}", has_status)
 
@@ -77,6 +92,30 @@ def call_parent(host: Host) -> str:
     return str(response["body"]["location"])
 
 
+def leave_stored_answer(sprag: Path, host: Host) -> None:
+    """The turn of the call's answer stores it. The message `second-block` then keeps the wake from running."""
+
+    def wait_for_parked(count: int) -> None:
+        wait_until("parked messages", lambda: len(host.get("/api/parked?session=answered")["items"]) == count)
+
+    wait_for_status(host, "answered-child", "waiting", "receive Approved")
+    send(sprag, "answered", "Block", {}, "first-block")
+    wait_for_outcome(host, "first-block", "failed")
+    send_signal(sprag, host, "answered-child", "first")
+    wait_for_parked(1)
+    send(sprag, "answered", "Block", {}, "second-block")
+    wait_for_parked(2)
+    run(sprag, "skip", "first-block", "--reason", "lets the answer pass", "--no-wait")
+    wait_for_outcome(host, "second-block", "failed")
+    wait_for_parked(1)
+
+
+def leave_failing_refund(sprag: Path, host: Host) -> None:
+    start_workflows(sprag, host, {"cancelled": (["reserve", "refundable", "ship"], "waiting", "receive Approved")})
+    send(sprag, "cancelled", "sprag.CancelWorkflow", {}, "cancellation")
+    wait_for_status(host, "cancelled", "failing", "step refund")
+
+
 def kill_during_request(sprag: Path, host: Host, provider: Provider) -> None:
     """The provider then knows the key of a step that has no committed try."""
     send_signal(sprag, host, "interrupted", "first")
@@ -86,8 +125,8 @@ def kill_during_request(sprag: Path, host: Host, provider: Provider) -> None:
 
 
 @contextmanager
-def host_with_workflows(sprag: Path, component: Path) -> Iterator[Host]:
-    """Yields an idle host, and writes recorded.json."""
+def host_with_workflows(sprag: Path, component: Path, edition: int, successor: Path | None = None) -> Iterator[Host]:
+    """Yields an idle host, and writes recorded.json. `successor` is deployed once the workflows are in their states."""
     Path("handlers").mkdir()
     with running_provider() as provider, configured("PROVIDER", provider.address):
         # A completed workflow expires after a week, and so do signals whose workflow has not started.
@@ -102,8 +141,15 @@ def host_with_workflows(sprag: Path, component: Path) -> Iterator[Host]:
             send_signal(sprag, host, "early", "first")
             send_signal(sprag, host, "early", "second")
             location = call_parent(host)
+            leave_stored_answer(sprag, host)
+            if edition == 2027:
+                start_workflows(sprag, host, SCOPED_WORKFLOWS)
+            if not successor:
+                leave_failing_refund(sprag, host)
             kill_during_request(sprag, host, provider)
         with running_host(sprag, PAST + 1) as host:
+            if successor:
+                run(sprag, "deploy", successor)
             sessions = [workflow["session"] for workflow in host.get("/api/workflows")["items"]]
             recorded = {
                 "workflows": {session: host.get(f"/api/workflows/detail?session={session}") for session in sessions},

@@ -15,11 +15,17 @@ export const { describe, handle } = handler({
     for (const operation of message.json()) results.push(await perform(w, message.sessionId, operation));
     return results;
   }),
+  Block() {
+    throw failed("blocked", "this message blocks its session");
+  },
 });
 
 /** @type {(w: WorkflowContext, session: string, operation: string) => Promise<unknown>} */
 async function perform(w, session, operation) {
   const step = (/** @type {string} */ name) => w.step(name, (key) => request(session, name, key));
+  if (operation.startsWith("call ")) {
+    return w.call("checkout", { type: "Checkout", session: `${session}-child`, json: operation.split(" ").slice(1) });
+  }
   switch (operation) {
     case "sleep":
       return w.sleep(HOUR);
@@ -33,6 +39,17 @@ async function perform(w, session, operation) {
       return Promise.all([step("charge"), step("reserve")]);
     case "count":
       return w.step("count", () => countCommit(session));
+    case "pay":
+      return w.step("pay", (key) => request(session, "pay", key), { args: [session] });
+    case "scope":
+      return w.scope((w) => perform(w, session, "receive"));
+    case "refundable":
+      try {
+        return await perform(w, session, "receive");
+      } catch (error) {
+        await w.step("refund", (key) => request(session, "refund", key), { cancellable: false });
+        throw error;
+      }
     case "draw": {
       const drawn = `${Math.random()} ${Date.now()}`;
       return drawn === (await w.step("draw", () => drawn));

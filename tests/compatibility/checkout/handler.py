@@ -6,8 +6,8 @@ import time
 from collections.abc import Awaitable
 from datetime import timedelta
 
-from sprag import Message, WitWorld, config, failed, http, state, transient  # noqa: F401 (WitWorld is the export)
-from sprag.workflow import Workflow, workflow
+from sprag import Message, WitWorld, config, failed, http, on, state, transient  # noqa: F401 (WitWorld is the export)
+from sprag.workflow import Cancelled, Workflow, workflow
 
 HOUR = timedelta(hours=1)
 
@@ -17,10 +17,17 @@ async def checkout(w: Workflow, message: Message) -> list[object]:
     return [await perform(w, message.session_id, operation) for operation in message.json()]
 
 
+@on("Block")
+def block(message: Message) -> None:
+    raise failed("blocked", "this message blocks its session")
+
+
 async def perform(w: Workflow, session: str, operation: str) -> object:
     def step(name: str) -> Awaitable[str]:
         return w.step(name, lambda key: request(session, name, key))
 
+    if operation.startswith("call "):
+        return await w.call("checkout", "Checkout", session_id=f"{session}-child", json=operation.split()[1:])
     match operation:
         case "sleep":
             return await w.sleep(HOUR)
@@ -35,6 +42,17 @@ async def perform(w: Workflow, session: str, operation: str) -> object:
             return await asyncio.gather(step("charge"), step("reserve"))
         case "count":
             return await w.step("count", lambda _: count_commit(session))
+        case "pay":
+            return await w.step("pay", lambda key, payer: request(payer, "pay", key), session)
+        case "scope":
+            async with w.scope() as inner:
+                return await perform(inner, session, "receive")
+        case "refundable":
+            try:
+                return await perform(w, session, "receive")
+            except Cancelled:
+                await w.step("refund", lambda key: request(session, "refund", key), cancellable=False)
+                raise
         case "draw":
             drawn = f"{random.random()} {time.time_ns()}"
             return drawn == await w.step("draw", lambda _: drawn)

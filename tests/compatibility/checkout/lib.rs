@@ -4,14 +4,19 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use sprag_handler::workflow::{Context, Error, Workflow, try_join_all};
-use sprag_handler::{Failure, Handler, Message, config, context, http, state};
+use sprag_handler::{Failure, Handler, Message, Success, config, context, http, state};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 struct Checkout;
 
 impl Handler for Checkout {
+    const EVENT_TYPES: &[&str] = &["Block"];
     const WORKFLOWS: &[Workflow] = &[Workflow::new("Checkout", &checkout).receives(&["Approved"])];
+
+    fn handle(_: Message) -> Result<Success, Failure> {
+        Err(Failure::failed("blocked", "this message blocks its session"))
+    }
 }
 
 sprag_handler::export!(Checkout);
@@ -27,6 +32,15 @@ async fn checkout(w: Context, message: Message) -> Result<Vec<Value>, Error> {
 }
 
 async fn perform(w: &Context, session: &str, operation: &str) -> Result<Value, Error> {
+    if let Some(operations) = operation.strip_prefix("call ") {
+        let operations = Vec::from_iter(operations.split(' '));
+        return Ok(w
+            .call("checkout", "Checkout")
+            .session(format!("{session}-child"))
+            .json(&operations)
+            .await?
+            .json()?);
+    }
     Ok(match operation {
         "sleep" => json!(w.sleep(HOUR).await?),
         "receive" => w.receive("Approved").await?.json()?,
@@ -39,6 +53,15 @@ async fn perform(w: &Context, session: &str, operation: &str) -> Result<Value, E
         }
         "join" => json!(try_join_all(["charge", "reserve"].map(|name| step(w, session, name))).await?),
         "count" => json!(w.step("count", |_| count_commit(session)).await?),
+        "pay" => json!(w.step("pay", |key| request(session, "pay", key)).args(&[session]).await?),
+        "scope" => w.scope(async |w| Ok(w.receive("Approved").await?.json::<Value>()?)).await?,
+        "refundable" => match w.receive("Approved").await {
+            Ok(signal) => signal.json()?,
+            Err(error) => {
+                w.step("refund", |key| request(session, "refund", key)).cancellable(false).await?;
+                return Err(error.into());
+            }
+        },
         "draw" => {
             let drawn = format!("{} {}", rand::random::<u64>(), context::now().duration_since(UNIX_EPOCH)?.as_nanos());
             let recorded: String = w.step("draw", |_| Ok(drawn.clone())).await?;
