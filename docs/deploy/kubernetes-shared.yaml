@@ -39,7 +39,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: sprag
   strategy:
-    # Starts each new host before stopping an old one. See docs/upgrade.md.
+    # Starts each new host before stopping an old one. To upgrade Sprag, first scale to 0: docs/upgrade.md.
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   template:
     metadata:

@@ -103,7 +103,7 @@ fn crates_know_only_what_the_architecture_says() {
         ("console", "api core server"),
         ("telemetry", "api core http worker"),
         ("hooks", "api core http operations transport worker"),
-        ("build", "files platform runtime"),
+        ("build", "core files platform runtime"),
         (
             "config",
             "api applications core embedded gateway hooks kafka postgres rabbitmq runtime schedules server \

@@ -57,7 +57,7 @@ pub(crate) struct HandlerSection {
     #[schemars(example = ["ca.pem"])]
     ca_files: Vec<PathBuf>,
     /// Refusals that the handler may catch without failing its run, by the name in their error. A `*` at the end
-    /// matches any rest (docs/handlers/editions.md).
+    /// matches any rest (docs/handlers/refusals.md).
     #[schemars(example = ["socket:statsd:8125"])]
     ignore_refusals: Vec<String>,
     /// Allow a POST, PUT, PATCH or DELETE after a SQL write. A repeated run can then send other generated ids.

@@ -62,7 +62,7 @@ pub struct Database {
     /// SQL Server: the name of the inbox's table. Default: InboxMessages.
     #[schemars(example = &"InboxMessages")]
     pub inbox_table: Option<String>,
-    /// Create and migrate tables at startup. If false, only report missing tables; see `sprag schema`.
+    /// Create tables at startup, and let `sprag upgrade` migrate them. If false, apply the SQL of `sprag schema`.
     #[schemars(extend("default" = true))]
     pub auto_create_table: bool,
     /// PEM files with CA certificates to trust in addition to the system's.

@@ -33,7 +33,7 @@ pub(super) const RUNS: Group = Group {
         Kind {
             name: "refused",
             meaning: "The handler tried to do I/O through an API that the sandbox lacks, such as a socket, or called \
-                      into an unavailable package. In edition 2027, catching that error does not save the run.",
+                      into an unavailable package. Catching that error does not save the run.",
             advice: "Use the alternative that the error names. If the handler can do without the effect, list its \
                      name in `ignore_refusals`.",
         },

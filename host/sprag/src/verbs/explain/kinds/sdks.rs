@@ -107,8 +107,7 @@ pub(super) const SQL: Group = Group {
         },
         Kind {
             name: "sql-overlap",
-            meaning: "A statement waited for another connection's transaction, which could not end. In edition 2026, \
-                      two connections used the same table while a transaction was open.",
+            meaning: "A statement waited for another connection's transaction, which could not end.",
             advice: "Run the statements on the transaction's connection, or after it has ended. Check for a missing \
                      `await`.",
         },
@@ -153,7 +152,7 @@ pub(super) const HTTP: Group = Group {
         Kind {
             name: "http-unsupported",
             meaning: "A Python library used a network feature that Sprag's HTTP client lacks, such as its own CA \
-                      certificates or request trailers. Edition 2027 reports this as `refused`.",
+                      certificates or request trailers. Within a run, this is reported as `refused`.",
             advice: "Remove the option. The error names the alternative.",
         },
     ],

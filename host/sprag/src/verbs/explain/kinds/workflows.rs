@@ -28,11 +28,6 @@ pub(super) const WORKFLOWS: Group = Group {
             advice: "Move that code into a step and deploy the handler, then run `sprag workflows retry`.",
         },
         Kind {
-            name: "needs-edition",
-            meaning: "A workflow of edition 2026 used a scope, `wait`, or `cancellable` on a sleep or a receive.",
-            advice: "Set the edition to 2027 in the project's manifest, and build the handler again.",
-        },
-        Kind {
             name: "timed-out",
             meaning: "A scope's timeout cancelled its body, and the workflow's function did not catch `TimedOut`.",
             advice: "Catch `TimedOut` around the scope and deploy the handler, then run `sprag workflows retry`.",
@@ -41,11 +36,6 @@ pub(super) const WORKFLOWS: Group = Group {
             name: "nested-operation",
             meaning: "A step used the workflow's context, or awaited one of its operations.",
             advice: "Return a value from the step, and use the context in the workflow's function.",
-        },
-        Kind {
-            name: "rebound-variable",
-            meaning: "In Python, a variable that a step's function uses was assigned again after the step was opened.",
-            advice: "Pass the variable to the step as an argument.",
         },
         Kind {
             name: "nondeterministic",
