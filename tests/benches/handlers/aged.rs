@@ -1,4 +1,4 @@
-//! Built with the SDK of release 0.4.0, whose host writes the data that `aged.py` measures.
+//! Also built with the SDK of release 0.4.0, whose host writes the data that `aged.py` measures.
 
 use std::time::Duration;
 

@@ -11,13 +11,11 @@ import sys
 import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from statistics import median
-from threading import Event
 from uuid import uuid4
 
 import baseline
@@ -34,15 +32,9 @@ IDLE_ENDPOINTS = 50
 RETURNING_SESSIONS = itertools.cycle(range(20))
 # A round repeats a read for at least this long.
 ROUND_SECONDS = 0.3
-# These two queries return 0 once the backfills have ended.
-EMBEDDED_BACKFILL = "SELECT EXISTS (SELECT 1 FROM sprag_workflow_stale)"
-POSTGRES_BACKFILL = """
-    SELECT (EXISTS (TABLE sprag_workflow_backfill) OR EXISTS (TABLE sprag_failure_backfill)
-        OR EXISTS (TABLE sprag_failure_change))::int"""
+# Returns 0 once the old failures are counted.
+FAILURE_BACKFILL = "SELECT (EXISTS (TABLE sprag_failure_backfill) OR EXISTS (TABLE sprag_failure_change))::int"
 VALID_INDEXES = "SELECT count(*) FROM pg_index WHERE indisvalid"
-UNINDEXED_ANSWERS = """
-    SELECT count(*) FROM (SELECT FROM sprag_state WHERE call_owner IS NULL
-        AND key > '$sprag/call/' AND key < '$sprag/call/g' AND length(key) = 44 ORDER BY call_owner LIMIT 1000) s"""
 # Connections report both numbers at the same moments, so their delay does not affect the quotient.
 READS_AND_EVENTS = """
     SELECT (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes) + sum(seq_tup_read),
@@ -158,25 +150,6 @@ def count_indexes(installation: Installation) -> int:
     return installation.number(VALID_INDEXES) if installation.database else 0
 
 
-@contextmanager
-def keep_calling(host: Host) -> Iterator[list[float]]:
-    """Yields a list that receives the milliseconds of each call. A failed call ends the benchmark."""
-    waits: list[float] = []
-    stopped = Event()
-
-    def run() -> None:
-        while not stopped.wait(0.02):
-            waits.append(time_call(host))
-
-    with ThreadPoolExecutor() as pool:
-        caller = pool.submit(run)
-        try:
-            yield waits
-        finally:
-            stopped.set()
-        caller.result()
-
-
 @dataclass(frozen=True)
 class Benchmark:
     options: Namespace
@@ -205,37 +178,23 @@ class Benchmark:
 
     @contextmanager
     def upgrade(self, installation: Installation, size: Size, indexes: int) -> Iterator[Upgraded]:
-        """On PostgreSQL, a host of 0.4.0 takes calls throughout. A new installation has this many `indexes`."""
+        """A new installation has this many `indexes`."""
         name = f"upgrade_{size.events}"
-        backfill = POSTGRES_BACKFILL if installation.database else EMBEDDED_BACKFILL
         stored = installation.stored_bytes()
-        with ExitStack() as rollout:
+        started = time.monotonic()
+        installation.upgrade(self.options.sprag)
+        with installation.run(self.options.sprag) as host:
+            time_call(host)
+            self.record(f"{name}_serving", time.monotonic() - started, "s until the first call is answered")
             if installation.database:
-                old = rollout.enter_context(installation.run(self.released, "old"))
-                # At its start, that host reads all workflows.
-                old.server.wait_until(lambda: is_idle([old.server]), 0)
-                time_call(old)
-                self.record(f"{name}_usual_wait", max(time_call(old) for _ in range(50)), "ms, the longest of 50 calls")
-                waits = rollout.enter_context(keep_calling(old))
-            started = time.monotonic()
-            with installation.run(self.options.sprag) as host:
-                time_call(host)
-                self.record(f"{name}_serving", time.monotonic() - started, "s until the first call is answered")
-                host.server.wait_until(lambda: installation.number(backfill) == 0, 0.5)
+                host.server.wait_until(lambda: installation.number(FAILURE_BACKFILL) == 0, 0.5)
                 host.server.wait_until(lambda: count_indexes(installation) == indexes, 0.5)
-                if installation.database:
-                    # The old host keeps adding some.
-                    host.server.wait_until(lambda: installation.number(UNINDEXED_ANSWERS) < 1000, 0.5)
-                self.record(f"{name}_finished", time.monotonic() - started, "s until background work has ended")
-                self.record(f"{name}_peak_mib", host.server.peak_mib(), "MiB")
-                growth = 100 * (installation.stored_bytes() / stored - 1)
-                self.record(f"{name}_growth", growth, f"% more than the {stored >> 20:,} MiB before")
-                rollout.close()
-                if installation.database:
-                    self.record(f"{name}_wait", max(waits), f"ms, the longest of {len(waits)} calls to 0.4.0")
-                    host.server.wait_until(lambda: installation.number(UNINDEXED_ANSWERS) == 0, 0.5)
-                    installation.psql("VACUUM ANALYZE")
-                yield Upgraded(installation, host, size)
+            self.record(f"{name}_finished", time.monotonic() - started, "s until background work has ended")
+            growth = 100 * (installation.stored_bytes() / stored - 1)
+            self.record(f"{name}_growth", growth, f"% more than the {stored >> 20:,} MiB before")
+            if installation.database:
+                installation.psql("VACUUM ANALYZE")
+            yield Upgraded(installation, host, size)
 
     def compare_sizes(self, name: str, sides: list[Upgraded], measure: Callable[[Upgraded], float]) -> None:
         rounds = alternate(self.options.rounds, {side.size.events: partial(measure, side) for side in sides})
@@ -295,7 +254,7 @@ class Benchmark:
         installation = side.installation
         total = side.size.workflows
         component = installation.directory / "h.wasm"
-        component.write_bytes(installation.component.read_bytes() + b"\x00\x05\x04next")
+        component.write_bytes(installation.components[self.options.sprag].read_bytes() + b"\x00\x05\x04next")
         moved = f"/api/workflows/counts?digest={hash_file(component)}"
         if installation.database:
             installation.psql("CHECKPOINT")
@@ -308,15 +267,15 @@ class Benchmark:
         self.record("deployment_mb", (side.bytes_written() - before) / 1e6, "MB written; target: at most 60")
 
     def run(self) -> None:
-        component = build(self.released, "rust", "aged")
+        components = {sprag: build(sprag, "rust", "aged") for sprag in (self.released, self.options.sprag)}
         # This host also fills the code cache, so that the upgrade's time excludes compilation.
-        with create_installation(self.engine, component) as installation:
+        with create_installation(self.engine, components) as installation:
             self.measure_idle(installation)
             indexes = count_indexes(installation)
         with ExitStack() as stack:
             sides = []
             for size in QUICK_SIZES if self.options.quick else SIZES:
-                installation = stack.enter_context(create_installation(self.engine, component))
+                installation = stack.enter_context(create_installation(self.engine, components))
                 elapsed = time_once(partial(fill, installation, self.released, size))
                 print(f"writing {size} took {elapsed / 1000:.0f} s", file=sys.stderr)
                 os.sync()

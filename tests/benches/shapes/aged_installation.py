@@ -1,6 +1,7 @@
 """An installation whose data outlives its hosts, and the counters of its PostgreSQL server."""
 
 import json
+import os
 import shutil
 import signal
 import sqlite3
@@ -42,20 +43,31 @@ class Installation:
     """Without a `database`, it has the embedded engine."""
 
     directory: Path
-    component: Path
+    #: The handler, as each binary has built it.
+    components: dict[Path, Path]
     database: Server | None
     url: str
 
-    @contextmanager
-    def run(self, sprag: Path, name: str = "host", is_filling: bool = False, endpoints: int = 1) -> Iterator[Host]:
-        """Yields a ready host. Hosts that run together need different names."""
-        directory = self.directory / name
+    def configure(self, sprag: Path, is_filling: bool = False, endpoints: int = 1) -> Path:
+        """Returns the host's directory."""
+        directory = self.directory / "host"
         (directory / "handlers").mkdir(parents=True, exist_ok=True)
-        shutil.copy(self.component, directory / "handlers/h.wasm")
+        shutil.copy(self.components[sprag], directory / "handlers/h.wasm")
         config = POSTGRES_ENGINE if self.database else ""
         config += f'handler.h = {{ grant = ["state"], {FILLING if is_filling else "config = {}"} }}\n'
         config += "".join(f'[[endpoint]]\nname = "q{number or ""}"\n' for number in range(endpoints))
         (directory / "sprag.toml").write_text(config)
+        return directory
+
+    def upgrade(self, sprag: Path) -> None:
+        command: list[str | Path] = [sprag, "upgrade", "--apply", "--yes"]
+        environment = os.environ | {"DATABASE": self.url}
+        subprocess.run(command, cwd=self.configure(sprag), env=environment, check=True, stdout=subprocess.DEVNULL)
+
+    @contextmanager
+    def run(self, sprag: Path, is_filling: bool = False, endpoints: int = 1) -> Iterator[Host]:
+        """Yields a ready host."""
+        directory = self.configure(sprag, is_filling, endpoints)
         with start_host([sprag, "run", "--config", directory / "sprag.toml"], directory, DATABASE=self.url) as host:
             host.server.wait_until(lambda: request(host.port, "/readyz", token=host.token))
             host.wait_for_handler("Work")
@@ -103,13 +115,13 @@ class Installation:
 
 
 @contextmanager
-def create_installation(engine: str, component: Path) -> Iterator[Installation]:
+def create_installation(engine: str, components: dict[Path, Path]) -> Iterator[Installation]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         if engine == "embedded":
-            yield Installation(directory, component, None, "")
+            yield Installation(directory, components, None, "")
             return
         server, url = stack.enter_context(start_postgres_server("shared_preload_libraries=pg_stat_statements"))
-        installation = Installation(directory, component, server, url)
+        installation = Installation(directory, components, server, url)
         installation.psql("CREATE EXTENSION pg_stat_statements")
         yield installation
