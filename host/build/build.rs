@@ -24,7 +24,7 @@ const LISTINGS: [Listing; 5] = [
     Listing {
         output: "rust_sdk.rs",
         root: "../../guests/rust",
-        paths: &["Cargo.toml", "build.rs", "src", "wit/handler.wit"],
+        paths: &["Cargo.toml", "src", "wit/handler.wit"],
         extensions: &["rs", "toml", "wit"],
     },
     Listing {

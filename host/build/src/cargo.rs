@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::edition::oldest_edition;
 use crate::files::{read, remove, toml_at, toml_file, write};
 use crate::shared_sdk::{PACKAGE as SDK, SharedSdk, without_workspace};
 use crate::workspace::{Kind, Workspace};
-use crate::{Error, Language, Project, edit, sdk};
+use crate::{Error, Language, Project, edit, guard, sdk};
 
 /// How the template depends on the project's own copy.
 const OWN_PATH: &str = "path = \"sprag-handler\"";
@@ -82,17 +81,21 @@ pub(crate) fn inherit_sdk(directory: &Path) -> Result<(), Error> {
     remove(&directory.join(SDK))
 }
 
+/// The path in the package's dependency on the SDK, relative to the package unless it is inherited.
+pub(crate) fn sdk_path(directory: &Path) -> Result<Option<PathBuf>, Error> {
+    let manifest = toml_file(&directory.join("Cargo.toml"))?;
+    let Some(dependency) = toml_at(&manifest, &["dependencies", SDK]) else { return Ok(None) };
+    match dependency.get("path").and_then(toml::Value::as_str) {
+        Some(path) => Ok(Some(PathBuf::from(path))),
+        None if dependency.get("workspace").is_some() => inherited_path(directory, SDK),
+        None => Ok(None),
+    }
+}
+
 /// Whether the package's dependency on the SDK leads to the shared one, or to the place of an own copy.
 pub(crate) fn expects_shared_sdk(directory: &Path) -> Result<bool, Error> {
-    let manifest = toml_file(&directory.join("Cargo.toml"))?;
-    let Some(dependency) = toml_at(&manifest, &["dependencies", SDK]) else { return Ok(false) };
-    let path = match dependency.get("path").and_then(toml::Value::as_str) {
-        Some(SDK) => return Ok(true),
-        Some(path) => Some(PathBuf::from(path)),
-        None if dependency.get("workspace").is_some() => inherited_path(directory, SDK)?,
-        None => None,
-    };
-    Ok(path.is_some_and(|path| path.ends_with(SharedSdk::package_path(Language::Rust))))
+    let shared = SharedSdk::package_path(Language::Rust);
+    Ok(sdk_path(directory)?.is_some_and(|path| path == Path::new(SDK) || path.ends_with(shared)))
 }
 
 /// Replaces the dependency on an own copy with one on the shared SDK, which is at `path`.
@@ -106,21 +109,15 @@ pub(crate) fn link_shared_sdk(directory: &Path, path: &str, is_member: bool) -> 
     // A member cannot turn off the default features of an inherited dependency.
     let can_inherit = is_member && setting("default-features").is_none();
     let source = if can_inherit { "workspace = true".to_owned() } else { format!("path = {path:?}") };
-    let mut text = read(&file)?.replace(OWN_PATH, &source).replace("exclude = [\"sprag-handler\"]\n", "");
-    if let Some(package) = setting("package").and_then(toml::Value::as_str) {
-        text = text.replace(&format!(" package = {package:?},"), "").replace(&format!("package = {package:?}\n"), "");
-    }
-    let is_linked = text.parse::<toml::Table>().is_ok_and(|edited| {
-        let setting = |key: &str| toml_at(&edited, &["dependencies", SDK, key]).and_then(toml::Value::as_str);
-        setting("package").is_none() && setting("path") != Some(SDK)
+    let text = read(&file)?.replace(OWN_PATH, &source).replace("exclude = [\"sprag-handler\"]\n", "");
+    let linked = edit::toml_remove(&text, &["dependencies", SDK], "package").filter(|text| {
+        let has_own_path = |edited: &toml::Table| toml_at(edited, &["dependencies", SDK, "path"]) == Some(&SDK.into());
+        text.parse().is_ok_and(|edited| !has_own_path(&edited))
     });
-    if !is_linked {
-        return Err(Error::Unsupported(format!(
-            "cannot edit {}; in its {SDK} dependency, replace `path` and `package` with `{source}`",
-            file.display()
-        )));
-    }
-    write(&file, &text)
+    let manual = || {
+        format!("cannot edit {}; in its {SDK} dependency, replace `path` and `package` with `{source}`", file.display())
+    };
+    write(&file, &linked.ok_or_else(|| Error::Unsupported(manual()))?)
 }
 
 /// Cargo would link both crates, each with its own types and test host, and cannot substitute one for the other.
@@ -170,14 +167,19 @@ fn fit_sdk(sdk: &Path, package: &str) -> Result<(), Error> {
 pub(crate) fn update_sdk(project: &Project) -> Result<(), Error> {
     let Some(workspace) = enclosing_workspace(&project.folder)? else { return sdk::update_sdk(project) };
     let shared = inherited_path(&project.folder, SDK)?.and_then(|path| fs::canonicalize(path).ok());
-    match shared.filter(|path| path.ends_with(SDK) && path.starts_with(&workspace.root)) {
-        Some(shared) if !project.folder.join(SDK).exists() => {
-            let is_user = |it: &Project| it.language == Language::Rust && !sdk::own_copy(it).exists();
-            let edition = oldest_edition(&workspace.root, is_user)?.min(project.edition()?);
-            sdk::install(shared.parent().expect("the path ends with the SDK's name"), Language::Rust, edition)?;
+    let own = sdk::own_copy(project);
+    let shared = shared.filter(|path| path.ends_with(SDK) && path.starts_with(&workspace.root) && !own.exists());
+    // The other members can also depend on a member's own copy.
+    let copy = shared.as_ref().unwrap_or(&own);
+    let is_copy = |path: PathBuf| fs::canonicalize(path).is_ok_and(|path| path == *copy);
+    let is_user = |it: &Project| sdk_path(&it.folder).ok().flatten().is_some_and(|path| is_copy(it.folder.join(path)));
+    guard::check_users(&workspace.root, copy, Language::Rust, is_user)?;
+    match shared {
+        Some(shared) => {
+            sdk::install(shared.parent().expect("the path ends with the SDK's name"), Language::Rust)?;
             fit_sdk(&shared, SDK)
         }
-        _ => sdk::update_sdk(project).and_then(|()| rename_sdk(&project.folder, &project.name)),
+        None => sdk::update_sdk(project).and_then(|()| rename_sdk(&project.folder, &project.name)),
     }
 }
 

@@ -11,7 +11,7 @@ use wit_parser::{Resolve, World, WorldItem, WorldKey};
 
 use crate::error::Doing;
 use crate::files::write;
-use crate::{Error, Project, embedded, sdk, sdk_use};
+use crate::{Error, Project, embedded, sdk};
 
 /// The generated world that adds the contract's HTTP interface to a project's own world.
 const HTTP_WORLD: &str = "sprag-with-http";
@@ -34,17 +34,13 @@ pub(crate) struct Wit {
 }
 
 impl Wit {
-    /// Adds the `compute` interface to the world. Only the build's own scripts call it, so a project whose SDK has an
-    /// older contract can get it too.
+    /// Adds the `compute` interface to the world, for the build's own scripts.
     pub(crate) fn import_compute(&mut self) -> Result<(), Error> {
         let interface = format!("sprag:handler/compute{}", embedded::VERSION);
-        if !texts(&self.folder)?.contains(&format!("package sprag:handler{};", embedded::VERSION)) {
-            write(&self.folder.join("deps/sprag-compute/handler.wit"), embedded::CONTRACT)?;
-        }
         let world = format!("world {COMPUTE_WORLD} {{\n  include %{};\n  import {interface};\n}}\n", self.world);
         write(&self.folder.join(format!("{COMPUTE_WORLD}.wit")), &world)?;
         COMPUTE_WORLD.clone_into(&mut self.world);
-        self.fingerprint = format!("{}\n{interface}\n{}", self.fingerprint, embedded::CONTRACT);
+        self.fingerprint = format!("{}\n{interface}", self.fingerprint);
         Ok(())
     }
 }
@@ -56,13 +52,10 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
     let own = project.folder.join("wit");
     if own.is_dir() {
         copy_folder(&own, &folder)?;
+        // The interpreters ignore the last number of an import's version, so one contract serves every supported SDK.
+        sdk::update_wit(&folder)?;
     } else {
-        let world = embedded::world("guest", &project.name, &[]);
-        write(&folder.join("world.wit"), &world.replace(embedded::VERSION, embedded::FIRST_VERSION))?;
-    }
-    // The SDK decides the version: it imports the contract's interfaces by their versioned names.
-    if sdk_use::is_current(project) {
-        sdk::update_wit(&folder, sdk_use::contract(project))?;
+        write(&folder.join("world.wit"), &embedded::world("guest", &project.name, &[]))?;
     }
     let texts = texts(&folder)?;
     if texts.contains("wasi:http/") && !texts.contains("package wasi:http") {
@@ -72,11 +65,7 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
     // The contract may lie in `deps` under any name, so the question is whether it resolves.
     let mut parsed = resolve.push_dir(&folder);
     if parsed.is_err() {
-        let is_included =
-            |(version, _): &embedded::Contract| texts.contains(&format!("sprag:handler/handler{version}"));
-        let (_, contract) =
-            embedded::CONTRACTS.into_iter().find(is_included).unwrap_or_else(|| sdk_use::contract(project));
-        write(&folder.join(embedded::CONTRACT_FILE), contract)?;
+        write(&folder.join(embedded::CONTRACT_FILE), embedded::CONTRACT)?;
         resolve = Resolve::default();
         parsed = resolve.push_dir(&folder);
     }
@@ -96,7 +85,9 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
         parts.push(printer.output.to_string());
     }
     let mut name = world.name.clone();
-    if let Some(interface) = missing_http_interface(&resolve, world).filter(|_| has_http) {
+    // The SDKs use the contract's own HTTP interface. It needs the same grant as `wasi:http`, so such worlds get both.
+    let interface = format!("sprag:handler/http{}", embedded::VERSION);
+    if has_http && interfaces(&resolve, world).all(|imported| imported != interface) {
         let extended = format!("world {HTTP_WORLD} {{\n  include %{name};\n  import {interface};\n}}\n");
         write(&folder.join(format!("{HTTP_WORLD}.wit")), &extended)?;
         HTTP_WORLD.clone_into(&mut name);
@@ -106,17 +97,7 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
     Ok(Wit { folder, world: name, has_http, has_sql, fingerprint: parts.join("\n") })
 }
 
-/// The contract's own HTTP interface, if its version has one and the world does not import it. The SDKs use it, and it
-/// needs the same grant as `wasi:http`, so worlds that ask for that get both.
-fn missing_http_interface(resolve: &Resolve, world: &World) -> Option<String> {
-    let is_http = |name: &String| name.starts_with("sprag:handler/http@");
-    if interfaces(resolve, world).any(|name| is_http(&name)) {
-        return None;
-    }
-    resolve.interfaces.iter().filter_map(|(id, _)| resolve.id_of(id)).find(is_http)
-}
-
-/// The interfaces that a world imports, as `sprag:handler/state@0.1.0`.
+/// The interfaces that a world imports, as `sprag:handler/state@0.1.7`.
 fn interfaces(resolve: &Resolve, world: &World) -> impl Iterator<Item = String> {
     world.imports.keys().filter_map(|key| match key {
         WorldKey::Interface(interface) => resolve.id_of(*interface),

@@ -1,33 +1,11 @@
 //! The contract and the SDKs, carried in the binary: nothing is published anywhere, so what a new project needs comes from here.
 
-use std::path::Path;
-
-use sprag_runtime::Edition;
-
 use crate::Language;
 
 /// `wit/handler.wit`.
 pub(crate) const CONTRACT: &str = include_str!("../../../wit/handler.wit");
 /// How [`CONTRACT`] and the SDKs that need it spell its version.
 pub(crate) const VERSION: &str = "@0.1.7";
-
-pub(crate) const FIRST_VERSION: &str = "@0.1.0";
-/// The first contract whose SDKs have edition 2027.
-pub(crate) const EDITIONS_VERSION: &str = "@0.1.7";
-
-/// A version and its text.
-pub(crate) type Contract = (&'static str, &'static str);
-
-/// Every contract that a project's copy of an SDK may need, newest first.
-pub(crate) const CONTRACTS: [Contract; 7] = [
-    (VERSION, CONTRACT),
-    ("@0.1.5", include_str!("../../../wit/0.1.5/handler.wit")),
-    ("@0.1.4", include_str!("../../../wit/0.1.4/handler.wit")),
-    ("@0.1.3", include_str!("../../../wit/0.1.3/handler.wit")),
-    ("@0.1.2", include_str!("../../../wit/0.1.2/handler.wit")),
-    ("@0.1.1", include_str!("../../../wit/0.1.1/handler.wit")),
-    (FIRST_VERSION, include_str!("../../../wit/0.1.0/handler.wit")),
-];
 
 /// The part of WASI that requests over HTTP need.
 pub(crate) const WASI_HTTP: &str = include_str!("../templates/wasi-http.wit");
@@ -58,30 +36,7 @@ pub(crate) fn contract_file(language: Language) -> &'static str {
     }
 }
 
-/// The directory of an SDK with the code that only edition 2026 needs.
-pub(crate) fn frozen_directory(language: Language) -> Option<&'static str> {
-    match language {
-        Language::Rust => Some("src/edition2026"),
-        Language::JavaScript => Some("edition2026"),
-        Language::Python => Some("_edition2026"),
-        Language::C => None,
-    }
-}
-
-fn is_frozen(language: Language, path: &str) -> bool {
-    frozen_directory(language).is_some_and(|directory| Path::new(path).starts_with(directory))
-}
-
-pub(crate) fn frozen_files(language: Language) -> impl Iterator<Item = File> {
-    all_files(language).filter(move |(path, _)| is_frozen(language, path))
-}
-
-/// The files of an SDK that serves this edition and the later ones.
-pub(crate) fn sdk_files(language: Language, edition: Edition) -> impl Iterator<Item = File> {
-    all_files(language).filter(move |(path, _)| edition == Edition::E2026 || !is_frozen(language, path))
-}
-
-fn all_files(language: Language) -> impl Iterator<Item = File> {
+pub(crate) fn sdk_files(language: Language) -> impl Iterator<Item = File> {
     let files = match language {
         Language::Rust => RUST,
         Language::JavaScript => JAVASCRIPT,
@@ -91,16 +46,16 @@ fn all_files(language: Language) -> impl Iterator<Item = File> {
     files.iter().copied()
 }
 
-pub(crate) fn import_line(import: crate::Import, version: &str) -> String {
+pub(crate) fn import_line(import: crate::Import) -> String {
     match import {
         crate::Import::Http => "import wasi:http/outgoing-handler@0.2.0;".to_owned(),
-        own => format!("import sprag:handler/{own}{version};"),
+        own => format!("import sprag:handler/{own}{VERSION};"),
     }
 }
 
 /// A world of its own: the handler's, and these imports.
 pub(crate) fn world(world: &str, package: &str, imports: &[crate::Import]) -> String {
-    let imports: String = imports.iter().map(|import| format!("  {}\n", import_line(*import, VERSION))).collect();
+    let imports: String = imports.iter().map(|import| format!("  {}\n", import_line(*import))).collect();
     format!(
         "package handlers:{};\n\nworld {world} {{\n  include sprag:handler/handler{VERSION};\n{imports}}}\n",
         wit_name(package)
@@ -121,6 +76,7 @@ fn wit_name(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::path::Path;
 
     use super::*;
 

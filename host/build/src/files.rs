@@ -3,11 +3,18 @@
 use std::fs;
 use std::path::Path;
 
+use sprag_core::input::text::decode;
+
 use crate::Error;
 use crate::error::Doing;
 
 pub(crate) fn read(file: &Path) -> Result<String, Error> {
     fs::read_to_string(file).doing(|| format!("reading {}", file.display()))
+}
+
+/// Reads a file that is only parsed, and so may lose its byte order mark and its encoding.
+pub(crate) fn read_decoded(file: &Path) -> Result<String, Error> {
+    decode(&read_binary(file)?).map(Into::into).map_err(|error| not_readable(file, &error))
 }
 
 pub(crate) fn read_binary(file: &Path) -> Result<Vec<u8>, Error> {
@@ -25,7 +32,7 @@ pub(crate) fn has_text(file: &Path, text: &str) -> bool {
 }
 
 pub(crate) fn json_file(file: &Path) -> Result<serde_json::Value, Error> {
-    serde_json::from_str(read(file)?.trim_start_matches('\u{feff}')).map_err(|error| not_readable(file, &error))
+    serde_json::from_str(&read_decoded(file)?).map_err(|error| not_readable(file, &error))
 }
 
 pub(crate) fn toml_file(file: &Path) -> Result<toml::Table, Error> {

@@ -113,7 +113,7 @@ impl Componentizer {
         let mut wit = component::prepare_wit(project, scratch.path())?;
         let step = format!("{name}: compiling JavaScript");
         let run_script = |node: &mut Command, report: Report<'_>| {
-            node.args(sdk_use::is_current(project).then_some("prelude")).current_dir(scratch.path());
+            node.current_dir(scratch.path());
             run(toolbox, &step, node, &mut |progress| match progress {
                 Progress::Detail(line) if line.starts_with("warning: ") => report(Progress::Step(line)),
                 other => report(other),
@@ -125,7 +125,7 @@ impl Componentizer {
         let sdk = sdk_use::sources(project).or_else(|| sdk_use::installed_npm_package(&project.folder));
         let mut node = Command::new("node");
         node.arg(scripts.join("driver.mjs")).arg("bundle").arg(project.folder.join(entry));
-        node.arg(sdk.unwrap_or_default()).arg(project.edition()?.to_string());
+        node.arg(sdk.unwrap_or_default());
         run_script(&mut node, report)?;
 
         if read(&scratch.path().join("imports.txt"))? == "compute" {

@@ -6,21 +6,22 @@
 //!
 //! Start reading at [`build`] and [`new`].
 //!
-//! *Invariant:* this crate knows the contract in `wit/` and the guests' SDKs. It uses the runtime only for snapshots.
+//! *Invariant:* this crate knows the contract in `wit/` and the guests' SDKs. It uses the runtime only for snapshots
+//! and marks.
 
 mod c;
 mod cargo;
 mod component;
+mod contract;
 mod discover;
 mod edit;
-mod edition;
 mod embedded;
 mod error;
 mod files;
 pub mod git;
+mod guard;
 mod inputs;
 mod javascript;
-mod moved_modules;
 mod npm;
 mod progress;
 mod project;
@@ -31,11 +32,11 @@ mod requirements;
 mod rust;
 mod scaffold;
 mod sdk;
-mod sdk_edition;
 mod sdk_link;
 mod sdk_use;
 mod shared_sdk;
 mod sources;
+mod stale_files;
 mod stamp;
 mod toolbox;
 mod uv;
@@ -68,7 +69,7 @@ pub struct Built {
     /// The component's file.
     pub file: PathBuf,
     pub bytes: u64,
-    /// The interfaces it imports, as `sprag:handler/state@0.1.0`: what the endpoint's configuration must grant.
+    /// The interfaces it imports, as `sprag:handler/state@0.1.7`: what the endpoint's configuration must grant.
     pub imports: Vec<String>,
     /// Nothing had changed, so nothing was compiled.
     pub unchanged: bool,
@@ -101,9 +102,8 @@ pub fn build_project(
 ) -> Result<Built, Error> {
     let started = sprag_clock::real::instant();
     let file = output_file(project, out);
-    let edition = project.edition()?;
-    sdk_edition::prepare(project, edition, report)?;
-    let compiler = Compiler::find(project.language, &project.folder, sdk_use::is_current(project), toolbox)?;
+    guard::check_build(project)?;
+    let compiler = Compiler::find(project.language, &project.folder, toolbox)?;
     match &compiler {
         Compiler::Rust(toolchain) => {
             cargo::reject_second_sdk(project)?;
@@ -113,7 +113,7 @@ pub fn build_project(
         Compiler::Python(_) | Compiler::C(_) => {}
     }
     let sources = project.sources_digest()?;
-    let tools = [&compiler.version(), &edition.to_string(), embedded::CONTRACT, embedded::WASI_HTTP].join("\0");
+    let tools = [&compiler.version(), embedded::CONTRACT, embedded::WASI_HTTP].join("\0");
     let tools = project::digest(tools.as_bytes());
 
     if let Some(stamp) = Stamp::for_file(&file, toolbox)
@@ -136,10 +136,11 @@ pub fn build_project(
 
     let compile_started = sprag_clock::real::system_time();
     let Compiled { mut component, files_read } =
-        compiler.compile(project, toolbox, report).map_err(|error| sdk_use::explain_missing_import(project, error))?;
+        compiler.compile(project, toolbox, report).map_err(sdk_use::explain_missing_import)?;
     let external = ExternalInputs::record(files_read, project, toolbox, compile_started)?;
     let imports = component::check(&project.name, &component)?;
-    edition.write_into(&mut component);
+    guard::check_imports(project, &imports)?;
+    sprag_runtime::mark_rules(&mut component);
     let out = file.parent().expect("the file was joined to a directory");
     fs::create_dir_all(out).doing(|| format!("creating {}", out.display()))?;
     replace(&file, &component)?;
@@ -175,6 +176,7 @@ pub fn watch_digest(project: &Project, out: Option<&Path>, toolbox: &Toolbox) ->
 
 /// Overwrites the project's SDK with the current one. In a repository, a project without a copy gets the shared SDK.
 pub fn update_sdk(project: &Project) -> Result<(), Error> {
+    guard::check_update(project)?;
     if repository::update_shared_sdk(project)? {
         return Ok(());
     }
@@ -187,7 +189,7 @@ pub fn update_sdk(project: &Project) -> Result<(), Error> {
 
 /// What [`build`] would compile handlers of this language with, in this folder; else what is missing.
 pub fn compiler(language: Language, folder: &Path, toolbox: &Toolbox) -> Result<String, Error> {
-    match Compiler::find(language, folder, true, toolbox)? {
+    match Compiler::find(language, folder, toolbox)? {
         Compiler::Rust(toolchain) => Ok(toolchain.describe()),
         Compiler::JavaScript(componentizer) => componentizer.describe(toolbox),
         Compiler::Python(componentizer) => componentizer.describe(toolbox),
@@ -203,9 +205,9 @@ enum Compiler {
 }
 
 impl Compiler {
-    fn find(language: Language, folder: &Path, current_sdk: bool, toolbox: &Toolbox) -> Result<Compiler, Error> {
+    fn find(language: Language, folder: &Path, toolbox: &Toolbox) -> Result<Compiler, Error> {
         Ok(match language {
-            Language::Rust => Compiler::Rust(rust::Toolchain::find(folder, current_sdk)?),
+            Language::Rust => Compiler::Rust(rust::Toolchain::find(folder)?),
             Language::JavaScript => Compiler::JavaScript(javascript::Componentizer::find()?),
             Language::Python => Compiler::Python(python::Componentizer::find()?),
             Language::C => Compiler::C(c::Clang::find(toolbox)?),

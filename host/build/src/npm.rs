@@ -217,9 +217,6 @@ pub(crate) fn prepare(project: &Project, toolbox: &Toolbox, report: Report<'_>) 
     let is_needed = |(name, _): (&str, &str)| name != PACKAGE || !is_sdk_linked;
     let has_dependencies = dependencies(&manifest(&project.folder)?, true).any(is_needed)
         || dependencies(&manifest(root)?, false).next().is_some();
-    if !sdk_use::is_current(project) {
-        return Ok(());
-    }
     if has_dependencies {
         if installation.includes_handler && ["npm", "pnpm"].contains(manager) && find_program(manager).is_some() {
             installation.install(project, toolbox, report)?;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sprag_runtime::{Edition, Folder, HandlerConfig, Limits, Runtime, RuntimeConfig};
+use sprag_runtime::{Folder, HandlerConfig, Limits, Runtime, RuntimeConfig};
 
 use self::extensions::{Extensions, NativeModule};
 use self::packages::{Requirements, TIME_ZONES};
@@ -40,7 +40,7 @@ import zoneinfo
 zoneinfo.reset_tzpath(["/3/tzdata/zoneinfo"])
 from _sprag_main import WitWorld
 "#;
-const BUNDLER: [embedded::File; 24] = [
+const BUNDLER: [embedded::File; 23] = [
     ("_sprag_start.py", START),
     ("_sprag_bundle.py", include_str!("../tools/python/_sprag_bundle.py")),
     ("_sprag_bytecode.py", include_str!("../tools/python/_sprag_bytecode.py")),
@@ -58,7 +58,6 @@ const BUNDLER: [embedded::File; 24] = [
     ("_sprag_placeholders.py", include_str!("../tools/python/_sprag_placeholders.py")),
     ("_sprag_refusals.py", include_str!("../tools/python/_sprag_refusals.py")),
     ("_sprag_scan.py", include_str!("../tools/python/_sprag_scan.py")),
-    ("_sprag_set_copies.py", include_str!("../tools/python/_sprag_set_copies.py")),
     ("_sprag_skipped_names.py", include_str!("../tools/python/_sprag_skipped_names.py")),
     ("_sprag_slots.py", include_str!("../tools/python/_sprag_slots.py")),
     ("_sprag_stdlib.py", include_str!("../tools/python/_sprag_stdlib.py")),
@@ -98,23 +97,15 @@ impl Componentizer {
         if let Some(shared) = sdk_use::shared(project) {
             copy_sources(&shared.sources(), &sources.join("sprag"))?;
         }
-        // The SDK preloads this package if it is present, and a shared or linked SDK has it in any edition.
+        // An SDK of contract 0.1.6 preloads this package for edition 2026 if it is present, as it can be in a shared one.
         let frozen = sources.join("sprag/_edition2026");
-        let is_2026 = project.edition()? == Edition::E2026;
-        if !is_2026 && frozen.is_dir() {
+        if frozen.is_dir() {
             fs::remove_dir_all(&frozen).doing(|| format!("removing {}", frozen.display()))?;
         }
         // The project's own packages, if it has some; never those that happen to be installed on this machine.
         let own_packages = project.folder.join(".venv");
         let installed = site_packages(&own_packages);
-        let mut files_read = vec![installed.clone().unwrap_or_else(|| own_packages.clone())];
-        if !sdk_use::is_current(project) {
-            report(Progress::Step(&format!("{step} (`sprag build --update-sdk` makes rebuilds much faster)")));
-            let mut command = componentize(&tools, &wit, &[&sources], &module, scratch.path());
-            command.env("VIRTUAL_ENV", if own_packages.is_dir() { own_packages } else { tools });
-            run(toolbox, &step, &mut command, report).map_err(without_backtrace)?;
-            return Ok(Compiled { component: read_binary(&scratch.path().join("component.wasm"))?, files_read });
-        }
+        let mut files_read = vec![installed.clone().unwrap_or(own_packages)];
 
         let unavailable = UnavailablePackages::listed_by(project)?;
         let declared = Requirements::declared_by(project, wit.has_sql)?;
@@ -122,10 +113,7 @@ impl Componentizer {
         files_read.extend(declared.files);
         fs::create_dir(&empty).doing(|| format!("creating {}", empty.display()))?;
         let installed = installed.unwrap_or_else(|| empty.clone());
-        // A handler with an older contract should still load on older hosts, which lack this interface.
-        if sdk_use::contract(project).0 == embedded::VERSION {
-            wit.import_compute()?;
-        }
+        wit.import_compute()?;
         let mut extensions = Extensions::find(project, toolbox, [&sources, &packages, &installed], &unavailable)?;
         let mut pass = Pass::Import;
         let mut needs_hashes = false;
@@ -142,7 +130,7 @@ impl Componentizer {
                 startup::write_into(&bundler)?;
                 // The bundler relies on this order. The empty directories reserve the paths that a build mounts.
                 let path = [&empty, &empty, &empty, &time_zones, &bundler];
-                let mut command = componentize(&tools, &wit, &path, "_sprag_start", folder);
+                let mut command = componentize(&tools, &wit, &path, folder);
                 run(toolbox, &format!("{name}: componentize-py"), command.env("VIRTUAL_ENV", &tools), report).map(drop)
             });
             let interpreter = read_binary(&interpreter.map_err(without_backtrace)?.join("component.wasm"))?;
@@ -155,7 +143,6 @@ impl Componentizer {
                 "pass": pass,
                 "native_generators": extensions.with_generators(),
                 "needs_hashes": needs_hashes,
-                "records_set_order": is_2026,
                 "unavailable": unavailable,
             });
             files::write(&build.join("request.json"), &request.to_string())?;
@@ -234,14 +221,12 @@ struct ImportReport {
 }
 
 /// The command that writes `component.wasm` into `out`.
-fn componentize(tools: &Path, wit: &Wit, python_path: &[&PathBuf], module: &str, out: &Path) -> Command {
+fn componentize(tools: &Path, wit: &Wit, python_path: &[&PathBuf], out: &Path) -> Command {
     let mut command = Command::new(tools.join("bin/componentize-py"));
     command.arg("-d").arg(&wit.folder).args(["-w", &wit.world]);
     // WASI has `types`, too, and then neither would be called so.
-    for (version, _) in embedded::CONTRACTS {
-        command.arg("--import-interface-name").arg(format!("sprag:handler/types{version}=types"));
-    }
-    command.args(["componentize", module, "-o"]).arg(out.join("component.wasm"));
+    command.arg("--import-interface-name").arg(format!("sprag:handler/types{}=types", embedded::VERSION));
+    command.args(["componentize", "_sprag_start", "-o"]).arg(out.join("component.wasm"));
     for directory in python_path {
         command.arg("-p").arg(directory);
     }

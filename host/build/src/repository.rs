@@ -12,7 +12,7 @@ use crate::files::{read, remove, write};
 use crate::scaffold::{TSX, check_name, fill};
 use crate::shared_sdk::python_range;
 use crate::workspace::{Kind, Workspace};
-use crate::{Error, Import, Language, cargo, new, new_typescript, sdk_link};
+use crate::{Error, Import, Language, Project, cargo, guard, new, new_typescript, sdk_link};
 
 pub(crate) use self::sdk::update_shared_sdk;
 
@@ -99,7 +99,7 @@ pub fn add_handler(
         remove(&directory.join(crate::sdk::own_directory(language)))?;
         sdk_link::link(&directory, shared, joined.map(|workspace| workspace.kind))?;
         if !shared.exists() {
-            shared.install(sdk::edition_of(shared)?)?;
+            shared.install()?;
             changed.push(shared.package());
         }
     } else if joined.is_some_and(|workspace| workspace.kind == Kind::Cargo) {
@@ -108,6 +108,7 @@ pub fn add_handler(
     for (file, text) in &edits.files {
         write(file, text)?;
     }
+    Project::find(&directory)?.iter().try_for_each(guard::admit_new_handler)?;
     Ok(Added { folder, configuration, changed, notes: edits.notes })
 }
 

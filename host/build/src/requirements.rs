@@ -10,7 +10,7 @@ use toml::{Table, Value};
 
 use crate::Error;
 use crate::error::Doing;
-use crate::files::{toml_at, toml_file, toml_strings};
+use crate::files::{read_decoded, toml_at, toml_file, toml_strings};
 use crate::uv::{self, normalize};
 use crate::workspace::{Kind, Workspace};
 
@@ -60,15 +60,15 @@ impl Declared {
         if !self.files.insert(file.to_owned()) {
             return;
         }
-        // pip also reads UTF-16, and reports a missing file.
-        let Ok(text) = fs::read_to_string(file) else {
+        // pip also reads other encodings, and reports a missing file.
+        let Ok(text) = read_decoded(file) else {
             return self.lines.push(Line::Text(format!("-r {:?}", file.display().to_string())));
         };
         let beside = |path: &str| {
             let path = file.with_file_name(unquote(path));
             fs::canonicalize(&path).unwrap_or(path)
         };
-        let lines = text.trim_start_matches('\u{feff}').lines().map(|line| {
+        let lines = text.lines().map(|line| {
             let comment = line.match_indices('#').find(|(at, _)| *at == 0 || line[..*at].ends_with([' ', '\t']));
             line[..comment.map_or(line.len(), |(at, _)| at)].trim()
         });

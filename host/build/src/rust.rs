@@ -13,7 +13,7 @@ use crate::files::{self, read, toml_at, toml_file};
 use crate::project::digest;
 use crate::sources::source_files;
 use crate::toolbox::{find_program, run};
-use crate::{Error, Progress, Project, Report, Toolbox, cargo, embedded, sdk_use};
+use crate::{Error, Progress, Project, Report, Toolbox, cargo, embedded};
 
 /// A Rust toolchain that can compile for WebAssembly.
 pub(crate) struct Toolchain {
@@ -31,14 +31,12 @@ const LINKERS: [&str; 7] =
     ["wasm-ld", "wasm-ld-21", "wasm-ld-20", "wasm-ld-19", "wasm-ld-18", "wasm-ld-17", "wasm-ld-16"];
 
 impl Toolchain {
-    pub(crate) fn find(folder: &Path, current_sdk: bool) -> Result<Toolchain, Error> {
-        // The first SDK's allocator corrupts the heap of WASI's C library.
-        let targets = if current_sdk { [WASI, BARE] } else { [BARE, WASI] };
+    pub(crate) fn find(folder: &Path) -> Result<Toolchain, Error> {
         let on_path = find_program("rustc").map(|_| None);
         let debian = Path::new("/usr/bin/rustc").is_file().then(|| Some(PathBuf::from("/usr/bin")));
         let candidates: Vec<Option<PathBuf>> = on_path.into_iter().chain(debian).collect();
         for bin in &candidates {
-            for target in targets {
+            for target in [WASI, BARE] {
                 let Some(library) = rustc(bin.as_deref(), folder, &["--print", "target-libdir", "--target", target])
                 else {
                     continue;
@@ -138,7 +136,7 @@ impl Toolchain {
         let first = self.build_std.is_some() && !target_folder.join(self.target).is_dir();
         let hint = if first { " (the first build includes the standard library: a few minutes)" } else { "" };
         report(Progress::Step(&format!("{name}: compiling Rust for {}{hint}", self.target)));
-        if self.target == BARE && sdk_use::is_current(project) {
+        if self.target == BARE {
             let missing = "this target has no clock, random numbers, output or files";
             report(Progress::Step(&format!("{name}: {missing}; run `rustup target add {WASI}` to get them")));
         }

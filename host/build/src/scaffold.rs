@@ -5,10 +5,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use sprag_runtime::Edition;
-
 use crate::error::Doing;
-use crate::{Error, Import, Language, embedded, files, project, sdk};
+use crate::{Error, Import, Language, embedded, files, sdk};
 
 const README: &str = include_str!("../templates/README.md");
 pub(crate) const SPRAG_TOML: &str = include_str!("../templates/sprag.toml");
@@ -59,7 +57,6 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
         Language::Python => {
             write("handler.py", &fill(include_str!("../templates/python/handler.py")))?;
             write("tests/test_handler.py", &fill(include_str!("../templates/python/test_handler.py")))?;
-            write("pyproject.toml", "[tool.sprag]\nedition = \"2027\"\n")?;
             write("pytest.ini", include_str!("../templates/python/pytest.ini"))?;
             add_conftest(&folder)?;
         }
@@ -69,7 +66,7 @@ pub fn new(parent: &Path, name: &str, language: Language, with: &[Import]) -> Re
             write("Makefile", include_str!("../templates/c/Makefile"))?;
         }
     }
-    sdk::install(&folder, language, Edition::E2027)?;
+    sdk::install(&folder, language)?;
     // The SDKs in Rust and C bring their world with them; a component of theirs imports what it calls.
     if matches!(language, Language::JavaScript | Language::Python) {
         write("wit/world.wit", &embedded::world("guest", name, &with))?;
@@ -106,12 +103,10 @@ pub fn new_typescript(parent: &Path, name: &str, with: &[Import]) -> Result<Path
     Ok(folder)
 }
 
-/// Writes the pytest hooks that keep several handlers' modules apart, unless the author wrote or edited `conftest.py`.
+/// Writes the pytest hooks that keep several handlers' modules apart, unless there is a `conftest.py`.
 pub(crate) fn add_conftest(folder: &Path) -> Result<(), Error> {
-    /// The digests of the files that earlier releases wrote.
-    const RELEASED: [&str; 1] = ["2b140f6c270e6c26f23103773450851481b039f1e786ece32f928a14a3bd5a7d"];
     let file = folder.join("conftest.py");
-    if file.exists() && !RELEASED.contains(&project::digest(&files::read_binary(&file)?).as_str()) {
+    if file.exists() {
         return Ok(());
     }
     files::write(&file, include_str!("../templates/python/conftest.py"))

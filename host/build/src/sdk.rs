@@ -2,13 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use sprag_runtime::Edition;
-
-use crate::embedded::{self, CONTRACTS, Contract};
 use crate::files::{read, write};
-use crate::moved_modules::remove_obsolete_files;
 use crate::sources::source_files;
-use crate::{Error, Language, Project};
+use crate::stale_files::remove_stale_files;
+use crate::{Error, Language, Project, contract, embedded};
 
 /// The name of the directory in which a standalone project has its copy.
 pub(crate) fn own_directory(language: Language) -> &'static str {
@@ -19,10 +16,10 @@ pub(crate) fn own_copy(project: &Project) -> PathBuf {
     project.folder.join(own_directory(project.language))
 }
 
-pub(crate) fn install(project: &Path, language: Language, edition: Edition) -> Result<(), Error> {
+pub(crate) fn install(project: &Path, language: Language) -> Result<(), Error> {
     let directory = project.join(own_directory(language));
-    remove_obsolete_files(&directory, language, edition)?;
-    embedded::sdk_files(language, edition).try_for_each(|(path, text)| write(&directory.join(path), text))
+    remove_stale_files(&directory, language)?;
+    embedded::sdk_files(language).try_for_each(|(path, text)| write(&directory.join(path), text))
 }
 
 /// Overwrites the project's copy of the SDK and of the contract with the current ones.
@@ -35,17 +32,17 @@ pub(crate) fn update_sdk(project: &Project) -> Result<(), Error> {
             directory.display()
         )));
     }
-    install(&project.folder, project.language, project.edition()?)?;
+    install(&project.folder, project.language)?;
     update_world(project)
 }
 
 pub(crate) fn update_world(project: &Project) -> Result<(), Error> {
     let wit = project.folder.join("wit");
-    if wit.is_dir() { update_wit(&wit, CONTRACTS[0]) } else { Ok(()) }
+    if wit.is_dir() { update_wit(&wit) } else { Ok(()) }
 }
 
-/// Moves the worlds in a WIT directory, and its copy of the contract, to this version.
-pub(crate) fn update_wit(directory: &Path, (version, contract): Contract) -> Result<(), Error> {
+/// Moves the worlds in a WIT directory, and its copy of the contract, to the current version.
+pub(crate) fn update_wit(directory: &Path) -> Result<(), Error> {
     for file in source_files(directory)?.iter().filter(|file| file.extension().is_some_and(|it| it == "wit")) {
         let text = read(file)?;
         // An earlier copy of the HTTP interfaces lacks functions that `fetch` and the Python SDK call.
@@ -53,12 +50,8 @@ pub(crate) fn update_wit(directory: &Path, (version, contract): Contract) -> Res
             write(file, embedded::WASI_HTTP)?;
             continue;
         }
-        let update = |item: &str| {
-            let versions = CONTRACTS.iter().filter(|_| item.contains("sprag:handler/"));
-            versions.fold(item.to_owned(), |item, (other, _)| item.replace(other, version))
-        };
         let is_contract = text.lines().any(|line| line.starts_with("package sprag:handler@"));
-        write(file, &if is_contract { contract.to_owned() } else { text.split_inclusive(';').map(update).collect() })?;
+        write(file, &if is_contract { embedded::CONTRACT.to_owned() } else { contract::update(&text) })?;
     }
     Ok(())
 }
@@ -69,7 +62,7 @@ mod tests {
     use crate::shared_sdk::SharedSdk;
 
     #[test]
-    fn an_update_removes_the_moved_modules_and_keeps_the_users_files() {
+    fn an_update_removes_stale_files_and_keeps_the_users_files() {
         let root = tempfile::tempdir().unwrap();
         let shared = SharedSdk { root: root.path().to_owned(), language: Language::JavaScript };
         let copies = [root.path().join("sprag"), shared.sources()];
@@ -78,6 +71,9 @@ mod tests {
             ("workflow-execution.js", "import './workflow-errors.js';"),
             ("workflow-errors.js", "import './workflow-execution.js';"),
             ("testing/workflow-turn.js", ""),
+            ("testing/edition.js", ""),
+            ("edition2026/workflow/execution.js", ""),
+            ("index.js", "import 'sprag:handler/context@0.1.6';"),
         ];
         let own = [("workflow-helpers.js", "import './workflow-report.js';"), ("workflow-report.js", "// mine")];
         for copy in &copies {
@@ -86,11 +82,12 @@ mod tests {
             }
         }
 
-        install(root.path(), Language::JavaScript, Edition::E2026).unwrap();
-        shared.install(Edition::E2026).unwrap();
+        install(root.path(), Language::JavaScript).unwrap();
+        shared.install().unwrap();
 
         for copy in &copies {
-            assert!(copy.join("edition2026/workflow/execution.js").is_file());
+            assert!(!copy.join("edition2026").exists());
+            assert!(!copy.join("testing/edition.js").exists());
             assert!(!copy.join("testing/workflow-turn.js").exists());
             assert!(!copy.join("workflow-execution.js").exists());
             assert!(!copy.join("workflow-errors.js").exists());
@@ -98,5 +95,10 @@ mod tests {
                 assert_eq!(read(&copy.join(name)).unwrap(), text);
             }
         }
+
+        // Once the SDK is current, a file with the name of a removed one is the user's.
+        write(&copies[0].join("pg/journal.js"), "// mine").unwrap();
+        install(root.path(), Language::JavaScript).unwrap();
+        assert!(copies[0].join("pg/journal.js").exists());
     }
 }

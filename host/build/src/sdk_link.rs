@@ -121,11 +121,7 @@ fn link_python(handler: &Path, path: &str, workspace: Option<Kind>) -> Result<()
         write(&manifest, &edited.ok_or_else(|| add_by_hand(PACKAGE, &manifest))?)?;
     }
     change(&handler.join("pytest.ini"), |text| text.replace(" sprag/testing/bindings", &format!(" {path}")))?;
-    scaffold::add_conftest(handler)?;
-    // The hooks of an earlier release, which the author has edited.
-    let own = r#"ROOT / "sprag/testing/bindings""#;
-    let shared = format!(r#"ROOT / "{path}", ROOT / "{path}/sprag/testing/bindings""#);
-    change(&handler.join("conftest.py"), |text| text.replace(own, &shared))
+    scaffold::add_conftest(handler)
 }
 
 fn link_c(handler: &Path, path: &str) -> Result<(), Error> {

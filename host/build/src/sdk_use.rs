@@ -4,11 +4,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::embedded::{CONTRACTS, Contract, FIRST_VERSION, contract_file, import_line};
+use crate::embedded::{contract_file, import_line};
 use crate::files::{json_file, mentions};
 use crate::requirements::{Declared, Line, site_packages};
 use crate::shared_sdk::{PACKAGE, SharedSdk, declares_shared_c, rewrite_imports};
-use crate::{Error, Import, Language, Project, cargo, sdk};
+use crate::{Error, Import, Language, Project, cargo, contract, sdk};
 
 /// The shared SDK, if the handler uses it.
 pub(crate) fn shared(project: &Project) -> Option<SharedSdk> {
@@ -24,39 +24,37 @@ pub(crate) fn sources(project: &Project) -> Option<PathBuf> {
     shared(project).map(|shared| shared.sources())
 }
 
-/// Whether the project's SDK is newer than the first one, which expects a different build.
-pub(crate) fn is_current(project: &Project) -> bool {
-    contract(project).0 != FIRST_VERSION
+/// The last number of the contract's version that the SDK in `directory` was written for. None if there is no SDK.
+pub(crate) fn patch_of(directory: &Path, language: Language) -> Option<u32> {
+    let text = fs::read_to_string(directory.join(contract_file(language))).ok()?;
+    // The first Python SDK names no version.
+    Some(contract::first_patch(&text).unwrap_or(0))
 }
 
-/// The contract that the project's SDK was written for.
-pub(crate) fn contract(project: &Project) -> Contract {
-    let marker = sources(project).map(|directory| directory.join(contract_file(project.language)));
-    // A project that keeps its SDK elsewhere says the version in its world; in Rust it need not have one.
-    let text =
-        marker.into_iter().chain([project.folder.join("wit/world.wit")]).find_map(|it| fs::read_to_string(it).ok());
-    let [newest, .., first] = CONTRACTS;
-    match text {
-        Some(text) => CONTRACTS.into_iter().find(|(version, _)| text.contains(version)).unwrap_or(first),
-        None if project.language == Language::Rust => newest,
-        None => first,
-    }
+/// The same for the project's SDK. None if it has none, or one that the build cannot see.
+pub(crate) fn sdk_patch(project: &Project) -> Option<u32> {
+    let directory = sources(project).or_else(|| match project.language {
+        Language::JavaScript => installed_npm_package(&project.folder),
+        // The build reports an unreadable manifest.
+        Language::Rust => cargo::sdk_path(&project.folder).ok()?.map(|path| project.folder.join(path)),
+        Language::Python | Language::C => None,
+    });
+    patch_of(&directory?, project.language)
 }
 
 /// Adds the fix to a JavaScript or Python build error about an interface that the project's world does not import.
-pub(crate) fn explain_missing_import(project: &Project, mut error: Error) -> Error {
+pub(crate) fn explain_missing_import(mut error: Error) -> Error {
     let Error::Step { output, .. } = &mut error else { return error };
     let is_missing = |import: &Import| {
         let lacks = |javascript: &str, python: &str| {
             output.contains(&format!("Error loading module \"{javascript}"))
                 || output.contains(&format!("cannot import name '{python}' from 'wit_world.imports'"))
         };
-        // Older SDKs use `wasi:http`.
         lacks(&format!("sprag:handler/{import}@"), &import.to_string())
             || (*import == Import::Http && lacks("wasi:http/", "outgoing_handler"))
     };
     if let Some(import) = Import::ALL.into_iter().find(is_missing) {
-        let line = import_line(import, contract(project).0);
+        let line = import_line(import);
         output.push_str(&format!("\nTo use {import}, add `{line}` to the world in wit/world.wit."));
     }
     error

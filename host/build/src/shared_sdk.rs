@@ -2,10 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use sprag_runtime::Edition;
-
 use crate::files::{has_text, mentions, toml_at, toml_file, write};
-use crate::moved_modules::remove_obsolete_files;
+use crate::stale_files::remove_stale_files;
 use crate::{Error, Language, embedded};
 
 pub(crate) const DIRECTORY: &str = "sprag-sdk";
@@ -65,15 +63,14 @@ impl SharedSdk {
         self.sources().join(embedded::contract_file(self.language)).is_file()
     }
 
-    pub(crate) fn is_up_to_date(&self, edition: Edition) -> Result<bool, Error> {
-        Ok(self.outdated_files(edition)?.is_empty())
+    pub(crate) fn is_up_to_date(&self) -> Result<bool, Error> {
+        Ok(self.outdated_files()?.is_empty())
     }
 
-    /// Writes only the files that differ, because builds compare modification times. `edition` is the oldest
-    /// among the handlers.
-    pub(crate) fn install(&self, edition: Edition) -> Result<(), Error> {
-        remove_obsolete_files(&self.sources(), self.language, edition)?;
-        for (file, text) in self.outdated_files(edition)? {
+    /// Writes only the files that differ, because builds compare modification times.
+    pub(crate) fn install(&self) -> Result<(), Error> {
+        remove_stale_files(&self.sources(), self.language)?;
+        for (file, text) in self.outdated_files()? {
             write(&file, &text)?;
         }
         for (name, text) in [("README.md", README), (".gitignore", GITIGNORE)] {
@@ -85,9 +82,9 @@ impl SharedSdk {
         Ok(())
     }
 
-    fn outdated_files(&self, edition: Edition) -> Result<Vec<(PathBuf, String)>, Error> {
+    fn outdated_files(&self) -> Result<Vec<(PathBuf, String)>, Error> {
         let mut files = Vec::new();
-        for (path, text) in embedded::sdk_files(self.language, edition) {
+        for (path, text) in embedded::sdk_files(self.language) {
             let text = if path == "Cargo.toml" { shared_manifest(text) } else { text.to_owned() };
             files.push((self.sources().join(path), text));
         }

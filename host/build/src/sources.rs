@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
 use crate::discover::is_self_contained;
 use crate::error::Doing;
-use crate::project::{hex, is_source};
+use crate::project::is_source;
 use crate::shared_sdk::SharedSdk;
 use crate::{Error, Project};
 
@@ -39,7 +40,7 @@ pub(crate) fn content_digest(paths: impl IntoIterator<Item = impl AsRef<Path>>) 
         hash.update([0]);
         hash.update(file_digest);
     }
-    Ok(hex(&hash.finalize()))
+    Ok(HEXLOWER.encode(&hash.finalize()))
 }
 
 /// The source files below a directory, in order.

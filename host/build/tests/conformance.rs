@@ -47,7 +47,9 @@ fn conforms(language: &str) {
     let rates = tempfile::tempdir().unwrap();
     std::fs::write(rates.path().join("eur.txt"), "1.08\n").unwrap();
     let folders = vec![Folder { path: rates.path().into(), guest: "/rates".into(), write: false }];
-    let guest = load(language, Some(server), HandlerConfig { folders, ..HandlerConfig::default() });
+    // Lets the handler catch the one request that is denied, and report how its SDK shows that.
+    let ignore_refusals = vec![format!("http:localhost:{}", server.port())];
+    let guest = load(language, Some(server), HandlerConfig { folders, ignore_refusals, ..HandlerConfig::default() });
     tokio.block_on(async {
         the_message_is_shown_whole(&guest).await;
         every_kind_of_body_is_told_apart(&guest).await;
@@ -439,6 +441,10 @@ async fn requests_leave_as_they_were_made(guest: &Guest, server: SocketAddr) {
         json!({ "error": "failed" }),
     ];
     assert_eq!(results, expected);
+
+    let caught = json!({ "steps": [{ "op": "http", "method": "GET", "url": "http://other.invalid/" }] });
+    let end = guest.handler.run(guest.input(caught)).await.end;
+    assert!(matches!(&end, End::Failed { failure, .. } if failure.kind == "http-denied"), "{end:?}");
 }
 
 async fn what_is_no_answer_of_success_ends_the_run(guest: &Guest, server: SocketAddr) {
@@ -523,6 +529,7 @@ async fn what_is_no_command_is_dead_lettered(guest: &Guest) {
 }
 
 struct Guest {
+    language: String,
     handler: Arc<Handler>,
 }
 
@@ -549,7 +556,7 @@ fn load(language: &str, server: Option<SocketAddr>, config: HandlerConfig) -> Gu
     };
     let handler = runtime.unwrap().load(&bytes, config, |_| {}).unwrap_or_else(|error| panic!("{language}: {error}"));
     assert_eq!(handler.info().event_types.iter().map(|name| name.as_str()).collect::<Vec<_>>(), ["Conformance"]);
-    Guest { handler }
+    Guest { language: language.to_owned(), handler }
 }
 
 impl Guest {

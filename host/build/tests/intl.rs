@@ -212,7 +212,7 @@ async fn check_time_zones(handler: &Arc<Handler>) {
 }
 
 #[test]
-fn edition_2027_refuses_the_options_of_tsconfig_that_the_build_cannot_apply() {
+fn the_build_refuses_the_options_of_tsconfig_that_it_cannot_apply() {
     let parent = tempfile::tempdir().unwrap();
     let project = create_project(parent.path());
     let config = json!({

@@ -49,6 +49,7 @@ fn new_builds(name: &str, language: Language, with: &[Import]) -> BTreeSet<Strin
         fs::read_dir(folder.join("handlers")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(files.iter().filter(|name| *name != ".gitkeep").count(), 1, "nothing else lies beside it: {files:?}");
     assert_exports(&file);
+    assert!(!sprag_runtime::is_unmarked(&fs::read(&file).unwrap()));
 
     let (again, steps) = build_one(&folder).unwrap();
     assert!(again.unchanged, "{steps:?}");
@@ -141,8 +142,7 @@ fn typescript_dependencies_are_installed_and_count_as_inputs() {
     fs::write(package.join("index.js"), "export const vat = await Promise.resolve(19);").unwrap();
     fs::write(folder.join("package.json"), r#"{"dependencies": {"vat": "file:../vat"}}"#).unwrap();
     append(&folder.join("handler.ts"), "import 'vat';");
-    let (_, steps) = build_one(&folder).unwrap();
-    assert!(steps.iter().any(|step| step.contains("top-level await")), "{steps:?}");
+    assert!(!build_one(&folder).unwrap().0.unchanged);
     assert!(build_one(&folder).unwrap().0.unchanged);
     append(&package.join("index.js"), "import 'not-installed';");
     let error = build_one(&folder).unwrap_err().to_string();
@@ -153,12 +153,13 @@ fn typescript_dependencies_are_installed_and_count_as_inputs() {
 fn updating_the_sdk_replaces_its_files_and_keeps_the_authors() {
     let parent = tempfile::tempdir().unwrap();
     let folder = new(parent.path(), "old", Language::Python, &[Import::State, Import::Http]).unwrap();
+    fs::write(folder.join("pyproject.toml"), "[tool.sprag]\nedition = '2027'").unwrap();
     append(&folder.join("handler.py"), "# edited");
     append(&folder.join("wit/world.wit"), "// import other:package/api@0.1.0;");
     let files = ["handler.py", "sprag/__init__.py", "wit/world.wit", "wit/deps/sprag-handler/handler.wit"];
     let contents = || files.map(|file| fs::read_to_string(folder.join(file)).unwrap());
     let current = contents();
-    for version in ["@0.1.0", "@0.1.1", "@0.1.2", "@0.1.3", "@0.1.4", "@0.1.5"] {
+    for version in ["@0.1.0", "@0.1.1", "@0.1.2", "@0.1.3", "@0.1.4", "@0.1.5", "@0.1.6"] {
         for (file, text) in files.iter().zip(&current) {
             fs::write(folder.join(file), text.replace("@0.1.7", version)).unwrap();
         }

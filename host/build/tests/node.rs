@@ -55,7 +55,7 @@ const UNSUPPORTED_WASM: &str = "the WebAssembly module in vectors.wasm cannot ru
 const CASES: &[(&str, &str)] = &[
     ("Selected", "published Node build"),
     ("ReadFile", "node:fs.readFileSync is not available in handlers. Import the file"),
-    ("ReadFileLater", "published node:fs/promises.readFile is not available"),
+    ("ReadFileLater", "node:fs/promises.readFile is not available"),
     ("Request", "node:https.request is not available in handlers. Use fetch"),
     ("Thread", "node:worker_threads.Worker is not available"),
     ("Cipher", "the cipher des-ede3 is not available in handlers. Use createCipheriv with AES"),

@@ -2,15 +2,12 @@
 
 use std::path::Path;
 
-use sprag_runtime::Edition;
-
 use super::edits::{Edits, package_named};
-use crate::edition::oldest_edition;
 use crate::files::{toml_at, toml_file, write};
 use crate::shared_sdk::{DIRECTORY, PACKAGE, SharedSdk};
 use crate::sources::source_files;
 use crate::workspace::{Kind, Workspace};
-use crate::{Error, Language, Project, cargo, edit, sdk, sdk_link, sdk_use};
+use crate::{Error, Language, Project, cargo, edit, guard, sdk, sdk_link, sdk_use};
 
 /// Where the shared SDK of a handler is, or belongs. None if the workspace has the SDK from elsewhere.
 pub(super) fn choose(
@@ -40,11 +37,6 @@ pub(super) fn choose(
         )));
     }
     Ok(Some(shared))
-}
-
-/// The oldest edition among the handlers that use a shared SDK.
-pub(super) fn edition_of(shared: &SharedSdk) -> Result<Edition, Error> {
-    oldest_edition(&shared.root, |project| project.language == shared.language && sdk_use::expects_shared(project))
 }
 
 /// Whether `directory` is above the root of the repository's Git checkout, so that a clone would lack it.
@@ -97,9 +89,11 @@ pub(crate) fn update_shared_sdk(project: &Project) -> Result<bool, Error> {
         Language::C => None,
     };
     let Some(shared) = choose(handler, project.language, repository, workspace.as_ref())? else { return Ok(false) };
+    let is_user = |it: &Project| sdk_use::shared(it).is_some_and(|used| used.root == shared.root);
+    let users = guard::check_users(&shared.root, &shared.sources(), shared.language, is_user)?;
     let mut edits = Edits::default();
     edits.register_sdk(&shared, workspace.as_ref())?;
-    shared.install(edition_of(&shared)?.min(project.edition()?))?;
+    shared.install()?;
     for (file, text) in &edits.files {
         write(file, text)?;
     }
@@ -107,7 +101,7 @@ pub(crate) fn update_shared_sdk(project: &Project) -> Result<bool, Error> {
     if project.path == *handler {
         sdk_link::link(handler, &shared, workspace.map(|workspace| workspace.kind))?;
     }
-    sdk::update_world(project)?;
+    users.iter().chain([project]).try_for_each(sdk::update_world)?;
     Ok(true)
 }
 
@@ -154,12 +148,14 @@ impl Edits {
     pub(super) fn explain_sdk(&mut self, shared: &SharedSdk, repository: &Path, is_member: bool) -> Result<(), Error> {
         let path = SharedSdk::package_path(shared.language);
         if shared.exists() {
-            if !shared.is_up_to_date(edition_of(shared)?)? {
+            if !shared.is_up_to_date()? {
                 self.notes.push(format!("{path} differs from this release's SDK; run `sprag build --update-sdk`"));
             }
         } else {
             let projects = crate::discover(repository)?.handlers.into_iter().filter_map(|(_, project)| project.ok());
-            for project in projects.filter(|it| it.language == shared.language && sdk::own_copy(it).is_dir()) {
+            let has_copy = |it: &Project| it.language == shared.language && sdk::own_copy(it).is_dir();
+            // Without its copy, the guard may no longer see that a project was written for other rules.
+            for project in projects.filter(|it| has_copy(it) && guard::check_update(it).is_ok()) {
                 self.notes.push(format!(
                     "{} has its own SDK; to use {path} instead, delete {} and run `sprag build --update-sdk`",
                     project.name,

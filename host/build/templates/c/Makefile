@@ -1,5 +1,4 @@
 # Compiles each file in tests/ with the handler and the fake host, and runs it. `sprag build` makes the component.
-SPRAG_EDITION = 2027
 SDK = .
 SOURCES = $(wildcard *.c) $(SDK)/sprag/json.c $(SDK)/sprag/testing/host.c
 CFLAGS = -I$(SDK) -std=gnu17 -Wall -g

@@ -11,9 +11,8 @@ use sprag_runtime::RunInput;
 use super::Guest;
 
 pub(super) async fn check(guest: &Guest) {
-    assert!(guest.handler.reads_envelopes());
     payload_and_metadata_are_available(guest).await;
-    json_accepts_byte_order_marks_and_utf16(guest).await;
+    json_is_utf8_with_or_without_a_byte_order_mark(guest).await;
     producers_properties_are_readable(guest).await;
 }
 
@@ -64,12 +63,20 @@ async fn payload_and_metadata_are_available(guest: &Guest) {
     assert_eq!(["body", "event_type", "correlation_id"].map(|key| &results[2][key]), ["726177", "Conformance", "c-1"]);
 }
 
-async fn json_accepts_byte_order_marks_and_utf16(guest: &Guest) {
+async fn json_is_utf8_with_or_without_a_byte_order_mark(guest: &Guest) {
     let with = |body: Vec<u8>| input(guest, &["json"], Message { body: Body::Data(body.into()), ..Message::default() });
     for text in ["[\"ä€🦀\"]\r\n", "\u{feff}[\"ä€🦀\"]\r\n"] {
         let utf16 = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
-        for body in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-            assert_eq!(guest.results(with(body)).await, [json!(["ä€🦀"])]);
+        assert_eq!(guest.results(with(text.into())).await, [json!(["ä€🦀"])]);
+        for body in [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            // Python's `json.loads` detects UTF-16 by itself.
+            if guest.language == "python" {
+                assert_eq!(guest.results(with(body)).await, [json!(["ä€🦀"])]);
+                continue;
+            }
+            let end = guest.handler.run(with(body)).await.end;
+            let End::DeadLetter { reason, text } = end else { panic!("{end:?}") };
+            assert!(reason == "bad-body" && text.contains("UTF-8"), "{reason}: {text}");
         }
     }
     for broken in [&b""[..], b"\xff\xfe", b"\xff\xfe1\0 ", b"\"\0\x3e\xd8\"\0"] {

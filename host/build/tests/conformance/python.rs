@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
-use sprag_build::{Import, Language, Progress, Project, build, new, update_sdk};
+use sprag_build::{Import, Language, Progress, build, new};
 use sprag_core::run::End;
 use sprag_runtime::{HandlerConfig, Limits, RunOutput, Runtime, RuntimeConfig};
 
@@ -119,7 +119,10 @@ fn load(component: &[u8], variables: &[(&str, &str)], ignored: &[&str], time: Du
         limits: Limits { time, ..Limits::default() },
         ..HandlerConfig::default()
     };
-    Ok(Guest { handler: host.unwrap().load(component, config, |_| {}).map_err(|error| error.to_string())? })
+    Ok(Guest {
+        language: "python".to_owned(),
+        handler: host.unwrap().load(component, config, |_| {}).map_err(|error| error.to_string())?,
+    })
 }
 
 mod builds {
@@ -148,7 +151,7 @@ def crop():
         ] {
             fs::write(packages.join(file), text).unwrap();
         }
-        let manifest = "[tool.sprag]\nedition = '2027'\nunavailable-packages = ['imaging']";
+        let manifest = "[tool.sprag]\nunavailable-packages = ['imaging']";
         fs::write(directory.join("pyproject.toml"), manifest).unwrap();
         fs::write(directory.join("placeholders.py"), include_str!("cases/python_placeholders.py")).unwrap();
         let Outcome { warnings, component, runs: [first, second], .. } = build_and_run(&directory);
@@ -221,19 +224,11 @@ def crop():
 mod variants {
     use super::*;
 
-    /// Only that edition has the checksum of the sets' orders.
-    fn project_of_2026(parent: &Path, source: &str) -> PathBuf {
-        let directory = project(parent, source);
-        fs::write(directory.join("pyproject.toml"), "[tool.sprag]\nedition = '2026'").unwrap();
-        update_sdk(&Project::find(&directory).unwrap()[0]).unwrap();
-        directory
-    }
-
     #[test]
     fn hash_order_depends_on_neither_the_interpreter_nor_addresses() {
         let parent = tempfile::tempdir().unwrap();
         let Outcome { runs: [first, second], .. } =
-            build_and_run(&project_of_2026(parent.path(), include_str!("cases/python_hash_order.py")));
+            build_and_run(&project(parent.path(), include_str!("cases/python_hash_order.py")));
         // CPython uses FNV on WASI. This is its 32-bit hash of "a" with a seed of zero.
         assert_eq!(first[..2], [json!(-468_864_544), json!([])]);
         assert_eq!(first, second);
@@ -245,7 +240,7 @@ mod variants {
         let [built, deferred] = ["", "import os\nos.environ['REGION']\n"].map(|read| {
             let parent = tempfile::tempdir().unwrap();
             let source = format!("{}{read}", include_str!("cases/python_hash_order.py"));
-            build_and_run(&project_of_2026(parent.path(), &source)).runs
+            build_and_run(&project(parent.path(), &source)).runs
         });
         assert_eq!(built, deferred);
     }

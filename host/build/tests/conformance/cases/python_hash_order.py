@@ -1,4 +1,4 @@
-"""Builds the same sets at other addresses in each message, with other steps in between, and reports their orders."""
+"""Builds the same sets at other addresses in each message, and reports their orders."""
 
 import argparse
 import collections.abc
@@ -11,7 +11,6 @@ import gc
 import importlib
 import json
 import logging
-import os
 import pickle
 import random
 import sys
@@ -23,7 +22,6 @@ from importlib.machinery import SourceFileLoader
 
 # The build must also notice an import that it cannot find in the source.
 importlib.import_module("sprag.workflow")
-loop = sys.modules["sprag._workflow_loop"]
 kept: list[object] = []
 
 
@@ -47,11 +45,6 @@ class Frozen:
 
     def __hash__(self) -> int:
         return hash(self.id)
-
-
-@dataclass(frozen=True)
-class Job:
-    code: object
 
 
 early = Plain()
@@ -79,9 +72,7 @@ def order_of(factory: Callable[[], object]) -> list[int]:
     members = []
     for _ in range(12):
         kept.append([factory() for _ in range(random.randrange(5))])
-        loop.run_step(lambda: len({factory() for _ in range(random.randrange(5))}))
         members.append(factory())
-    loop.run_step(lambda: factory is json.JSONDecoder and hash(random.choice(members)))
     return [members.index(member) for member in set(members)]
 
 
@@ -131,68 +122,6 @@ def check_names() -> None:
     assert hash(2.0) == hash(2 + 0j) == hash(decimal.Decimal(2)) == 2
 
 
-def check_checksum() -> None:
-    before = loop.hash_checksum()
-    loop.run_step(lambda: [*iter({early, Plain()})])
-    assert {Plain: 1}[Plain] == sum({1})
-    assert loop.hash_checksum() == before
-    for use in (lambda: {object()}, lambda: {early}, lambda: next(iter({order_of}))):
-        use()
-        assert loop.hash_checksum() != before
-        before = loop.hash_checksum()
-
-
-def add_to_list(members: set[object]) -> None:
-    copied: list[object] = []
-    copied += members
-
-
-READERS: dict[str, Callable[[set[object]], object]] = {
-    "first": lambda members: next(iter(members)),
-    "list": lambda members: list(members),
-    "frozenset": lambda members: list(frozenset(members)),
-    "tuple": lambda members: tuple(members),
-    "pop": lambda members: members.pop(),
-    "star": lambda members: [*members],
-    "sorted": lambda members: sorted(members, key=callable),
-    "extend": lambda members: [].extend(members),
-    "fromkeys": lambda members: dict.fromkeys(members),
-    "add": add_to_list,
-}
-
-
-def check_renames_change_the_checksum() -> None:
-    hashes = loop.hash_checksum.__self__
-
-    def checksum(read: Callable[[set[object]], object], member: object) -> bytes | None:
-        hashes._checksum = None
-        read({0, "text", member})
-        return loop.hash_checksum()
-
-    for name, read in READERS.items():
-        assert checksum(read, (1, Job("text"))) is None, name
-        for wrap in (lambda cls: cls, lambda cls: (1, cls), Job):
-            old, rebuilt, renamed = (checksum(read, wrap(type(it, (), {}))) for it in ("Old", "Old", "New"))
-            assert old == rebuilt != renamed, name
-
-
-def causes_replay(step: Callable[[], object]) -> bool:
-    draws: list[int] = []
-    original = os.urandom
-    os.urandom = draws.append
-    loop.run_step(step)
-    os.urandom = original
-    return draws == [32]
-
-
-def check_steps_that_could_change_the_checksum_cause_a_replay() -> None:
-    decoder = json.JSONDecoder()
-    assert causes_replay(lambda: by_instance[early])
-    assert causes_replay(lambda: list({Plain, Slots}))
-    assert causes_replay(lambda: hash((decoder, 1)))
-    assert not causes_replay(lambda: len([*{Plain(), object(), "text"}, {Plain: 1}[Plain]]))
-
-
 def check_hashed_objects_are_freed() -> None:
     contents: weakref.WeakSet[Plain] = weakref.WeakSet()
     for _ in range(2000):
@@ -206,11 +135,7 @@ def check_hashed_objects_are_freed() -> None:
 def results() -> list[object]:
     orders = {name: order_of(factory) for name, factory in FACTORIES.items()}
     check_names()
-    check_checksum()
     check_hashed_objects_are_freed()
     unstable_literals = [size for size in range(3, 80) if literal_depends_on_other_modules(size)]
-    checksum = loop.hash_checksum().decode()
-    check_renames_change_the_checksum()
-    check_steps_that_could_change_the_checksum_cause_a_replay()
     check_existing_tables()
-    return [hash("a"), unstable_literals, orders, checksum]
+    return [hash("a"), unstable_literals, orders]
