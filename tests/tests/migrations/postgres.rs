@@ -116,7 +116,7 @@ fn sprags_own_tables_are_upgraded_where_they_are() {
         "CREATE TABLE sprag_schema (one boolean PRIMARY KEY DEFAULT true CHECK (one), version integer NOT NULL); \
          INSERT INTO sprag_schema (version) VALUES (1); CREATE SCHEMA AUTHORIZATION CURRENT_USER"
     ));
-    fixture.runtime.block_on(PostgresStore::open(Options::new(fixture.database.url()))).unwrap();
+    fixture.runtime.block_on(PostgresStore::migrate_schema(Options::new(fixture.database.url()))).unwrap();
     assert_eq!(fixture.count("pg_tables WHERE starts_with(tablename, 'sprag_') AND schemaname <> 'public'"), 0);
 }
 

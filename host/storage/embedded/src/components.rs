@@ -1,7 +1,7 @@
 //! The parts of handlers' components.
 
 use bytes::Bytes;
-use rusqlite::OptionalExtension as _;
+use rusqlite::{Connection, OptionalExtension as _};
 use sprag_macros::async_trait;
 use sprag_store::{Error, components::Components};
 
@@ -22,18 +22,11 @@ impl Components for Engine {
 
     async fn read_part(&self, id: &str, part: u32) -> Result<Option<Bytes>, Error> {
         let id = id.to_owned();
-        let content = self.shared.read_long(move |connection| {
-            Ok(connection.query_row(READ, (id, part), |row| row.get::<_, Vec<u8>>(0)).optional()?)
-        });
-        Ok(content.await?.map(Bytes::from))
+        Ok(self.shared.read_long(move |connection| Ok(read_part(connection, &id, part)?)).await?)
     }
 
     async fn component_ids(&self) -> Result<Vec<String>, Error> {
-        let ids = self.shared.read_long(|connection| {
-            let mut statement = connection.prepare(IDS)?;
-            Ok(statement.query_map([], |row| row.get(0))?.collect::<Result<Vec<String>, _>>()?)
-        });
-        Ok(ids.await?)
+        Ok(self.shared.read_long(|connection| Ok(ids(connection)?)).await?)
     }
 
     async fn delete_component(&self, id: &str) -> Result<(), Error> {
@@ -41,4 +34,12 @@ impl Components for Engine {
         self.shared.write(4_096, move |tx| tx.execute(DELETE, [&id])).await?;
         Ok(())
     }
+}
+
+pub(crate) fn read_part(connection: &Connection, id: &str, part: u32) -> rusqlite::Result<Option<Bytes>> {
+    connection.query_row(READ, (id, part), |row| row.get::<_, Vec<u8>>(0).map(Bytes::from)).optional()
+}
+
+pub(crate) fn ids(connection: &Connection) -> rusqlite::Result<Vec<String>> {
+    connection.prepare(IDS)?.query_map([], |row| row.get(0))?.collect()
 }

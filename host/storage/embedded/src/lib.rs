@@ -4,7 +4,7 @@
 //! | Layer | Modules |
 //! |---|---|
 //! | Interfaces of [`Engine`] | `broker` (worker), `client` (gateway), `admin`, `store` and its tables, `sql`, `export` |
-//! | Life cycle and group commit | `engine` |
+//! | Life cycle and group commit | `engine`, `upgrade` |
 //! | Receiving | `receiver`, `peek` |
 //! | Access to the writer, the readers and the index | `shared` |
 //! | Commands | `messages`, on `writer` |
@@ -36,6 +36,7 @@ mod options;
 mod outbox;
 mod peek;
 mod purge;
+mod read_only;
 mod receiver;
 mod schema;
 mod session_index;
@@ -50,6 +51,7 @@ mod store;
 mod temp_files;
 mod tier;
 mod tracking;
+mod upgrade;
 mod wal;
 mod workflows;
 mod writer;
@@ -58,7 +60,7 @@ use sprag_entities as entity;
 // The rows' bytes are the same in every store that keeps them.
 use sprag_store::{codec, decision};
 
-pub use admin::backup::{Beside, Present, RestoreError, restore};
+pub use admin::backup::{Beside, Present, RestoreError, hand_over, restore};
 pub use admin::entities::{EntityCounts, EntityView, RuleView};
 pub use admin::history::HistoryCursor;
 pub use admin::{entities::LoadError, inventory::read_inventory};
@@ -67,6 +69,7 @@ pub use export::StoppedEngine;
 pub use memory::capacity::{Capacity, FULL_ADVICE, Usage};
 pub use meter::{Meter, Operation, OperationCount, Throttled};
 pub use options::{OpenError, Options};
+pub use read_only::StateReader;
 pub use schema::VERSION as SCHEMA_VERSION;
 pub use sprag_entities::{
     Correlation, DEAD_LETTER_SUFFIX, DEFAULT_RULE, DUPLICATE_WINDOWS, DeclareError, EntityKind, EntitySpec,
@@ -76,3 +79,4 @@ pub use sprag_entities::{
 pub use sprag_entities::{ticks, transfer};
 pub use stats::Stats;
 pub use tier::Tier;
+pub use upgrade::Upgrade;

@@ -412,8 +412,8 @@ mod tests {
 
     /// Three times as many completed events as a part may pass over, one in each millisecond, and a failed one among the oldest of them.
     fn filled() -> Connection {
-        let mut connection = Connection::open_in_memory().unwrap();
-        schema::migrate(&mut connection).unwrap();
+        let connection = Connection::open_in_memory().unwrap();
+        schema::migrate(&connection).unwrap();
         let fill = format!(
             "INSERT INTO endpoint VALUES (1, 'shop'); \
              WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < {}) \

@@ -1,6 +1,10 @@
 //! How an engine is opened, and why it may not be.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    fmt::Display,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use crate::Tier;
 
@@ -90,4 +94,13 @@ pub enum OpenError {
     File { file: PathBuf, problem: String },
     #[error("{file} cannot be opened: its schema has version {found}; this binary supports versions up to {known}: use a newer sprag", file = file.display())]
     Newer { file: PathBuf, found: i64, known: i64 },
+    /// If `found` is the current version, an upgrade has migrated the schema but has not finished.
+    #[error("{file} has not been upgraded to this release", file = file.display())]
+    Older { file: PathBuf, found: i64 },
+}
+
+impl OpenError {
+    pub(crate) fn bad_file(file: &Path, problem: &dyn Display) -> Self {
+        Self::File { file: file.to_owned(), problem: problem.to_string() }
+    }
 }

@@ -1,8 +1,7 @@
 //! The file's tables, and how an older file becomes a current one.
 //!
-//! The version stands in `PRAGMA user_version`. A file is brought forward step by step, each step in its own transaction. Beside it stands the oldest
-//! version whose binaries can go on with the file, so that one release back can. A file that is too new for this binary is refused, because
-//! writing into it could lose what the newer one keeps there.
+//! `PRAGMA user_version` has the schema's version. The counter `upgraded_to` equals it once the stored data has been
+//! converted too. A host opens no other file: an older one needs `sprag upgrade`, and a newer one a newer binary.
 //!
 //! How the tables are laid out follows from what a message costs. Rows are appended in time order (`message`, `inbox`, `event`), so that
 //! a busy file writes next to where it wrote before; what must be found by a text is found through the first eight bytes of a hash of
@@ -10,19 +9,18 @@
 
 use std::path::Path;
 
-use rusqlite::{Connection, OptionalExtension as _, Transaction, TransactionBehavior};
+use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-use crate::temp_files::with_temp_files;
+use crate::{options::OpenError, temp_files::with_temp_files};
 
 /// The version that this binary writes.
-pub const VERSION: i64 = 11;
+pub const VERSION: i64 = 12;
 
-/// The oldest version whose binaries can go on with a file of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
-/// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
-const READABLE_FROM: i64 = 6;
+/// Releases up to 0.6.0 open a newer file unless its counter `readable_from` exceeds their own version.
+const READABLE_FROM: i64 = VERSION;
 
 /// What takes a file from version `n` to `n + 1`, in order.
-const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11];
+const STEPS: [&str; VERSION as usize] = [V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11, V12];
 
 /// The host's tables. Handlers' SQL has tables of its own in the same file and does not reach these (P37). A table that comes later is called
 /// `sprag_…`, because handlers may have taken any other name.
@@ -31,55 +29,52 @@ pub(crate) const TABLES: [&str; 19] = [
     "message", "outbox", "rule", "seen", "session", "settled", "state", "version",
 ];
 
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
-    #[error("its schema has version {found}; this binary supports versions up to {VERSION}: use a newer sprag")]
-    Newer { found: i64 },
-    #[error(transparent)]
-    Sql(#[from] rusqlite::Error),
+/// 0 if the file has no tables yet.
+pub(crate) fn version(connection: &Connection) -> rusqlite::Result<i64> {
+    connection.pragma_query_value(None, "user_version", |row| row.get(0))
 }
 
-/// Whether this binary can go on with a file of this version: with a newer one if whoever made it has written that it can.
-pub(crate) fn is_readable(connection: &Connection, found: i64) -> rusqlite::Result<bool> {
-    if found <= VERSION {
-        return Ok(true);
+/// Refuses a file that a host cannot use. Returns its version, which is 0 or [`VERSION`].
+pub(crate) fn check(connection: &Connection, file: &Path) -> Result<i64, OpenError> {
+    let failed = |error| OpenError::bad_file(file, &error);
+    match version(connection).map_err(failed)? {
+        0 => Ok(0),
+        VERSION if is_complete(connection).map_err(failed)? => Ok(VERSION),
+        found @ 1..=VERSION => Err(OpenError::Older { file: file.to_owned(), found }),
+        found => Err(OpenError::Newer { file: file.to_owned(), found, known: VERSION }),
     }
-    let sql = "SELECT value FROM counter WHERE name = 'readable_from'";
-    let oldest: Option<i64> = connection.query_row(sql, [], |row| row.get(0)).optional()?;
-    Ok(oldest.is_some_and(|oldest| oldest <= VERSION))
 }
 
-/// Brings the file to [`VERSION`], unless it is beyond that and can be used as it is.
-pub(crate) fn migrate(connection: &mut Connection) -> Result<(), Error> {
-    let found: i64 = connection.pragma_query_value(None, "user_version", |row| row.get(0))?;
-    if found > VERSION && is_readable(connection, found)? {
-        tracing::warn!(found, known = VERSION, "the schema is newer than this sprag, but compatible");
-        return Ok(());
-    }
-    let Some(missing) = usize::try_from(found).ok().and_then(|done| STEPS.get(done..)) else {
-        return Err(Error::Newer { found });
+fn is_complete(connection: &Connection) -> rusqlite::Result<bool> {
+    connection.prepare("SELECT 1 FROM counter WHERE name = 'upgraded_to' AND value = ?1")?.exists([VERSION])
+}
+
+/// Lets hosts open the file.
+pub(crate) fn mark_complete(connection: &Connection) -> rusqlite::Result<()> {
+    connection.execute("INSERT OR REPLACE INTO counter (name, value) VALUES ('upgraded_to', ?1)", [VERSION]).map(drop)
+}
+
+/// Takes the missing steps in one transaction, so a file has either its old schema or the current one. A new file has
+/// no data to convert, and is complete at once.
+pub(crate) fn migrate(connection: &Connection) -> rusqlite::Result<()> {
+    let found = version(connection)?;
+    let Some(missing @ [_, ..]) = usize::try_from(found).ok().and_then(|done| STEPS.get(done..)) else { return Ok(()) };
+    let run_steps = || {
+        let transaction = Transaction::new_unchecked(connection, TransactionBehavior::Immediate)?;
+        missing.iter().try_for_each(|step| transaction.execute_batch(step))?;
+        transaction
+            .execute("INSERT OR REPLACE INTO counter (name, value) VALUES ('readable_from', ?1)", [READABLE_FROM])?;
+        transaction.pragma_update(None, "user_version", VERSION)?;
+        if found == 0 {
+            mark_complete(&transaction)?;
+        }
+        transaction.commit()
     };
     match connection.path().map(Path::new).and_then(Path::parent) {
         // A new index sorts its whole table, which may not fit in memory.
-        Some(directory) if (1..VERSION).contains(&found) => {
-            tracing::info!(from = found, to = VERSION, "migrating the database; a large one can take minutes");
-            with_temp_files(connection, directory, || run_steps(connection, found, missing))?;
-        }
-        _ => run_steps(connection, found, missing)?,
+        Some(directory) if found > 0 => with_temp_files(connection, directory, run_steps),
+        _ => run_steps(),
     }
-    Ok(())
-}
-
-fn run_steps(connection: &Connection, found: i64, missing: &[&str]) -> rusqlite::Result<()> {
-    for (number, step) in (found + 1..).zip(missing) {
-        let transaction = Transaction::new_unchecked(connection, TransactionBehavior::Immediate)?;
-        transaction.execute_batch(step)?;
-        transaction
-            .execute("INSERT OR REPLACE INTO counter (name, value) VALUES ('readable_from', ?1)", [READABLE_FROM])?;
-        transaction.pragma_update(None, "user_version", number)?;
-        transaction.commit()?;
-    }
-    Ok(())
 }
 
 /// Version 1, frozen: a change of the tables is a new step. `tests/fixtures/schema_v1.sql` holds a copy that a test compares.
@@ -317,7 +312,7 @@ CREATE INDEX sprag_event_correlation ON event (id >> 10, correlation_hash) WHERE
 /// Version 10: state keys get an index of their own.
 ///
 /// To compare a key with a row of a `WITHOUT ROWID` table, SQLite reads the whole row. A large value, such as a part of
-/// a component, therefore slowed down every lookup that passed it. The columns stay, so older binaries keep working.
+/// a component, therefore slowed down every lookup that passed it.
 ///
 /// The pragma keeps the rename from checking handlers' views, which may be broken.
 const V10: &str = "
@@ -333,7 +328,7 @@ CREATE UNIQUE INDEX sprag_state_key ON state (endpoint, key);
 CREATE INDEX sprag_state_expiry ON state (expires_at) WHERE expires_at IS NOT NULL;
 ";
 
-/// Version 11: indexes and counts for large installations. The writes of older binaries keep them correct.
+/// Version 11: indexes and counts for large installations.
 const V11: &str = concat!(
     include_str!("schema_v11/sessions.sql"),
     include_str!("schema_v11/counts.sql"),
@@ -342,21 +337,31 @@ const V11: &str = concat!(
     include_str!("schema_v11/retention.sql"),
 );
 
+/// Version 12: every write of a workflow's record also writes its index rows, so no record is marked as stale.
+const V12: &str = "
+DROP TRIGGER sprag_workflow_record_deleted;
+DROP TABLE sprag_workflow_stale;
+DELETE FROM counter WHERE name = 'workflow_index';
+CREATE TRIGGER sprag_workflow_record_deleted AFTER DELETE ON state
+WHEN OLD.key >= '$sprag/call/workflow/' AND OLD.key < '$sprag/call/workflow0' BEGIN
+  DELETE FROM sprag_workflow WHERE endpoint = OLD.endpoint AND key = OLD.key;
+END;
+";
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn version_10_keeps_all_state_beside_a_broken_view() {
-        let mut connection = Connection::open_in_memory().unwrap();
+        let connection = Connection::open_in_memory().unwrap();
         connection.execute_batch(&STEPS[..9].concat()).unwrap();
         let contents = "PRAGMA user_version = 9;
             INSERT INTO state VALUES (1, 'a', 7, zeroblob(600000), NULL), (1, 'b', 8, X'', 5), (2, 'a', 9, X'ff', NULL);
             CREATE TABLE gone (n); CREATE VIEW broken AS SELECT n FROM gone; DROP TABLE gone";
         connection.execute_batch(contents).unwrap();
-        migrate(&mut connection).unwrap();
+        migrate(&connection).unwrap();
 
-        // This is how release 0.3.0 writes.
         let upsert = "INSERT OR FAIL INTO state (endpoint, key, version, value, expires_at) \
             VALUES (2, 'a', 10, X'0000', NULL) ON CONFLICT DO UPDATE SET version = 10, value = X'0000'";
         connection.execute(upsert, []).unwrap();
@@ -368,8 +373,8 @@ mod tests {
 
     #[test]
     fn every_table_is_known_as_the_hosts() {
-        let mut connection = Connection::open_in_memory().unwrap();
-        migrate(&mut connection).unwrap();
+        let connection = Connection::open_in_memory().unwrap();
+        migrate(&connection).unwrap();
         let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite%' AND name NOT LIKE 'sprag%' ORDER BY name";
         let mut statement = connection.prepare(sql).unwrap();
         let tables: Vec<String> = statement.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect();

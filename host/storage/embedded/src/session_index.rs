@@ -16,7 +16,7 @@ pub(crate) fn after_insert(connection: &Connection, id: i64) -> rusqlite::Result
     if id % BATCH == 0 { extend(connection, id) } else { Ok(()) }
 }
 
-/// Indexes the events that an older release has written, with one transaction per block.
+/// Indexes the events that precede the index, for an upgrade, with one transaction per block.
 pub(crate) fn catch_up(connection: &mut Connection) -> rusqlite::Result<()> {
     let sql = format!(
         "SELECT min((SELECT min(id) FROM event WHERE id > {WATERMARK}) | 65535, \

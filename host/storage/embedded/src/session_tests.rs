@@ -1,4 +1,4 @@
-//! The indexes by session under plain SQL, which is how an older release writes.
+//! The indexes by session under plain SQL.
 
 use std::sync::{
     Arc,
@@ -12,8 +12,8 @@ use sprag_store::query::{EventFilter, Page, RecordingScope};
 use crate::{erasure_reads, listings, schema, session_index, session_messages};
 
 fn open() -> Connection {
-    let mut connection = Connection::open_in_memory().unwrap();
-    schema::migrate(&mut connection).unwrap();
+    let connection = Connection::open_in_memory().unwrap();
+    schema::migrate(&connection).unwrap();
     connection.execute_batch("INSERT INTO endpoint VALUES (1, 'shop')").unwrap();
     connection
 }

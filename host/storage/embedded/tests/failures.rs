@@ -5,13 +5,14 @@ use sprag_testkit::store::counts::Workload;
 use sprag_transport::{EntityMonitor as _, MessageReceiver as _, MessageSender as _, Parked, Settlement};
 use tempfile::TempDir;
 
-use crate::support::{EVENTUALLY, in_session, now, open_inline, timed};
+use crate::support::{EVENTUALLY, in_session, now, open_inline, timed, upgrade};
 
-/// Writes as release 0.4.0 does after a rollback: the triggers run, but nothing is folded.
-fn write_without_folding(dir: &TempDir, sql: &str) {
+/// Writes as release 0.4.0 did after a rollback, without folding, and then upgrades the file.
+async fn write_as_older_release(dir: &TempDir, sql: &str) {
     let connection = rusqlite::Connection::open(dir.path().join("engine.db")).expect("the file opens");
     connection.pragma_update(None, "synchronous", "OFF").expect("syncing is turned off");
     connection.execute_batch(sql).expect("the statements run");
+    upgrade(dir.path()).await;
 }
 
 #[tokio::test]
@@ -38,7 +39,7 @@ async fn counts_equal_a_recount_after_writes_of_any_release() {
                    error_text, attempts, enqueued_at, at, lines, duplicates)
                  VALUES (0, 1, 'old-{round}', 3, 'g', 'placed', 2, 'trap', 'order 1 is unknown', 1, 0, 0, 0, 0)"
             );
-            write_without_folding(&dir, &sql);
+            write_as_older_release(&dir, &sql).await;
         }
     }
 }
@@ -63,7 +64,7 @@ async fn ten_times_the_failures_cost_at_most_twice_the_pages() {
              SELECT n, 99, n, 3, n, 't', 2, 'trap', 'no customer ' || iif(2 * n > {failures}, char(20000 + n), n),
                1, 0, n, 0, 0 FROM n"
         );
-        write_without_folding(&dir, &fill);
+        write_as_older_release(&dir, &fill).await;
         let engine = open_inline(dir.path());
         let before = reads();
         sprag_testkit::store::counts::read_overview(&engine, failures).await;

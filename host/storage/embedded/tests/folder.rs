@@ -18,6 +18,12 @@ fn open(dir: &std::path::Path) -> Result<Engine, OpenError> {
     Engine::open(Options::new(dir))
 }
 
+/// Opens a file that an older release has left.
+async fn open_upgraded(dir: &std::path::Path) -> Engine {
+    crate::support::upgrade(dir).await;
+    open(dir).expect("an upgraded file opens")
+}
+
 fn refused(dir: &std::path::Path) -> String {
     open(dir).err().expect("it cannot be opened").to_string()
 }
@@ -30,7 +36,7 @@ async fn a_file_of_version_1_is_brought_forward() {
         let connection = rusqlite::Connection::open(dir.path().join(FILE)).unwrap();
         connection.execute_batch(include_str!("fixtures/schema_v1.sql")).unwrap();
     }
-    let engine = open(dir.path()).unwrap();
+    let engine = open_upgraded(dir.path()).await;
     let peeked =
         engine.peek(&"orders".into(), Part::Active, None, sprag_core::ids::SequenceNumber(0), 10).await.unwrap();
     assert_eq!(peeked.len(), 1);
@@ -45,8 +51,8 @@ async fn a_file_of_version_1_is_brought_forward() {
 }
 
 /// What migrations make of the first version is what a fresh file has.
-#[test]
-fn an_old_file_ends_as_a_fresh_one_begins() {
+#[tokio::test]
+async fn an_old_file_ends_as_a_fresh_one_begins() {
     let tables = |dir: &std::path::Path| {
         drop(open(dir).unwrap());
         let connection = rusqlite::Connection::open(dir.join(FILE)).unwrap();
@@ -59,6 +65,7 @@ fn an_old_file_ends_as_a_fresh_one_begins() {
     let connection = rusqlite::Connection::open(old.path().join(FILE)).unwrap();
     connection.execute_batch(include_str!("fixtures/schema_v1.sql")).unwrap();
     drop(connection);
+    crate::support::upgrade(old.path()).await;
     assert_eq!(tables(old.path()), tables(fresh.path()));
 }
 
@@ -83,7 +90,7 @@ async fn filters_of_version_1_become_rules() {
         r#"{"subscription":{"correlation":{"message_id":null,"session_id":null,"subject":null,"content_type":null,"correlation_id":null,"to":null,"reply_to":null,"reply_to_session_id":null,"properties":{"tier":"gold"}}}}"#,
     );
     drop(connection);
-    let engine = open(dir.path()).unwrap();
+    let engine = open_upgraded(dir.path()).await;
     let filter = |name: &str| {
         let rules = engine.rules(&name.into()).unwrap();
         assert_eq!((rules.len(), rules[0].spec.name.as_str()), (1, DEFAULT_RULE), "{name}");
@@ -120,17 +127,46 @@ fn a_newer_file_is_refused() {
         let connection = rusqlite::Connection::open(dir.path().join(FILE)).unwrap();
         connection.pragma_update(None, "user_version", SCHEMA_VERSION + 1).unwrap();
     }
-    // A step that only added has left the oldest reader as it was: one release back goes on.
-    drop(open(dir.path()).unwrap());
-    assert_eq!(version(), SCHEMA_VERSION + 1);
-    {
-        let connection = rusqlite::Connection::open(dir.path().join(FILE)).unwrap();
-        let sql = "UPDATE counter SET value = ?1 WHERE name = 'readable_from'";
-        assert_eq!(connection.execute(sql, [SCHEMA_VERSION + 1]).unwrap(), 1);
-    }
     let error = refused(dir.path());
     assert!(error.contains(&format!("version {}", SCHEMA_VERSION + 1)) && error.contains("newer sprag"), "{error}");
     assert_eq!(version(), SCHEMA_VERSION + 1);
+}
+
+#[tokio::test]
+async fn an_older_file_is_only_read_until_its_upgrade_is_complete() {
+    use sprag_embedded::{StateReader, StoppedEngine, Upgrade};
+    use sprag_store::prelude::*;
+    let (dir, restored) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let file = dir.path().join(FILE);
+    let contents = [include_str!("fixtures/backup_v7.sql"), "DROP TABLE sprag_carried"].concat();
+    rusqlite::Connection::open(&file).unwrap().execute_batch(&contents).unwrap();
+    let before = std::fs::read(&file).unwrap();
+    let assert_outdated = |dir: &std::path::Path, version: i64| {
+        assert!(matches!(open(dir), Err(OpenError::Older { found, .. }) if found == version));
+        assert!(matches!(StoppedEngine::open(dir, &[]), Err(OpenError::Older { .. })));
+        assert_eq!(StateReader::open(dir).unwrap().unwrap().outdated_version().unwrap(), Some(version));
+    };
+    assert_outdated(dir.path(), 7);
+    let reader = StateReader::open(dir.path()).unwrap().unwrap();
+    assert_eq!(reader.endpoints().unwrap(), ["q".into()]);
+    assert_eq!(reader.state_get(&"q".into(), "k").await.unwrap().unwrap().value, "v");
+    drop(reader);
+
+    let upgrade = Upgrade::lock(Options::new(dir.path())).unwrap();
+    assert!(matches!(open(dir.path()), Err(OpenError::Held { .. })));
+    let copy = dir.path().join("copy.db");
+    upgrade.back_up(&copy, &[]).unwrap();
+    assert!(std::fs::read(&file).unwrap() == before);
+    upgrade.migrate().unwrap().close().await;
+    assert_outdated(dir.path(), SCHEMA_VERSION);
+    let oldest_reader = "SELECT value FROM counter WHERE name = 'readable_from'";
+    let oldest_reader = rusqlite::Connection::open(&file).unwrap().query_row(oldest_reader, [], |row| row.get(0));
+    assert_eq!(oldest_reader, Ok(SCHEMA_VERSION));
+    open_upgraded(dir.path()).await;
+
+    let backup = std::fs::File::open(&copy).unwrap();
+    sprag_embedded::restore(backup, &copy, restored.path(), Present::Kept, Timestamp(1), |_| Ok(())).unwrap();
+    assert_outdated(restored.path(), 7);
 }
 
 /// The lock goes with the engine, and a second engine in the same process meets it as well.
@@ -232,7 +268,7 @@ async fn a_file_and_a_backup_of_version_7_are_migrated() {
     sprag_embedded::restore(backup, &file, restored.path(), Present::Kept, Timestamp(1), |_| Ok(())).unwrap();
     execute("DROP TABLE sprag_carried");
     for dir in [in_place, restored] {
-        let (engine, endpoint) = (open(dir.path()).unwrap(), "q".into());
+        let (engine, endpoint) = (open_upgraded(dir.path()).await, "q".into());
         let entry = engine.state_get(&endpoint, "k").await.unwrap().unwrap();
         assert_eq!((&entry.value[..], entry.expires_at), (&b"v"[..], None));
         let inbox = engine.inbox(&Default::default(), &Default::default()).await.unwrap().items;

@@ -2,20 +2,19 @@
 
 use sprag_testkit::store::{sample::endpoint, workflows};
 
-use crate::support::open_inline;
+use crate::support::{open_inline, upgrade};
 
 #[tokio::test]
-async fn the_index_follows_the_writes_of_an_older_release() {
+async fn an_upgrade_indexes_the_writes_of_an_older_release() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open_inline(dir.path());
     workflows::populate(&engine, 0..150).await;
     engine.close().await;
-    open_inline(dir.path()).close().await;
     let connection = rusqlite::Connection::open(dir.path().join("engine.db")).unwrap();
     let count = |table: &str| -> i64 {
         connection.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
     };
-    assert_eq!((count("sprag_workflow"), count("sprag_workflow_stale")), (225, 0));
+    assert_eq!(count("sprag_workflow"), 225);
     let older_release = "CREATE TEMP VIEW next AS SELECT value FROM counter WHERE name = 'state_version';
         INSERT INTO state (endpoint, key, version, value)
             SELECT endpoint, replace(key, '/s0', '/t0'), (SELECT * FROM next), value FROM state WHERE key LIKE '%/s0%';
@@ -24,12 +23,13 @@ async fn the_index_follows_the_writes_of_an_older_release() {
         DELETE FROM state WHERE rowid % 9 = 1;
         UPDATE counter SET value = value + 10000 WHERE name = 'state_version'";
     connection.execute_batch(older_release).unwrap();
+    upgrade(dir.path()).await;
 
     let engine = open_inline(dir.path());
     assert_eq!(workflows::find_difference(&engine, &endpoint()).await, None);
     engine.close().await;
     connection.execute_batch("DELETE FROM state").unwrap();
-    assert_eq!(["sprag_workflow", "sprag_workflow_count", "sprag_workflow_stale"].map(count), [0; 3]);
+    assert_eq!(["sprag_workflow", "sprag_workflow_count"].map(count), [0; 2]);
 }
 
 /// An inline engine reads on the test's thread, with one system call per page.

@@ -18,16 +18,11 @@ const CROSS_SESSION: &str = r#"recording IS NOT NULL AND (substr(recording, 1, 1
     '"$session/' || replace(replace(replace(coalesce(session, ''), '%', '%25'), '/', '%2F'), chr(92), '%5C') || '/',
     ''), '"$session/') > 0)"#;
 
-/// Records that await the backfill have no owner. With this many of them, a scan is faster than reading each.
-const MAX_UNOWNED: u16 = 256;
-
 /// The condition on the key is that of `sprag_state_call_owner`. The endpoint is no condition, because the planner
-/// could then use the primary key, and the limit would not bound the rows that are read.
-const CALL_RECORDS: &str = "WITH calls AS NOT MATERIALIZED (SELECT * FROM sprag_state \
-    WHERE key > '$sprag/call/' AND key < '$sprag/call/g' AND length(key) = 44) \
-    SELECT true, key, endpoint = $1 FROM calls \
-    WHERE call_owner = ANY (ARRAY(SELECT substr(o, 1, 256) FROM unnest($2::bytea[]) o)) \
-    UNION ALL (SELECT false, key, endpoint = $1 FROM calls WHERE call_owner IS NULL LIMIT $3)";
+/// could then use the primary key.
+const CALL_RECORDS: &str = "SELECT endpoint = $1, key FROM sprag_state \
+    WHERE key > '$sprag/call/' AND key < '$sprag/call/g' AND length(key) = 44 \
+    AND call_owner = ANY (ARRAY(SELECT substr(o, 1, 256) FROM unnest($2::bytea[]) o))";
 
 /// Oldest first, so that an event that changes during the scan moves to the part that is still to be read.
 pub(crate) async fn recordings(
@@ -55,14 +50,12 @@ pub(crate) async fn call_records(
         return Ok(None);
     }
     let owners = Vec::from_iter(owners.iter().map(|owner| serde_json::json!(owner).to_string().into_bytes()));
-    let rows = connection.rows(CALL_RECORDS, &[&Text(endpoint), &owners, &i64::from(MAX_UNOWNED)]).await?;
+    let rows = connection.rows(CALL_RECORDS, &[&Text(endpoint), &owners]).await?;
     let mut keys = Vec::new();
-    let mut unowned = 0;
     for row in convert(rows)? {
-        unowned += u16::from(number(&row, 0)? == 0);
-        if number(&row, 2)? == 1 {
+        if number(&row, 0)? == 1 {
             keys.push(state_key(&row)?.to_owned());
         }
     }
-    Ok((unowned < MAX_UNOWNED).then_some(keys))
+    Ok(Some(keys))
 }

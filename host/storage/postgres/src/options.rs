@@ -29,7 +29,7 @@ pub struct Options {
     pub sql_endpoints: usize,
     /// The names of the host's endpoints. Handlers cannot take the locks of their state.
     pub endpoints: Vec<String>,
-    /// Makes and updates the tables. When false they are checked, and what is missing is said.
+    /// Creates the tables, and lets an upgrade migrate them. When false they are only checked.
     pub auto_create_table: bool,
     /// Longest time of one statement, and of the wait for a free connection.
     pub statement_timeout: Duration,
@@ -97,10 +97,9 @@ pub enum OpenError {
         "the database's tables are of version {found}; this binary supports versions up to {known}: use a newer sprag"
     )]
     Newer { found: i32, known: i32 },
-    #[error(
-        "the database's tables are of version {found} and this binary needs {known}: open it once with auto_create_table = true, or apply the SQL that `sprag schema` prints"
-    )]
-    Older { found: i32, known: i32 },
+    /// If `found` is the current version, the schema has been migrated, but the upgrade has not finished.
+    #[error("the database has not been upgraded to this release")]
+    Older { found: i32 },
     /// What is not there or is otherwise than it must be, one entry each.
     #[error("the database's tables do not match the expected schema: {}", .0.join("; "))]
     Schema(Vec<String>),

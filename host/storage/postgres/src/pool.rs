@@ -252,8 +252,6 @@ impl Drop for Lease {
 pub(crate) const STORE_PLANNER: &str = "SET enable_seqscan = off; SET jit = off";
 /// For users' SQL, inside a transaction.
 pub(crate) const DEFAULT_PLANNER: &str = "SET LOCAL enable_seqscan TO DEFAULT; SET LOCAL jit TO DEFAULT";
-/// Commits write the index rows of workflows, so a trigger need not mark their records as stale.
-const INDEXES_WORKFLOWS: &str = "SET sprag.indexes_workflows = 'on'";
 
 fn basic_settings(options: &Options) -> String {
     let timeout = options.statement_timeout.as_millis();
@@ -274,7 +272,7 @@ fn settings(options: &Options, idle_limit: Duration) -> String {
     // A commit is reported only once it is on disk and on any synchronous standby, whatever the server's default. A
     // temporary table, which a handler can create with a SELECT, must not shadow the host's table of that name.
     format!(
-        "{send_limit}{keepalives}; {limits}; {basic}; SET {}; {STORE_PLANNER}; {INDEXES_WORKFLOWS}; \
+        "{send_limit}{keepalives}; {limits}; {basic}; SET {}; {STORE_PLANNER}; \
          SET default_transaction_isolation = 'read committed'; SET client_min_messages = 'warning'; SET standard_conforming_strings = on; \
          SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') IN ('off', 'local'); \
          SELECT set_config('search_path', current_setting('search_path') || ', pg_temp', false) WHERE current_schema() IS NOT NULL; \

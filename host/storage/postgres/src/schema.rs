@@ -1,9 +1,8 @@
 //! The tables: how they are made, brought forward and checked.
 //!
-//! The version stands in the one row of `sprag_schema`. Steps that are missing are taken in one transaction under an advisory lock, so several hosts may
-//! start at once, and whoever is second finds nothing to do. Beside the version stands the oldest one whose binaries can go on with the tables, so that
-//! old hosts come back while they are replaced one by one. Tables that are too new for this binary are refused, because writing into them could
-//! lose what the newer one keeps there.
+//! `sprag_schema` has the schema's version, and `sprag_upgrade` has it too once the stored data has been converted. A
+//! host opens no other tables: older ones need `sprag upgrade`, and newer ones a newer binary. Missing steps are taken in
+//! one transaction under an advisory lock, so several hosts may start on an empty database at once.
 //!
 //! `table_locks` orders a migration's locks, `background_indexes` indexes large tables, and `privileges` restricts
 //! access.
@@ -32,11 +31,10 @@ use crate::{
 };
 
 /// The version that this binary writes.
-pub const VERSION: i32 = 10;
+pub const VERSION: i32 = 11;
 
-/// The oldest version whose binaries can go on with tables of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
-/// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
-const READABLE_FROM: i32 = 3;
+/// Releases up to 0.6.0 open newer tables unless `sprag_schema.readable_from` exceeds their own version.
+const READABLE_FROM: i32 = VERSION;
 
 /// What takes the tables from version `n` to `n + 1`, in order.
 const STEPS: [&str; VERSION as usize] = [
@@ -57,6 +55,7 @@ const STEPS: [&str; VERSION as usize] = [
         include_str!("schema_v10/releases.sql"),
         include_str!("schema_v10/postgres.sql"),
     ),
+    include_str!("schema_v11.sql"),
 ];
 
 /// `sprag_schema`, which tells the version of the rest.
@@ -67,7 +66,7 @@ const VERSION_TABLE: &str = "CREATE TABLE IF NOT EXISTS sprag_schema (one boolea
 const OLDEST_SERVER: i32 = 13;
 
 const MIGRATION_LOCK: i64 = super::locks::AdvisoryLock::Schema.key();
-/// Running hosts catch up between two attempts at a migration.
+/// Other users of the tables catch up between two attempts at a migration.
 const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// The check ignores other tables and columns.
@@ -128,10 +127,18 @@ fn sql_in(schema: Option<&str>, store_user: Option<&str>, from: i32) -> Result<S
 /// running host queues behind it.
 fn script(missing: &[&str], store_user: Option<&str>) -> String {
     let objects = objects();
-    let steps = missing.concat() + &background_indexes::create_on_small_tables();
-    let locks = if missing.len() < STEPS.len() { table_locks::lock_tables_of(&steps) } else { String::new() };
+    let is_new = missing.len() == STEPS.len();
+    // A new database has no data to convert.
+    let mark = if is_new { completion_mark() } else { String::new() };
+    let steps = missing.concat() + &background_indexes::create_on_small_tables() + &mark;
+    let locks = if is_new { String::new() } else { table_locks::lock_tables_of(&steps) };
     let existing = objects.note_existing();
     [table_locks::SHORT_TIMEOUT, &existing, VERSION_TABLE, &locks, &steps, &objects.restrict_new(store_user)].concat()
+}
+
+/// The statement that lets hosts use the tables.
+pub(crate) fn completion_mark() -> String {
+    format!("INSERT INTO sprag_upgrade (version) VALUES ({VERSION}) ON CONFLICT DO NOTHING;\n")
 }
 
 /// The statements that are missing, for the schema that the store's own connection finds the tables in, or would make them in.
@@ -142,7 +149,18 @@ pub(crate) async fn steps(connection: Connection<'_>) -> Result<SchemaSteps, Ope
                  WHERE c.oid = to_regclass('sprag_schema')), current_schema()))";
     let schema: Option<String> = connection.row(place, &[]).await?.and_then(|row| row.get(0));
     let user: String = connection.row("SELECT current_user::text", &[]).await?.ok_or(Fault::NoAnswer)?.read(0)?;
-    Ok(SchemaSteps { found, sql: sql_in(schema.as_deref(), Some(&user), found.min(VERSION))? })
+    Ok(SchemaSteps { found, sql: sql_in(schema.as_deref(), Some(&user), found)? })
+}
+
+/// Who opens the tables.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Refuses tables that need an upgrade.
+    Host,
+    /// The same, and changes nothing in existing tables.
+    Inspection,
+    /// Migrates an older schema, and does not need the completion mark.
+    Upgrade,
 }
 
 /// Makes sure of the tables, or says what is wrong with them.
@@ -150,6 +168,7 @@ pub(crate) async fn prepare(
     pool: &Connections,
     connection: Connection<'_>,
     auto_create: bool,
+    purpose: Purpose,
 ) -> Result<(), OpenFault> {
     let server = connection
         .row("SELECT current_setting('server_version_num')::int, current_setting('server_encoding')", &[])
@@ -165,17 +184,14 @@ pub(crate) async fn prepare(
         }
     }
     objects().check_own_access(connection).await?;
-    let found = version(&connection).await?;
-    if found > VERSION {
-        tracing::warn!(found, known = VERSION, "the schema is newer than this sprag, but compatible");
+    if purpose != Purpose::Upgrade
+        && let Some(found) = outdated_version(connection).await?
+    {
+        return Err(OpenError::Older { found }.into());
     }
-    if found < VERSION {
-        // A version that is not there is shown by what is missing, below.
-        if auto_create {
-            migrate(pool, &connection).await?;
-        } else if found > 0 {
-            return Err(OpenError::Older { found, known: VERSION }.into());
-        }
+    // Without `auto_create`, the check below names what is missing.
+    if auto_create && version(&connection).await? < VERSION {
+        migrate(pool, &connection).await?;
     }
     match problems(&connection).await? {
         problems if problems.is_empty() => Ok(()),
@@ -200,20 +216,27 @@ pub(super) async fn advance_sequences(connection: Connection<'_>) -> Result<(), 
     Ok(())
 }
 
-/// 0: there are no tables yet. A newer version than this binary's is one that it can go on with.
+/// 0: there are no tables yet. Fails for a newer version than this binary's.
 pub(crate) async fn version(connection: &Connection<'_>) -> Result<i32, OpenFault> {
     let there = connection.row("SELECT to_regclass('sprag_schema') IS NOT NULL", &[]).await?;
     if !there.is_some_and(|row| row.get(0)) {
         return Ok(0);
     }
-    // The column came later than the table.
-    let sql = "SELECT version, (to_jsonb(s) ->> 'readable_from')::int FROM sprag_schema AS s";
-    let Some(row) = connection.row(sql, &[]).await? else { return Ok(0) };
-    let (found, oldest): (i32, Option<i32>) = (row.get(0), row.get(1));
-    if found > VERSION && oldest.is_none_or(|oldest| oldest > VERSION) {
+    let found = connection.row("SELECT version FROM sprag_schema", &[]).await?.map_or(0, |row| row.get(0));
+    if found > VERSION {
         return Err(OpenError::Newer { found, known: VERSION }.into());
     }
     Ok(found)
+}
+
+/// The schema's version, if hosts refuse the tables until they are upgraded.
+pub(crate) async fn outdated_version(connection: Connection<'_>) -> Result<Option<i32>, OpenFault> {
+    let is_marked = "SELECT FROM sprag_upgrade WHERE version = $1";
+    Ok(match version(&connection).await? {
+        0 => None,
+        VERSION if connection.row(is_marked, &[&VERSION]).await?.is_some() => None,
+        found => Some(found),
+    })
 }
 
 /// Repeats an attempt that could not get a lock, for as long as a migration may take.
@@ -230,7 +253,7 @@ async fn migrate(pool: &Connections, connection: &Connection<'_>) -> Result<(), 
     while !blockers::watch(pool, pid, Box::pin(try_to_migrate(connection)), |found| blocker = found).await? {
         let text = format!("the migration of Sprag's tables is blocked by {blocker}");
         if began.elapsed() >= sprag_sql::MIGRATION_TIMEOUT {
-            return Err(OpenError::Unavailable(format!("{text}; end that transaction and start again")).into());
+            return Err(OpenError::Unavailable(format!("{text}; end that transaction and try again")).into());
         }
         tracing::warn!("{text}; retrying");
         tokio::time::sleep(backoff.next_delay()).await;

@@ -113,17 +113,6 @@ fn lock_step(locks: BTreeMap<i64, bool>, endpoints: BTreeSet<&EndpointName>) -> 
     Step { sql: LOCK, values: vec![Box::new(keys), Box::new(exclusive), Box::new(endpoints), Box::new(marker)] }
 }
 
-/// Takes the locks of a write to these keys.
-pub(crate) fn lock_keys(keys: &[(EndpointName, String)]) -> Step<'static> {
-    let mut locks = BTreeMap::new();
-    for (endpoint, key) in keys {
-        let endpoint = endpoint.as_str().as_bytes();
-        locks.insert(lock_key(&[endpoint]), false);
-        locks.insert(lock_key(&[endpoint, key.as_bytes()]), true);
-    }
-    lock_step(locks, keys.iter().map(|(endpoint, _)| endpoint).collect())
-}
-
 /// Repeats the batch's reads, without the values.
 pub(super) fn reread<'a>(batch: &[&'a Prepared]) -> Vec<Step<'a>> {
     let (mut steps, mut keys) = (Vec::new(), Vec::new());

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use sprag_sql::{SchemaSteps, SqlStore};
 
 use crate::{
-    call_owners,
     components::ComponentTable,
     counts,
     driver::quoted,
     failures,
     options::{IDLE_LIMIT, OpenError, Options},
     pool::Connections,
-    schema,
+    schema::{self, Purpose},
     sql::{executor::RoleContext, role, row_security, snapshot::Snapshots, transaction::Role},
     workflows::index::PostgresWorkflows,
 };
@@ -32,19 +31,19 @@ impl PostgresStore {
     pub async fn open(options: Options) -> Result<SqlStore, OpenError> {
         let idle_limit = options.idle_limit.unwrap_or(options.statement_timeout.max(IDLE_LIMIT));
         let options = Options { idle_limit: Some(idle_limit), ..options };
-        Self::open_on(Connections::new(&options)?, options).await
+        Self::prepare(Connections::new(&options)?, options, Purpose::Host).await
     }
 
     /// Like [`Self::open`], but advances no sequence and ends no abandoned transaction.
     pub async fn inspect(options: Options) -> Result<SqlStore, OpenError> {
-        Self::prepare(Connections::new(&options)?, options, false).await
+        Self::prepare(Connections::new(&options)?, options, Purpose::Inspection).await
     }
 
-    pub(crate) async fn open_on(connections: Connections, options: Options) -> Result<SqlStore, OpenError> {
-        Self::prepare(connections, options, true).await
-    }
-
-    async fn prepare(connections: Connections, options: Options, will_write: bool) -> Result<SqlStore, OpenError> {
+    pub(crate) async fn prepare(
+        connections: Connections,
+        options: Options,
+        purpose: Purpose,
+    ) -> Result<SqlStore, OpenError> {
         let auto_create = options.auto_create_table;
         let role = options.sql_role.clone();
         let pool = connections.clone();
@@ -55,8 +54,8 @@ impl PostgresStore {
                     if let Some(role) = &role {
                         role::check(connection, role).await?;
                     }
-                    schema::prepare(&pool, connection, auto_create).await?;
-                    if will_write {
+                    schema::prepare(&pool, connection, auto_create, purpose).await?;
+                    if purpose != Purpose::Inspection {
                         schema::advance_sequences(connection).await?;
                     }
                     match &role {
@@ -66,15 +65,14 @@ impl PostgresStore {
                 })
             })
             .await?;
-        if will_write {
+        if purpose == Purpose::Host {
             connections.watch_for_abandoned_transactions();
             let idle_limit = options.idle_limit.unwrap_or(IDLE_LIMIT);
             tokio::spawn(counts::keep_folding(connections.downgrade(), idle_limit / 2));
-            tokio::spawn(call_owners::keep_backfilling(connections.downgrade(), idle_limit.saturating_mul(5)));
             schema::background_indexes::ensure(&connections, auto_create).await?;
         }
         let components = ComponentTable(Arc::new(connections.clone()));
-        let workflows = PostgresWorkflows::new(connections.clone());
+        let workflows = PostgresWorkflows { connections: connections.clone() };
         let context = options.sql_role.as_deref().map(|role| RoleContext::for_store(role, &options.endpoints));
         let snapshots = Snapshots::new(connections.clone(), context.clone(), &options);
         let Options { statement_timeout: timeout, idle_limit, .. } = options;

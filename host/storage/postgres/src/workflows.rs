@@ -1,6 +1,5 @@
 //! The index of workflows. `schema_v10/workflows.sql` has its tables and triggers.
 
 pub(crate) mod index;
-mod maintenance;
 mod read;
 pub(crate) mod write;

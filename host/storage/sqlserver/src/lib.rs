@@ -26,6 +26,7 @@ mod sql;
 mod state;
 mod store;
 mod tls;
+mod upgrade;
 mod wire;
 
 pub use options::{OpenError, Options, Url};

@@ -93,10 +93,9 @@ pub enum OpenError {
         "the database's tables are of version {found}; this binary supports versions up to {known}: use a newer sprag"
     )]
     Newer { found: i32, known: i32 },
-    #[error(
-        "the database's tables are of version {found} and this binary needs {known}: open it once with auto_create_table = true, or apply the SQL that `sprag schema` prints"
-    )]
-    Older { found: i32, known: i32 },
+    /// If `found` is the current version, the schema has been migrated, but the upgrade has not finished.
+    #[error("the database has not been upgraded to this release")]
+    Older { found: i32 },
     /// What is not there or is otherwise than it must be, one entry each.
     #[error("the database's tables do not match the expected schema: {}", .0.join("; "))]
     Schema(Vec<String>),

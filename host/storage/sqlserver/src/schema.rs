@@ -1,8 +1,8 @@
 //! The tables: how they are made, brought forward and checked.
 //!
-//! The version stands in the first row of `schema_version`, and in the second the oldest one whose binaries can go on with the tables. Steps that
-//! are missing are taken in one transaction. Several hosts may start at once: who comes second finds a name taken, and then the tables. Tables that
-//! are too new for this binary are refused, because writing into them could lose what the newer one keeps there.
+//! The first row of `schema_version` has the schema's version, and the third has it too once the stored data has been
+//! converted. A host opens no other tables: older ones need `sprag upgrade`, and newer ones a newer binary. Missing steps
+//! are taken in one transaction. If several hosts start at once, the later ones find a name taken, and then the tables.
 //!
 //! The check looks at columns, types and keys: names of keys and constraints are the catalogue's own business. Names are compared without case, because some
 //! engines give them back in another one, and keys are looked for in two places, because some engines number the columns of an index differently in each view.
@@ -22,11 +22,10 @@ use crate::{
 };
 
 /// The version that this binary writes.
-pub const VERSION: i32 = 6;
+pub const VERSION: i32 = 7;
 
-/// The oldest version whose binaries can go on with tables of [`VERSION`]. It stays while steps add what these can leave alone. It becomes the step's own
-/// number when one changes what is there, when a column or table must be kept up by all who write, and when messages are stored in a new form.
-const READABLE_FROM: i32 = 4;
+/// Releases up to 0.6.0 open newer tables unless the second row of `schema_version` exceeds their own version.
+const READABLE_FROM: i32 = VERSION;
 
 /// What takes the tables from version `n` to `n + 1`, in order.
 const STEPS: [&str; VERSION as usize] = [
@@ -36,6 +35,8 @@ const STEPS: [&str; VERSION as usize] = [
     include_str!("schema_v4.sql"),
     include_str!("schema_v5.sql"),
     include_str!("schema_v6.sql"),
+    // Version 7 changes no table, but the form of some stored values.
+    "",
 ];
 
 /// How often a host begins again that found others making the same tables.
@@ -140,7 +141,9 @@ fn missing(names: &Names, found: i32) -> Vec<String> {
         0 => (Some(names.fill(VERSION_TABLE)), gates()),
         _ => (None, "DELETE FROM #schema_version".to_owned()),
     };
-    before.into_iter().chain(steps).chain([names.fill(&after), names.fill(&note())]).collect()
+    // A new database has no data to convert.
+    let mark = (found == 0).then(|| names.fill(&completion_mark()));
+    before.into_iter().chain(steps).chain([names.fill(&after), names.fill(&note())]).chain(mark).collect()
 }
 
 /// The statements that remove the tables and their schemas, if they exist.
@@ -191,17 +194,34 @@ fn note() -> String {
     format!("INSERT INTO #schema_version (one, version) VALUES (1, {VERSION}), (2, {READABLE_FROM})")
 }
 
-/// Makes sure of the tables, or says what is wrong with them.
+/// The statement that lets hosts use the tables.
+fn completion_mark() -> String {
+    format!("INSERT INTO #schema_version (one, version) VALUES (3, {VERSION})")
+}
+
+pub(crate) async fn mark_complete(connection: &mut Connection) -> Result<(), OpenFault> {
+    if outdated_version(connection).await?.is_some() {
+        let mark = connection.names().fill(&completion_mark());
+        connection.batch(&mark).await?;
+    }
+    Ok(())
+}
+
+/// The schema's version, if hosts refuse the tables until they are upgraded.
+pub(crate) async fn outdated_version(connection: &mut Connection) -> Result<Option<i32>, OpenFault> {
+    let names = connection.names();
+    Ok(match version(connection, &names).await? {
+        0 => None,
+        VERSION if noted(connection, "SELECT version FROM #schema_version WHERE one = 3").await?.is_some() => None,
+        found => Some(found),
+    })
+}
+
+/// Creates or migrates the tables if `auto_create`, and says what is wrong with them.
 pub(crate) async fn prepare(connection: &mut Connection, auto_create: bool) -> Result<(), OpenFault> {
     let names = connection.names();
-    let found = version(connection, &names).await?;
-    if found > VERSION {
-        tracing::warn!(found, known = VERSION, "the schema is newer than this sprag, but compatible");
-    }
     if auto_create {
         make(connection, &names).await?;
-    } else if found > 0 && found < VERSION {
-        return Err(OpenError::Older { found, known: VERSION }.into());
     }
     // A version that is not there is shown by what is missing.
     match problems(connection, &names).await? {
@@ -227,17 +247,14 @@ const TABLE_IS_THERE: &str = "SELECT 1 FROM sys.tables AS t INNER JOIN sys.schem
      WHERE LOWER(s.name) = LOWER(?) AND LOWER(t.name) = LOWER(?)";
 const SCHEMA_IS_THERE: &str = "SELECT 1 FROM sys.schemas AS s WHERE LOWER(s.name) = LOWER(?)";
 
-/// 0: there are no tables yet. A newer version than this binary's is one that it can go on with.
-async fn version(connection: &mut Connection, names: &Names) -> Result<i32, OpenFault> {
+/// 0: there are no tables yet. Fails for a newer version than this binary's.
+pub(crate) async fn version(connection: &mut Connection, names: &Names) -> Result<i32, OpenFault> {
     if !has_table(connection, &names.schema, "schema_version").await? {
         return Ok(0);
     }
     let found = noted(connection, "SELECT version FROM #schema_version WHERE one = 1").await?.unwrap_or(0);
     if found > VERSION {
-        let oldest = noted(connection, "SELECT version FROM #schema_version WHERE one = 2").await?;
-        if oldest.is_none_or(|oldest| oldest > VERSION) {
-            return Err(OpenError::Newer { found, known: VERSION }.into());
-        }
+        return Err(OpenError::Newer { found, known: VERSION }.into());
     }
     Ok(found)
 }
@@ -306,7 +323,7 @@ async fn in_transaction(connection: &mut Connection, names: &Names) -> Result<()
         lock_version(connection, names).await?;
         found = version(connection, names).await?;
     }
-    // Nothing is missing any more when a newer host was here.
+    // Nothing is missing any more when another host was faster.
     let mut batches = missing(names, found);
     if found == 0 && has_table(connection, &names.schema, "schema_version").await? {
         batches.remove(0);

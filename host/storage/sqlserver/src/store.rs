@@ -27,6 +27,9 @@ impl SqlServerStore {
         let guard = connections
             .open(move |connection| {
                 Box::pin(async move {
+                    if let Some(found) = schema::outdated_version(connection).await? {
+                        return Err(OpenError::Older { found }.into());
+                    }
                     schema::prepare(connection, auto_create).await?;
                     sql::guard_of(connection, role, as_store).await
                 })

@@ -51,7 +51,7 @@ impl CallRecords<'_> {
     }
 
     /// `None` if the stored acceptance already covers this fingerprint.
-    pub async fn acceptance_write(self, id: &str, fingerprint: &str) -> Result<Option<StoreWrite>, Error> {
+    async fn acceptance_write(self, id: &str, fingerprint: &str) -> Result<Option<StoreWrite>, Error> {
         let stored = self.read_acceptance(id).await?;
         let earlier = stored.as_ref().map(|stored| &stored.value[..]);
         let Some(value) = acceptance::after_accepting(earlier, fingerprint) else { return Ok(None) };

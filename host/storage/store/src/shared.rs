@@ -10,7 +10,7 @@ use sprag_core::{
     run::{StateRead, StateWrite, UnitOfWork, Version},
 };
 
-use crate::{Store, error::Error};
+use crate::{Store, error::Error, state::State};
 
 type Result<T> = std::result::Result<T, Error>;
 
@@ -43,12 +43,13 @@ impl SharedState {
         &self.store
     }
 
+    pub fn reader(&self) -> SharedReader<'_> {
+        SharedReader { state: &*self.store, namespace: &self.namespace }
+    }
+
     /// The value and its version. A missing key has the default version.
     pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<(Option<T>, Version)> {
-        Ok(match self.store.state_get(&self.namespace, key).await? {
-            Some(row) => (Some(decode(key, &row.value)?), row.version),
-            None => (None, Version::default()),
-        })
+        self.reader().get(key).await
     }
 
     /// All entries under `prefix` whose key follows `after`, in key order. The returned keys omit the prefix.
@@ -96,6 +97,21 @@ impl SharedState {
         }
     }
 
+    /// Replaces an existing value that does not expire with the result of `convert`, unless that is `None`.
+    pub async fn convert<T: Serialize + DeserializeOwned>(
+        &self,
+        key: &str,
+        convert: impl Fn(T) -> Result<Option<T>>,
+    ) -> Result<()> {
+        loop {
+            let (stored, version) = self.get(key).await?;
+            let Some(converted) = stored.map(&convert).transpose()?.flatten() else { return Ok(()) };
+            if self.compare_and_set(key, version, &converted, None).await? {
+                return Ok(());
+            }
+        }
+    }
+
     pub async fn delete(&self, key: &str) -> Result<()> {
         self.write(key, None, None, None).await.map(drop)
     }
@@ -134,6 +150,23 @@ impl SharedState {
             Err(Error::StateConflict) if is_conditional => Ok(false),
             Err(error) => Err(error),
         }
+    }
+}
+
+/// Reads shared values, also from a store that is not open for writing.
+#[derive(Clone, Copy)]
+pub struct SharedReader<'a> {
+    pub state: &'a dyn State,
+    pub namespace: &'a EndpointName,
+}
+
+impl SharedReader<'_> {
+    /// As [`SharedState::get`].
+    pub async fn get<T: DeserializeOwned>(self, key: &str) -> Result<(Option<T>, Version)> {
+        Ok(match self.state.state_get(self.namespace, key).await? {
+            Some(row) => (Some(decode(key, &row.value)?), row.version),
+            None => (None, Version::default()),
+        })
     }
 }
 

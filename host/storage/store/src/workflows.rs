@@ -20,7 +20,7 @@ use crate::{
     paging::{Listing, Page},
 };
 
-/// A result reflects every write that committed before the call, including those of release 0.4.0.
+/// A result reflects every write that committed before the call.
 #[async_trait]
 pub trait WorkflowIndex: Send + Sync + 'static {
     /// The groups that match and are not empty, in no particular order.
@@ -29,6 +29,8 @@ pub trait WorkflowIndex: Send + Sync + 'static {
     /// The matching records, newest first.
     async fn workflow_records(&self, query: &WorkflowQuery, page: &Page) -> Result<Listing<IndexedRecord>, Error>;
 
-    /// Indexes the records that were written without their rows, and compacts the counts. This changes no result.
-    async fn maintain_workflow_index(&self) -> Result<(), Error>;
+    /// Compacts the counts, in a store that needs it. This changes no result.
+    async fn maintain_workflow_index(&self) -> Result<(), Error> {
+        Ok(())
+    }
 }

@@ -20,6 +20,4 @@ pub enum Watermark {
     Unknown,
     /// Every message that the broker had before this time is stored. The time is on the engine's clock.
     At(Timestamp),
-    /// The connector runs on a host of release 0.4.0 or earlier, which never reports.
-    Unsupported,
 }

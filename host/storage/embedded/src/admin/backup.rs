@@ -14,7 +14,7 @@ use std::{
 use rusqlite::{Connection, OpenFlags};
 use sprag_core::time::Timestamp;
 
-use crate::{Engine, FILE, SCHEMA_VERSION, engine::lock, error::ReadFailure, schema, shared::Shared};
+use crate::{Engine, FILE, SCHEMA_VERSION, engine::lock, error::ReadFailure, read_only, schema};
 
 /// A file beside the engine's: its name and what is in it.
 pub type Beside = (String, Vec<u8>);
@@ -35,7 +35,7 @@ impl Engine {
         let shared = Arc::clone(&self.shared);
         let copied = self.shared.read_long(move |_| {
             create(&to).map_err(|error| refused(&to, &error))?;
-            let copy = fill(&shared, &to, &beside)?;
+            let copy = fill(|| shared.open_reader(), &to, &beside)?;
             copy.metadata().map(|metadata| metadata.len()).map_err(|error| refused(&to, &error))
         });
         copied.await.map_err(Into::into)
@@ -50,12 +50,25 @@ impl Engine {
                 io::ErrorKind::AlreadyExists => ReadFailure::Invalid("another backup is in progress".to_owned()),
                 _ => refused(&name, &error),
             })?;
-            let copy = fill(&shared, &name, &beside)?;
+            let copy = fill(|| shared.open_reader(), &name, &beside)?;
             fs::remove_file(&name).map_err(|error| refused(&name, &error))?;
             Ok(copy)
         });
         copied.await.map_err(Into::into)
     }
+}
+
+/// Writes a backup of a locked directory's engine. `to` is in that directory, and is replaced only by a whole backup.
+pub(crate) fn copy_stopped(dir: &Path, to: &Path, beside: &[Beside]) -> Result<(), ReadFailure> {
+    let partial = dir.join(LEAVING);
+    create(&partial).map_err(|error| refused(&partial, &error))?;
+    fill(|| read_only::open(&dir.join(FILE)), &partial, beside)?;
+    let publish = || -> io::Result<()> {
+        hand_over(&partial, dir)?;
+        fs::rename(&partial, to)?;
+        fs::File::open(dir)?.sync_all()
+    };
+    publish().map_err(|error| refused(to, &error))
 }
 
 /// Removes what a process has left that ended while it wrote a copy.
@@ -81,11 +94,14 @@ fn refused(path: &Path, error: &io::Error) -> ReadFailure {
 }
 
 /// Writes a copy into a new file.
-fn fill(shared: &Shared, to: &Path, beside: &[Beside]) -> Result<fs::File, ReadFailure> {
+fn fill<E>(connect: impl Fn() -> Result<Connection, E>, to: &Path, beside: &[Beside]) -> Result<fs::File, ReadFailure>
+where
+    ReadFailure: From<E>,
+{
     let write = || -> Result<fs::File, ReadFailure> {
         let name = to.to_str().ok_or_else(|| ReadFailure::Invalid("the path of a backup must be UTF-8".into()))?;
         // A connection of its own: one of the pool may write nowhere, and this one is used for long.
-        let connection = shared.open_reader()?;
+        let connection = connect()?;
         connection.pragma_update(None, "query_only", false)?;
         connection.execute("VACUUM INTO ?1", [name])?;
         carry(to, beside)?;
@@ -176,7 +192,7 @@ pub fn restore(
         };
         beside(&carried).map_err(failed(dir))?;
         for name in carried.iter().map(|(name, _)| name.as_str()).chain([lock::FILE, RESTORING]) {
-            hand_over(&dir.join(name), dir)?;
+            hand_over(&dir.join(name), dir).map_err(failed(&dir.join(name)))?;
         }
         let engine = dir.join(FILE);
         fs::rename(&fresh, &engine).map_err(failed(&engine))?;
@@ -199,7 +215,7 @@ fn set_aside(dir: &Path, others: &[&str], now: Timestamp) -> Result<Option<PathB
     }
     let aside = dir.join(format!("replaced-{now}"));
     fs::DirBuilder::new().mode(0o700).create(&aside).map_err(failed(&aside))?;
-    hand_over(&aside, dir)?;
+    hand_over(&aside, dir).map_err(failed(&aside))?;
     for name in there {
         fs::rename(dir.join(name), aside.join(name)).map_err(failed(&aside))?;
     }
@@ -207,10 +223,10 @@ fn set_aside(dir: &Path, others: &[&str], now: Timestamp) -> Result<Option<PathB
 }
 
 /// What root makes in the folder of a service's own user is that user's, who has to open it.
-fn hand_over(path: &Path, dir: &Path) -> Result<(), RestoreError> {
-    let (made, folder) = (fs::metadata(path).map_err(failed(path))?, fs::metadata(dir).map_err(failed(dir))?);
+pub fn hand_over(path: &Path, dir: &Path) -> io::Result<()> {
+    let (made, folder) = (fs::metadata(path)?, fs::metadata(dir)?);
     if made.uid() == 0 && folder.uid() != 0 {
-        chown(path, Some(folder.uid()), Some(folder.gid())).map_err(failed(path))?;
+        chown(path, Some(folder.uid()), Some(folder.gid()))?;
     }
     Ok(())
 }
@@ -218,22 +234,21 @@ fn hand_over(path: &Path, dir: &Path) -> Result<(), RestoreError> {
 /// Checks the copy and takes out what it carried.
 fn take_out(copy: &Path, backup: &Path) -> Result<Vec<Beside>, RestoreError> {
     let no_backup = |problem: String| RestoreError::NoBackup { file: backup.to_owned(), problem };
-    let read = || -> rusqlite::Result<(i64, bool, String, Vec<Beside>)> {
+    let read = || -> rusqlite::Result<(i64, String, Vec<Beside>)> {
         let connection = Connection::open_with_flags(copy, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-        let version = connection.pragma_query_value(None, "user_version", |row| row.get(0))?;
-        let is_readable = schema::is_readable(&connection, version)?;
+        let version = schema::version(&connection)?;
         let check: String = connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
         let mut statement = connection.prepare("SELECT name, bytes FROM sprag_carried ORDER BY name")?;
         let carried = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?.collect::<Result<_, _>>()?;
         drop(statement);
         connection.execute_batch("DROP TABLE sprag_carried")?;
-        Ok((version, is_readable, check, carried))
+        Ok((version, check, carried))
     };
-    let (version, is_readable, check, carried) = read().map_err(|error| no_backup(error.to_string()))?;
+    let (version, check, carried) = read().map_err(|error| no_backup(error.to_string()))?;
     if check != "ok" {
         return Err(no_backup(check));
     }
-    if !is_readable {
+    if version > SCHEMA_VERSION {
         return Err(RestoreError::Newer { file: backup.to_owned(), found: version });
     }
     if version < 1 {

@@ -1,12 +1,12 @@
 //! Lists the stored entities, from a running engine or from its file.
 
-use std::{fmt::Write as _, os::unix::ffi::OsStrExt as _, path::Path};
+use std::path::Path;
 
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::Connection;
 use sprag_entities::StoredEntity;
 
 use super::entities::{self, LoadError};
-use crate::{Engine, FILE, messages};
+use crate::{Engine, FILE, messages, read_only};
 
 impl Engine {
     /// In the order of creation.
@@ -35,7 +35,7 @@ pub fn read_inventory(
     if !file.try_exists()? {
         return Ok(Vec::new());
     }
-    let connection = open(&file)?;
+    let connection = read_only::open(&file)?;
     let mut found = Vec::new();
     for entity in entities::load(&connection)?.entities {
         let stored = StoredEntity::new(entity.spec.clone(), entity.declared.is_some());
@@ -45,18 +45,6 @@ pub fn read_inventory(
         count_messages(&connection, &mut found)?;
     }
     Ok(found.into_iter().map(|(_, stored)| stored).collect())
-}
-
-/// A stopped engine has no write-ahead log, and an ordinary reader would create one and leave it behind.
-fn open(file: &Path) -> rusqlite::Result<Connection> {
-    let mut uri = "file:".to_owned();
-    for byte in file.as_os_str().as_bytes() {
-        write!(uri, "%{byte:02x}").expect("writing to a string cannot fail");
-    }
-    if !file.with_extension("db-wal").exists() {
-        uri.push_str("?immutable=1");
-    }
-    Connection::open_with_flags(uri, OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI)
 }
 
 fn count_messages(connection: &Connection, entities: &mut [(i64, StoredEntity)]) -> rusqlite::Result<()> {

@@ -2,7 +2,7 @@
 
 mod group_commit;
 pub(crate) mod lock;
-mod open;
+pub(crate) mod open;
 mod tasks;
 
 use std::{collections::HashMap, path::Path, sync::Arc};

@@ -21,18 +21,16 @@ use super::{
 };
 use crate::{
     admin::{backup, entities},
-    failures,
     index::{Change, Index, NEVER, Slot},
     leases,
     memory::Memory,
     messages,
     meter::Meter,
     options::{OpenError, Options},
-    schema, session_index,
+    read_only, schema,
     shared::Shared,
     sql::transaction::Transactions,
     wal::Wal,
-    workflows,
 };
 
 /// The bytes of pages that are cached while the index is loaded.
@@ -43,30 +41,27 @@ impl Engine {
     ///
     /// The timer runs on the current Tokio runtime, which must outlive the engine, or else on a thread of its own.
     pub fn open(options: Options) -> Result<Self, OpenError> {
+        let file = options.dir.join(FILE);
+        let lock = lock_directory(&options.dir)?;
+        if file.exists() {
+            // A writer would move the log into a file that is then refused.
+            let reader = read_only::open(&file).map_err(|error| OpenError::bad_file(&file, &error))?;
+            schema::check(&reader, &file)?;
+        } else if options.inline {
+            copy_template(&file, &options).map_err(|source| OpenError::Folder { dir: options.dir.clone(), source })?;
+        }
+        let connection = connect(&file, &options).and_then(|it| schema::migrate(&it).map(|()| it));
+        Self::start(options, lock, connection.map_err(|error| OpenError::bad_file(&file, &error))?)
+    }
+
+    /// `connection` is the writer's, to a file with the current schema.
+    pub(crate) fn start(options: Options, lock: FolderLock, mut connection: Connection) -> Result<Self, OpenError> {
         let (dir, file) = (options.dir.clone(), options.dir.join(FILE));
         let bad_folder = |source| OpenError::Folder { dir: dir.clone(), source };
-        let bad_file = |error: &dyn Display| OpenError::File { file: file.clone(), problem: error.to_string() };
+        let bad_file = |error: &dyn Display| OpenError::bad_file(&file, error);
         let failed = |error: rusqlite::Error| bad_file(&error);
 
-        std::fs::create_dir_all(&dir).map_err(bad_folder)?;
-        let lock = FolderLock::take(&dir, sprag_clock::now()).map_err(|error| match error {
-            lock::Error::Held { holder } => OpenError::Held { dir: dir.clone(), holder },
-            lock::Error::Io { source, .. } => bad_folder(source),
-        })?;
-        backup::tidy(&dir).map_err(bad_folder)?;
-        if options.inline && !file.exists() {
-            copy_template(&file, &options).map_err(bad_folder)?;
-        }
-        let mut connection = connect(&file, &options).map_err(failed)?;
-        schema::migrate(&mut connection).map_err(|error| match error {
-            schema::Error::Newer { found } => OpenError::Newer { file: file.clone(), found, known: schema::VERSION },
-            schema::Error::Sql(error) => failed(error),
-        })?;
-        session_index::catch_up(&mut connection).map_err(failed)?;
-        workflows::write::mark_unindexed(&mut connection).map_err(failed)?;
         leases::void(&connection).map_err(failed)?;
-        failures::fold::catch_up(&mut connection).map_err(failed)?;
-
         let topology = Arc::new(entities::load(&connection).map_err(|error| bad_file(&error))?);
         // The scan reads each message's page once, and would fill the cache with timers that are not due for days.
         set_page_cache(&connection, options.page_cache.min(SCAN_CACHE)).map_err(failed)?;
@@ -91,8 +86,20 @@ impl Engine {
     }
 }
 
+/// Creates the data directory if it is missing, and keeps other processes out of it.
+pub(crate) fn lock_directory(dir: &Path) -> Result<FolderLock, OpenError> {
+    let bad_folder = |source| OpenError::Folder { dir: dir.to_owned(), source };
+    std::fs::create_dir_all(dir).map_err(bad_folder)?;
+    let lock = FolderLock::take(dir, sprag_clock::now()).map_err(|error| match error {
+        lock::Error::Held { holder } => OpenError::Held { dir: dir.to_owned(), holder },
+        lock::Error::Io { source, .. } => bad_folder(source),
+    })?;
+    backup::tidy(dir).map_err(bad_folder)?;
+    Ok(lock)
+}
+
 /// Opens the writer's connection.
-fn connect(file: &Path, options: &Options) -> rusqlite::Result<Connection> {
+pub(crate) fn connect(file: &Path, options: &Options) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(file, flags)?;
     connection.set_prepared_statement_cache_capacity(128);
@@ -118,7 +125,7 @@ fn copy_template(file: &Path, options: &Options) -> io::Result<()> {
     if let Some(template) = TEMPLATE.get() {
         return std::fs::write(file, template);
     }
-    schema::migrate(&mut connect(file, options).map_err(io::Error::other)?).map_err(io::Error::other)?;
+    schema::migrate(&connect(file, options).map_err(io::Error::other)?).map_err(io::Error::other)?;
     let template = std::fs::read(file)?;
     TEMPLATE.get_or_init(|| template);
     Ok(())

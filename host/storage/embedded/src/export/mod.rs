@@ -6,14 +6,12 @@ mod tables;
 
 use std::{
     collections::BTreeSet,
-    fmt::Write as _,
     fs::{File, TryLockError},
     io,
-    os::unix::ffi::OsStrExt as _,
     path::Path,
 };
 
-use rusqlite::{Connection, OpenFlags, OptionalExtension as _, blob::Blob, config::DbConfig, types::ValueRef};
+use rusqlite::{Connection, OptionalExtension as _, blob::Blob, config::DbConfig, types::ValueRef};
 use sha2::{Digest as _, Sha256};
 use sprag_core::ids::{Digest, EntityName};
 use sprag_entities::{
@@ -26,10 +24,7 @@ use sprag_entities::{
 use sprag_migrations::History;
 
 use self::queries::Queries;
-use crate::{FILE, OpenError, admin::entities, engine::lock, messages, schema, sql};
-
-/// The schema of the first release.
-const OLDEST_SCHEMA: i64 = 7;
+use crate::{FILE, OpenError, admin::entities, engine::lock, messages, read_only, schema, sql};
 
 /// Keeps hosts out of the directory until it is dropped.
 pub struct StoppedEngine {
@@ -53,13 +48,8 @@ impl StoppedEngine {
         let lock = lock_directory(directory)?;
         let fingerprint = fingerprint(&file).map_err(|error| bad_file(error.to_string()))?;
         let connection = connect(&file).map_err(failed)?;
-        let found: i64 = connection.pragma_query_value(None, "user_version", |row| row.get(0)).map_err(failed)?;
-        // Even a compatible newer schema has data that this version would leave behind.
-        if found > schema::VERSION {
-            return Err(OpenError::Newer { file, found, known: schema::VERSION });
-        }
-        if found < OLDEST_SCHEMA {
-            return Err(bad_file(format!("its schema has version {found}; start a host on it once to migrate it")));
+        if schema::check(&connection, &file)? == 0 {
+            return Err(bad_file("it has no tables".to_owned()));
         }
         let topology = entities::load(&connection).map_err(|error| bad_file(error.to_string()))?;
         let mut skipped = Vec::new();
@@ -68,7 +58,7 @@ impl StoppedEngine {
             let id = id.optional().map_err(failed)?;
             skipped.push(id.ok_or_else(|| bad_file(format!("it has no records of an endpoint {name:?} to skip")))?);
         }
-        Ok(Self { connection, queries: Queries::new(found, &skipped), topology, fingerprint, _lock: lock })
+        Ok(Self { connection, queries: Queries::new(&skipped), topology, fingerprint, _lock: lock })
     }
 
     pub fn migration_history(&self) -> Result<History> {
@@ -317,12 +307,8 @@ fn fingerprint(file: &Path) -> io::Result<String> {
 /// exclusive mode SQLite keeps that index in memory instead. A read-only file cannot be locked exclusively, hence the
 /// VFS without locks; the directory's lock keeps writers out.
 fn connect(file: &Path) -> rusqlite::Result<Connection> {
-    let mut uri = "file:".to_owned();
-    for byte in file.as_os_str().as_bytes() {
-        write!(uri, "%{byte:02x}").expect("writing to a string cannot fail");
-    }
-    uri.push_str(if file.with_extension("db-wal").exists() { "?vfs=unix-none" } else { "?immutable=1" });
-    let connection = Connection::open_with_flags(uri, OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI)?;
+    let connection =
+        read_only::connect(file, if read_only::has_log(file) { "?vfs=unix-none" } else { "?immutable=1" })?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     connection.execute_batch("PRAGMA locking_mode = EXCLUSIVE; PRAGMA cache_size = -16384")?;
     Ok(connection)
@@ -334,10 +320,10 @@ mod tests {
 
     #[test]
     fn the_export_covers_the_current_schema() {
-        // Version 11's indexes and counts stay behind, because the target derives them from the copied rows.
+        // The indexes and counts stay behind, because the target derives them from the copied rows.
         assert_eq!(
             schema::VERSION,
-            11,
+            12,
             "add the new tables and columns to `queries`, or a reason to leave them behind"
         );
     }

@@ -12,7 +12,6 @@ use crate::{codes, messages::DEFERRED};
 const LARGEST_INLINE: usize = 1 << 20;
 
 pub(super) struct Queries {
-    schema: i64,
     /// The ids of the skipped endpoints, as a list for `IN`.
     skipped: String,
 }
@@ -44,13 +43,8 @@ fn outcome() -> String {
 }
 
 impl Queries {
-    pub(super) fn new(schema: i64, skipped: &[i64]) -> Self {
-        Self { schema, skipped: skipped.iter().map(i64::to_string).collect::<Vec<_>>().join(", ") }
-    }
-
-    /// Null in a file from before the column's schema version.
-    fn since(&self, schema: i64, column: &str) -> String {
-        if self.schema >= schema { column } else { "NULL" }.to_owned()
+    pub(super) fn new(skipped: &[i64]) -> Self {
+        Self { skipped: skipped.iter().map(i64::to_string).collect::<Vec<_>>().join(", ") }
     }
 
     /// `table` as `t`, with its endpoint as `p`. `CROSS JOIN` makes SQLite read it once, in the order of its key.
@@ -82,7 +76,6 @@ impl Queries {
                 "substr(p.name, 1, 1) = char(1) AND substr(p.name, 2) NOT IN ('probe', 'event-types') \
                  AND t.key NOT GLOB 'release-status/*'",
             ),
-            Part::Components if self.schema < 11 => "SELECT NULL AS id, NULL AS part, NULL AS content WHERE 0".into(),
             Part::Components => "SELECT id, part, content FROM sprag_component".into(),
             Part::Inbox => self.inbox(),
             Part::Finals => {
@@ -134,9 +127,8 @@ impl Queries {
 
     fn state(&self, condition: &str) -> String {
         format!(
-            "SELECT p.name AS endpoint, CAST(t.key AS BLOB) AS key, t.version, t.value, {} AS expires_at \
+            "SELECT p.name AS endpoint, CAST(t.key AS BLOB) AS key, t.version, t.value, t.expires_at \
              FROM {} WHERE {condition}",
-            self.since(8, "t.expires_at"),
             self.with_endpoint("state")
         )
     }
@@ -159,15 +151,14 @@ impl Queries {
         format!(
             "SELECT p.name AS endpoint, t.event_id, iif(t.flags & 1, t.event_id, t.message_id) AS message_id, \
              iif(t.flags & 2, t.event_id, t.source_id) AS source_id, t.session, t.event_type, {} AS outcome, t.reason, \
-             t.error_kind, t.error_text, t.attempts, v.handler, v.digest, t.enqueued_at, t.at, {} AS correlation_id, \
+             t.error_kind, t.error_text, t.attempts, v.handler, v.digest, t.enqueued_at, t.at, t.correlation_id, \
              k.session AS kept_session, k.header AS kept_header, {} AS kept_body, k.original_session, \
              k.original_header, {} AS original_body, {} AS recording \
              FROM {} LEFT JOIN version v ON v.id = t.version LEFT JOIN kept k ON k.event = t.id",
             outcome(),
-            self.since(9, "t.correlation_id"),
             blob("k", "body"),
             blob("k", "original_body"),
-            self.since(8, &blob("k", "recording")),
+            blob("k", "recording"),
             self.with_endpoint("event")
         )
     }

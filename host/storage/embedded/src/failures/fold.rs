@@ -1,8 +1,7 @@
 //! Applies the changes in `sprag_failure_change` to the stored counts.
 //!
 //! Triggers cannot do this, because only Rust can compute a group's key. The writer folds before every commit, so
-//! readers never see a pending change. The tables have no error text or session id, which the `forget` of an older
-//! binary would leave behind.
+//! readers never see a pending change. The tables have no error text or session id, so an erasure can ignore them.
 
 use rusqlite::{Connection, OptionalExtension as _, Row};
 use sprag_core::{ids::Digest, outcome::Outcome};
@@ -10,7 +9,8 @@ use sprag_store::query::FailureGroup;
 
 use crate::{codes, tracking};
 
-/// Folds what a migration or an older binary has left. Each batch commits, so an interrupted start keeps its progress.
+/// Folds what a migration or an older release has left. Each batch commits, so an interrupted upgrade keeps its
+/// progress.
 pub(crate) fn catch_up(connection: &mut Connection) -> rusqlite::Result<()> {
     loop {
         let transaction = connection.transaction()?;

@@ -11,7 +11,6 @@ use sprag_store::{
     workflows::{GroupCount, IndexedRecord, Position, WorkflowGroup, WorkflowQuery, cut_page},
 };
 
-use super::write;
 use crate::{Engine, error::ReadFailure, state};
 
 /// An expired record keeps its rows until it is purged.
@@ -23,27 +22,16 @@ const OLDEST_AND_EXPIRED: &str = "SELECT since, \
 #[async_trait]
 impl WorkflowIndex for Engine {
     async fn workflow_groups(&self, query: &WorkflowQuery) -> Result<Vec<GroupCount>, Error> {
-        self.maintain_workflow_index().await?;
         let query = query.clone();
         let now = sprag_clock::now();
         Ok(self.shared.read_long(move |connection| count_groups(connection, &query, now)).await?)
     }
 
     async fn workflow_records(&self, query: &WorkflowQuery, page: &Page) -> Result<Listing<IndexedRecord>, Error> {
-        self.maintain_workflow_index().await?;
         let query = query.clone();
         let page = page.clone();
         let now = sprag_clock::now();
         Ok(self.shared.read_long(move |connection| list_records(connection, &query, &page, now)).await?)
-    }
-
-    async fn maintain_workflow_index(&self) -> Result<(), Error> {
-        let stale = "SELECT 1 FROM sprag_workflow_stale";
-        let mut has_stale = self.shared.read(|connection| Ok(connection.prepare_cached(stale)?.exists([])?))?;
-        while has_stale {
-            has_stale = self.shared.write(0, write::repair).await?;
-        }
-        Ok(())
     }
 }
 

@@ -1,13 +1,12 @@
 //! Keeps a workflow's index rows equal to its record. A trigger deletes them with the record.
 
-use rusqlite::{Connection, OptionalExtension as _};
 use sprag_core::{ids::EndpointName, run::StateWrite, workflow::keys};
 use sprag_store::workflows::{IndexRow, WorkflowGroup, index_rows};
 
 use crate::{error::Stop, writer::Tx};
 
-/// Other commands wait while the writer indexes this many records.
-const REPAIR_BATCH: usize = 200;
+/// The records that one command of an upgrade indexes.
+const BATCH: usize = 200;
 
 #[derive(PartialEq)]
 struct StoredRow {
@@ -25,42 +24,23 @@ pub(crate) fn index_change(tx: &Tx<'_>, endpoint: i64, name: &EndpointName, chan
     replace_rows(tx, endpoint, &change.key, &index_rows(name, &change.key, record), expires_at)
 }
 
-/// Marks the records that an older release has written. Every release advances the counter `state_version` before it
-/// commits a state write, but only one that maintains the index advances `workflow_index` with it.
-///
-/// A trigger on `state` would make SQLite keep a statement journal for every write, because an index of that table
-/// calls functions.
-pub(crate) fn mark_unindexed(connection: &mut Connection) -> rusqlite::Result<()> {
-    let counters = "SELECT i.value, s.value FROM counter i, counter s \
-        WHERE i.name = 'workflow_index' AND s.name = 'state_version' AND i.value < s.value";
-    let gap: Option<(i64, i64)> = connection.query_row(counters, [], |row| row.try_into()).optional()?;
-    let Some((indexed, reserved)) = gap else { return Ok(()) };
-    let transaction = connection.transaction()?;
-    transaction.execute(
-        "INSERT OR IGNORE INTO sprag_workflow_stale SELECT s.endpoint, s.key FROM endpoint e CROSS JOIN state s \
-         WHERE s.endpoint = e.id AND s.key >= '$sprag/call/workflow/' AND s.key < '$sprag/call/workflow0' \
-         AND s.version >= ?1",
-        [indexed],
-    )?;
-    transaction.execute("UPDATE counter SET value = ?1 WHERE name = 'workflow_index'", [reserved])?;
-    transaction.commit()
-}
-
-/// Indexes some of the records that were written without their rows. Returns whether more may remain.
-pub(super) fn repair(tx: &mut Tx<'_>) -> Result<bool, Stop> {
-    let next = "SELECT w.endpoint, w.key, e.name, s.value, s.expires_at FROM sprag_workflow_stale w \
-        CROSS JOIN state s USING (endpoint, key) CROSS JOIN endpoint e ON e.id = w.endpoint LIMIT 1";
-    for _ in 0..REPAIR_BATCH {
-        let found = tx.first(next, [], |row| {
+/// Indexes some of the records that follow an endpoint's number and a key. Returns where to continue, if anywhere.
+pub(crate) fn index_batch(tx: &Tx<'_>, after: &(i64, String)) -> Result<Option<(i64, String)>, Stop> {
+    let next = "SELECT e.id, s.key, e.name, s.value, s.expires_at FROM endpoint e CROSS JOIN state s \
+        WHERE e.id >= ?1 AND s.endpoint = e.id AND s.key > iif(e.id = ?1, ?2, '$sprag/call/workflow/') \
+        AND s.key < '$sprag/call/workflow0' ORDER BY e.id, s.key LIMIT 1";
+    let mut position = after.clone();
+    for _ in 0..BATCH {
+        let found = tx.first(next, (position.0, position.1.as_str().max(keys::RECORDS)), |row| {
             let key: String = row.get(1)?;
             let rows = index_rows(&row.get::<_, String>(2)?.into(), &key, &row.get::<_, Vec<u8>>(3)?);
             Ok((row.get(0)?, key, rows, row.get(4)?))
         })?;
-        let Some((endpoint, key, rows, expires_at)) = found else { return Ok(false) };
+        let Some((endpoint, key, rows, expires_at)) = found else { return Ok(None) };
         replace_rows(tx, endpoint, &key, &rows, expires_at)?;
-        tx.execute("DELETE FROM sprag_workflow_stale WHERE endpoint = ?1 AND key = ?2", (endpoint, key))?;
+        position = (endpoint, key);
     }
-    Ok(true)
+    Ok(Some(position))
 }
 
 /// Writes only the rows that differ.

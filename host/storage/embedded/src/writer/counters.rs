@@ -97,15 +97,7 @@ impl Local {
     /// Before a commit: numbers given since the last one are covered by the file.
     pub(crate) fn save(&mut self, connection: &Connection) -> rusqlite::Result<()> {
         self.sequence.save(connection)?;
-        let reserved = self.state_version.saved;
-        self.state_version.save(connection)?;
-        if self.state_version.saved != reserved {
-            // Tells the next start that these versions were written with their rows in the index of workflows.
-            connection
-                .prepare_cached("UPDATE counter SET value = ?1 WHERE name = 'workflow_index'")?
-                .execute([self.state_version.saved])?;
-        }
-        Ok(())
+        self.state_version.save(connection)
     }
 
     /// What was written since the last commit is gone; so is what was learned from it. Given numbers are not given again.

@@ -119,3 +119,11 @@ pub(crate) async fn claim(engine: &Engine, source: &str) -> (Arc<dyn Claim>, Vec
 pub(crate) fn decided(delivery: &Delivery, commit: Commit) -> Decided {
     Decided { delivery: delivery.clone(), message_id: delivery.message.message_id.clone(), commit }
 }
+
+/// Takes the engine's own steps of `sprag upgrade`.
+pub(crate) async fn upgrade(dir: &Path) {
+    let upgrade = sprag_embedded::Upgrade::lock(Options { inline: true, ..Options::new(dir) }).unwrap();
+    let engine = upgrade.migrate().unwrap();
+    engine.complete_upgrade().await.unwrap();
+    engine.close().await;
+}

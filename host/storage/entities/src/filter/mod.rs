@@ -316,7 +316,7 @@ mod tests {
         assert!(!matches("eventtypeid", "orderplaced"));
     }
 
-    /// Release 0.5.0 stores this form, and must be able to read it after a rollback.
+    /// Release 0.5.0 has stored this form.
     #[test]
     fn literals_leave_the_stored_values_unchanged() {
         let stored = serde_json::json!({ "expression": "a = @a", "parameters": { "@a": 6 } });

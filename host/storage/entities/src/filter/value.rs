@@ -35,7 +35,7 @@ impl<T: Into<String>> From<T> for FilterValue {
 
 /// The type and text with which a client gave a [`FilterValue`], so that the rule reads back unchanged.
 ///
-/// It is stored beside the value, where earlier releases ignore it.
+/// It is stored beside the value.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Literal {
     /// The type's name in the administration API, such as `long` or `dateTime`.

@@ -39,7 +39,7 @@ impl Entity {
         is_tombstone(&self.spec)
     }
 
-    /// A disabled queue under a new name. Hosts of release 0.2.0 load it like any other, and route nothing to it.
+    /// A disabled queue under a new name. Nothing is routed to it.
     pub(super) fn tombstone(&self) -> EntitySpec {
         EntitySpec {
             status: EntityStatus::Disabled,

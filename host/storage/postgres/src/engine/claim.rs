@@ -188,28 +188,11 @@ const CLAIM_NAMED: &str = concat!(
     " WHERE l.token IS NULL RETURNING lane, head, single_until, state"
 );
 
-/// Like [`CLAIM_NAMED`], and writes the token into the state. See [`Lane::feed`].
-const CLAIM_FEED: &str = concat!(
-    "INSERT INTO sprag_lane AS l (entity, token, ready_at, lane, state) VALUES ($1, $2, $3 + ",
-    now!(),
-    ", $4, int8send($2)) ON CONFLICT (lane) DO UPDATE SET token = EXCLUDED.token, ready_at = $3 + ",
-    now!(),
-    ", state = EXCLUDED.state || coalesce(substring(l.state FROM 9), '') \
-     WHERE l.token IS NULL RETURNING lane, head, single_until, state"
-);
-
 impl Queues {
     /// Takes the lane for the entity's lock duration, whether or not it has messages. `None`: it is held.
     pub(super) async fn acquire(&self, entity: &Arc<Entity>, lane: Lane) -> Result<Option<Lease>, Error> {
         self.reclaim(lane.entity()).await?;
         Ok(self.take(entity, CLAIM_NAMED, lane.entity(), vec![Box::new(lane.0)]).await?.pop())
-    }
-
-    /// Takes the lease of the queue's connector. `None`: it is held.
-    pub(super) async fn acquire_feed(&self, queue: &Arc<Entity>) -> Result<Option<Lease>, Error> {
-        let lane = Lane::feed(queue.id);
-        self.reclaim(lane.entity()).await?;
-        Ok(self.take(queue, CLAIM_FEED, lane.entity(), vec![Box::new(lane.0)]).await?.pop())
     }
 
     async fn reclaim(&self, entity: i32) -> Result<(), Error> {

@@ -21,6 +21,7 @@ use super::{
 use crate::{
     options::{IDLE_LIMIT, OpenError, Options},
     pool::Connections,
+    schema::Purpose,
     store::PostgresStore,
 };
 
@@ -46,13 +47,17 @@ impl PostgresEngine {
     /// Connects, prepares the tables and starts the background tasks, which end with the last clone.
     pub async fn open(options: Options) -> Result<Self, OpenError> {
         let options = Options { idle_limit: options.idle_limit.or(Some(IDLE_LIMIT)), ..options };
+        let engine = Self::connect(options, Purpose::Host).await?;
+        let inner = &engine.queues.0;
+        tokio::spawn(upkeep::run(Arc::downgrade(inner)));
+        tokio::spawn(lane_poll::run(Arc::downgrade(inner), Arc::clone(&inner.floors)));
+        Ok(engine)
+    }
+
+    pub(super) async fn connect(options: Options, purpose: Purpose) -> Result<Self, OpenError> {
         let connections = Connections::new(&options)?;
-        let queues = Queues::new(PostgresStore::open_on(connections.clone(), options).await?, connections);
-        let unavailable = |error: sprag_store::Error| OpenError::Unavailable(error.to_string());
-        queues.load_catalog().await.map_err(unavailable)?;
-        upkeep::stranded::rescue_stranded(&queues).await.map_err(unavailable)?;
-        tokio::spawn(upkeep::run(Arc::downgrade(&queues.0)));
-        tokio::spawn(lane_poll::run(Arc::downgrade(&queues.0), Arc::clone(&queues.0.floors)));
+        let queues = Queues::new(PostgresStore::prepare(connections.clone(), options, purpose).await?, connections);
+        queues.load_catalog().await.map_err(|error| OpenError::Unavailable(error.to_string()))?;
         Ok(Self { queues, receivers: Arc::default(), local_claims: Arc::default(), liveness: Arc::default() })
     }
 

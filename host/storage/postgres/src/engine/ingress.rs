@@ -15,7 +15,7 @@ use super::{
     catalog::{Catalog, Entity},
     change::Change,
     handle::PostgresEngine,
-    lane::part,
+    lane::{Lane, part},
     lease::Lease,
     pending_input::stored_watermark,
     queues::transport_error,
@@ -34,7 +34,7 @@ struct QueueFeed {
 impl Ingress for PostgresEngine {
     async fn acquire(&self, queue: &EntityName) -> Result<Option<Arc<dyn Feed>>, Error> {
         let queue = self.queues.entity(queue).await?;
-        let Some(lease) = self.queues.acquire_feed(&queue).await? else { return Ok(None) };
+        let Some(lease) = self.queues.acquire(&queue, Lane::feed(queue.id)).await? else { return Ok(None) };
         let watermark = Mutex::new(lease.state().await?.and_then(|state| stored_watermark(&state)));
         Ok(Some(Arc::new(QueueFeed { lease, watermark })))
     }

@@ -33,8 +33,8 @@ impl Lane {
         Self([&entity.to_be_bytes(), session.as_str().as_bytes()].concat())
     }
 
-    /// The lane that the connector of a queue leases. Its state is a token and then the watermark, if there is one,
-    /// each in eight big-endian bytes. A holder with another token is of a release that reports no watermarks.
+    /// The lane that the connector of a queue leases. Its state is the token of the last holder that reported a
+    /// watermark, and then that watermark, each in eight big-endian bytes.
     pub(super) fn feed(queue: i32) -> Self {
         Self::session(0, &format!("feed:{queue}").into())
     }

@@ -2,7 +2,7 @@
 //! [floors](super::floors). An idle claimer therefore sends nothing.
 //!
 //! A *full poll* ignores the floors. It finds the lanes that their rules do not cover: after a crash of the server has
-//! undone a claim, after its clock has gone back, or when an older host has read the clock long before its write.
+//! undone a claim, or after its clock has gone back.
 
 use std::{
     collections::HashMap,
@@ -31,8 +31,6 @@ const SPACING: Duration = Duration::from_millis(5);
 /// Within these limits, full polls take a hundredth of the time.
 const MIN_FULL_PAUSE: Duration = Duration::from_secs(10);
 const MAX_FULL_PAUSE: Duration = Duration::from_secs(60);
-/// Hosts up to release 0.4.0 read the clock just before they get a transaction id.
-const MARGIN_MILLIS: i64 = 20;
 
 /// The earliest time that has passed, in each range. With a constant limit, the planner may sort a backlog.
 macro_rules! earliest {
@@ -144,7 +142,7 @@ async fn read(queues: &Queues, previous: &PollResult) -> Result<(PollResult, Vec
     values.extend(previous.open.values());
     let rows = queues.rows(POLL_LANES, values).await?;
 
-    let time = rows[0].read::<i64>(3)? - MARGIN_MILLIS;
+    let time = rows[0].read::<i64>(3)?;
     let mut open = HashMap::new();
     for id in rows[0].read::<Vec<String>>(4)? {
         let since = previous.open.0.get(&id).copied().unwrap_or(previous.time);

@@ -4,7 +4,7 @@
 //! releases it when both have closed, as they do when the process ends. A frozen host keeps them open, and so does a
 //! silent network. But a live host can lose its connections too, so a missing lock means death only if:
 //!
-//! - The host has a row in `sprag_host`. Hosts of older releases have none.
+//! - The host has a row in `sprag_host`.
 //! - The server has not restarted since the row was written; see `schema_v9.sql`.
 //! - The observer has not been disconnected meanwhile. If it has, the same outage may still keep the other host away.
 //! - The lock stays missing for [`MISSES`] checks. A live host that loses its connection reconnects at once.

@@ -39,7 +39,7 @@ const READ: &str = "SELECT \
      (SELECT count(*) > 1 FROM ((SELECT seq FROM sprag_message WHERE lane = $6 AND part = 0 \
        AND seq >= (SELECT head FROM sprag_lane WHERE lane = $6) ORDER BY seq LIMIT 2) UNION ALL \
        (SELECT seq FROM sprag_message WHERE lane = $6 AND part = 2 ORDER BY parked_as, seq LIMIT 2)) m), \
-     feed.token, feed.state FROM (SELECT) one LEFT JOIN sprag_lane feed ON feed.lane = $7";
+     (SELECT state FROM sprag_lane WHERE lane = $7)";
 
 pub(super) async fn read(
     queues: &Queues,
@@ -77,20 +77,11 @@ pub(super) async fn read(
 }
 
 fn decode(row: &Row) -> Result<PendingInput, Fault> {
-    let feed_state = row.read::<Option<&[u8]>>(3)?.unwrap_or_default();
-    let watermark = decode_watermark(row.read(2)?, feed_state);
+    let watermark = row.read::<Option<&[u8]>>(2)?.and_then(stored_watermark).map_or(Watermark::Unknown, Watermark::At);
     Ok(PendingInput { is_upstream: row.read(0)?, is_queued: row.read(1)?, watermark })
 }
 
 /// See [`Lane::feed`].
-fn decode_watermark(holder: Option<i64>, state: &[u8]) -> Watermark {
-    let reporter = state.first_chunk().copied().map(i64::from_be_bytes);
-    if holder.is_some() && holder != reporter {
-        return Watermark::Unsupported;
-    }
-    stored_watermark(state).map_or(Watermark::Unknown, Watermark::At)
-}
-
 pub(super) fn stored_watermark(feed_state: &[u8]) -> Option<Timestamp> {
     feed_state.as_chunks::<8>().0.get(1).map(|bytes| Timestamp(i64::from_be_bytes(*bytes)))
 }

@@ -5,7 +5,6 @@
 
 pub(super) mod deleted;
 mod staged;
-pub(super) mod stranded;
 mod sweep;
 
 use std::{
@@ -189,9 +188,6 @@ impl Upkeep {
             })
         });
         let has_more = purged.await? == PURGE_BATCH.unsigned_abs() || deleted::purge_deleted(queues).await?;
-        if !has_more && stranded::is_suspected(queues).await? {
-            stranded::rescue_stranded(queues).await?;
-        }
         self.cleaned_at.take_if(|_| has_more);
         Ok(has_more)
     }

@@ -4,7 +4,7 @@
 //! the call therefore also loses the claim, whose commit is then fenced, and flushing a claim flushes its calls. That
 //! does not hold for a lane that is claimed already, so a send to one waits for the disk.
 //!
-//! So does a call without a session. Release 0.3.0 reserves its id without a fence, and two copies could run at once.
+//! So does a call without a session. Its repeat would get another lane, so no claim orders the two.
 
 use std::sync::Arc;
 

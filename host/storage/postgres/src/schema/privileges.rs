@@ -60,7 +60,7 @@ impl Objects {
         let sql = format!(
             "SELECT format('GRANT %s ON %s %s TO %I;', host_privileges, kind, string_agg(DISTINCT full_name, ', '), \
                  current_user), \
-               bool_or(name = 'sprag_schema' AND privilege = 'SELECT' \
+               bool_or(name IN ('sprag_schema', 'sprag_upgrade') AND privilege = 'SELECT' \
                  OR name IN ('sprag_advance_sequences', 'sprag_lock_state')) \
              FROM ({}) AS objects, unnest(string_to_array(host_privileges, ', ')) AS privilege \
              WHERE (name NOT IN ('sprag_schema', 'sprag_migration') OR privilege = 'SELECT') AND NOT CASE kind \

@@ -93,7 +93,7 @@ fn uuid(raw: &[u8]) -> Option<String> {
     if raw.len() != 16 {
         return None;
     }
-    let hex: String = raw.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = data_encoding::HEXLOWER.encode(raw);
     Some([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
 }
 

@@ -7,44 +7,26 @@ use sprag_store::{
     query::{Listing, Page},
     workflows::{GroupCount, IndexedRecord, WorkflowQuery},
 };
-use tokio::sync::Mutex;
 
-use super::{
-    maintenance::{self, MERGE_COUNTS},
-    read::{count_groups, in_snapshot, list_records},
-};
+use super::read::{count_groups, in_snapshot, list_records};
 use crate::pool::Connections;
 
+/// This never waits for a lock, so it cannot deadlock with the commits that wait for it. Several hosts may run it.
+const MERGE_COUNTS: &str = "WITH merged AS (DELETE FROM sprag_workflow_count WHERE ctid = ANY (ARRAY( \
+     SELECT c.ctid FROM (SELECT scope, group_id FROM sprag_workflow_count GROUP BY scope, group_id \
+     HAVING count(*) > 1 OR sum(count) = 0) g, LATERAL (SELECT ctid FROM sprag_workflow_count \
+     WHERE scope = g.scope AND group_id = g.group_id FOR UPDATE SKIP LOCKED) c)) RETURNING *) \
+     INSERT INTO sprag_workflow_count (scope, group_id, count, period, backend, description) \
+     SELECT scope, group_id, sum(count), txid_current(), 0, max(description) FROM merged \
+     GROUP BY scope, group_id HAVING sum(count) <> 0";
+
 pub(crate) struct PostgresWorkflows {
-    connections: Connections,
-    /// Keeps concurrent queries from indexing the same records.
-    catching_up: Mutex<()>,
-}
-
-impl PostgresWorkflows {
-    pub(crate) fn new(connections: Connections) -> Self {
-        Self { connections, catching_up: Mutex::new(()) }
-    }
-
-    /// Passes each marked record once, so it ends even while hosts of release 0.4.0 keep writing.
-    async fn catch_up(&self) -> Result<(), Error> {
-        if !self.connections.call(|lease| Box::pin(maintenance::is_outdated(lease.connection()))).await? {
-            return Ok(());
-        }
-        let _alone = self.catching_up.lock().await;
-        while self.connections.call(|lease| Box::pin(maintenance::backfill(lease.connection()))).await? {}
-        let mut next = Some(("".into(), String::new()));
-        while let Some(after) = next {
-            next = self.connections.call(|lease| Box::pin(maintenance::repair(lease.connection(), after))).await?;
-        }
-        Ok(())
-    }
+    pub(crate) connections: Connections,
 }
 
 #[async_trait]
 impl WorkflowIndex for PostgresWorkflows {
     async fn workflow_groups(&self, query: &WorkflowQuery) -> Result<Vec<GroupCount>, Error> {
-        self.catch_up().await?;
         let query = query.clone();
         let call = self.connections.call(|lease| {
             let connection = lease.connection();
@@ -54,7 +36,6 @@ impl WorkflowIndex for PostgresWorkflows {
     }
 
     async fn workflow_records(&self, query: &WorkflowQuery, page: &Page) -> Result<Listing<IndexedRecord>, Error> {
-        self.catch_up().await?;
         let query = query.clone();
         let page = page.clone();
         let call = self.connections.call(|lease| {
@@ -65,7 +46,6 @@ impl WorkflowIndex for PostgresWorkflows {
     }
 
     async fn maintain_workflow_index(&self) -> Result<(), Error> {
-        self.catch_up().await?;
         self.connections.call(|lease| Box::pin(async { lease.connection().execute(MERGE_COUNTS, &[]).await })).await?;
         Ok(())
     }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use sprag_core::{run::Version, time::Timestamp};
+use sprag_core::{ids::EndpointName, run::Version, time::Timestamp};
 use sprag_store::{
     Versioned,
     query::{Listing, Page},
     workflows::{GroupCount, IndexedRecord, Position, WorkflowGroup, WorkflowQuery, cut_page},
 };
+use tokio_postgres::Row;
 
-use super::maintenance::read_key;
 use crate::{
     connections::{Connection, Values},
     driver::{ReadColumn as _, Text, now},
@@ -116,4 +116,11 @@ pub(super) async fn list_records(
         records.push((Position { at: Timestamp(row.read(2)?), key, endpoint }, stored));
     }
     Ok(cut_page(&page, records)?)
+}
+
+/// From a row's first two columns.
+fn read_key(row: &Row) -> Result<(EndpointName, String), Fault> {
+    let key =
+        String::from_utf8(row.read(1)?).map_err(|error| Fault::Unreadable(format!("a workflow's key: {error}")))?;
+    Ok((row.read::<Text<String>>(0)?.0.into(), key))
 }

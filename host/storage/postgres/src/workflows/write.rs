@@ -10,11 +10,11 @@ use crate::{
 };
 
 #[derive(Clone, Copy)]
-pub(super) struct Record<'a> {
-    pub(super) endpoint: &'a EndpointName,
-    pub(super) key: &'a str,
-    pub(super) value: &'a [u8],
-    pub(super) expires: bool,
+pub(crate) struct Record<'a> {
+    pub(crate) endpoint: &'a EndpointName,
+    pub(crate) key: &'a str,
+    pub(crate) value: &'a [u8],
+    pub(crate) expires: bool,
 }
 
 /// The statement that follows a plan's state writes. `None` if they include no workflow's record.
@@ -29,7 +29,7 @@ pub(crate) fn index_changes<'a>(plan: &Plan<'a>) -> Option<Step<'a>> {
 }
 
 /// An earlier statement of the transaction must have locked the records.
-pub(super) fn replace_rows<'a>(records: &[Record<'a>]) -> Step<'a> {
+pub(crate) fn replace_rows<'a>(records: &[Record<'a>]) -> Step<'a> {
     let mut owners = Vec::new();
     let mut rows = Vec::new();
     for record in records {

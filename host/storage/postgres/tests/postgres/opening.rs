@@ -14,7 +14,7 @@ use sprag_testkit::store::sample::record;
 
 use crate::{
     engine,
-    support::{ask, options, shop, statement_timeout},
+    support::{ask, options, shop, statement_timeout, upgrade},
 };
 
 fn strict(database: &Database) -> Options {
@@ -122,16 +122,11 @@ async fn a_strange_table_is_not_taken_over() {
 }
 
 #[tokio::test]
-async fn a_newer_schema_is_refused_unless_it_only_has_more() {
+async fn a_newer_schema_is_refused() {
     let database = fresh_database().await;
     PostgresStore::open(options(database.url())).await.unwrap();
     let client = database.client().await;
     client.execute("UPDATE sprag_schema SET version = $1", &[&(SCHEMA_VERSION + 1)]).await.unwrap();
-    // A step that only added has left the oldest reader as it was: one release back goes on.
-    for options in [options(database.url()), strict(&database)] {
-        PostgresStore::open(options).await.unwrap();
-    }
-    client.execute("UPDATE sprag_schema SET readable_from = version", &[]).await.unwrap();
     for options in [options(database.url()), strict(&database)] {
         let error = refused(options).await;
         assert!(matches!(error, OpenError::Newer { found, known } if found == known + 1), "{error:?}");
@@ -147,8 +142,19 @@ async fn an_older_schema_is_brought_forward() {
     let version = "CREATE TABLE sprag_schema (one boolean PRIMARY KEY DEFAULT true CHECK (one), version integer NOT NULL); \
          INSERT INTO sprag_schema (version) VALUES (1); INSERT INTO sprag_inbox VALUES (sha256('x'), 'e', 'm', 7)";
     client.batch_execute(&format!("{first}{version}")).await.unwrap();
-    let error = refused(strict(&database)).await;
-    assert!(matches!(error, OpenError::Older { found: 1, known: SCHEMA_VERSION }), "{error:?}");
+    let assert_outdated = async |version| {
+        for options in [strict(&database), options(database.url())] {
+            assert_eq!(PostgresStore::outdated_version(&options).await.unwrap(), Some(version));
+            let error = refused(options).await;
+            assert!(matches!(error, OpenError::Older { found } if found == version), "{error:?}");
+        }
+    };
+    assert_outdated(1).await;
+    PostgresStore::migrate_schema(options(database.url())).await.unwrap();
+    assert_outdated(SCHEMA_VERSION).await;
+    let oldest_reader = client.query_one("SELECT readable_from FROM sprag_schema", &[]).await.unwrap();
+    assert_eq!(oldest_reader.get::<_, i32>(0), SCHEMA_VERSION);
+    upgrade(database.url()).await;
     let store = PostgresStore::open(options(database.url())).await.unwrap();
     let leases = store.leases().expect("the store has leases");
     let leased = leases.acquire(&shop(), &"m".into(), &"a".into(), Duration::from_secs(1)).await.unwrap();
@@ -174,7 +180,8 @@ async fn migrates_with_its_data(version: i32, downgrade: &str) {
              UPDATE sprag_schema SET version = {version}"
         );
         database.client().await.batch_execute(&downgrade).await.expect("the schema is downgraded");
-        assert!(matches!(refused(strict(&database)).await, OpenError::Older { found, .. } if found == version));
+        assert!(matches!(refused(strict(&database)).await, OpenError::Older { found } if found == version));
+        upgrade(database.url()).await;
         let host = engine::open(options(database.url())).await;
         engine::send(&host, "s", "new").await;
         assert_eq!(engine::id(&engine::claim(&host).await.1), "new");

@@ -167,7 +167,9 @@ async fn an_upgrade_keeps_existing_grants_and_names_the_accidental_ones() {
     // A connection of a 0.3.0 host, whose user has only default privileges.
     let old_host = sprag_testkit::databases::connect(fixture.options("running").url.reveal()).await;
     old_host.batch_execute("SELECT pg_advisory_lock_shared(x'73707201'::int, 2000)").await.unwrap();
-    PostgresStore::open(fixture.options("sprag")).await.unwrap();
+    let hosts = PostgresStore::connected_hosts(&fixture.options("sprag")).await.unwrap();
+    assert!(hosts.iter().any(|host| host.starts_with("user running at ")), "{hosts:?}");
+    crate::support::upgrade(fixture.options("sprag").url.reveal()).await;
     assert_eq!(fixture.reachable("anon").await, before);
     for user in ["granted", "running"] {
         assert!(fixture.reachable(user).await.contains(&"sprag_host".to_owned()), "{user}");

@@ -50,3 +50,9 @@ pub(crate) async fn statement_timeout(store: &SqlStore, client: &Client) -> Stri
     let read = "SELECT timeout FROM sprag_inbox WHERE message_id = 'probe'";
     client.query_one(read, &[]).await.expect("the row is there").get(0)
 }
+
+/// Takes the database's own steps of `sprag upgrade`.
+pub(crate) async fn upgrade(url: &str) {
+    let engine = sprag_postgres::PostgresEngine::open_for_upgrade(options(url)).await.expect("the schema is migrated");
+    engine.complete_upgrade().await.expect("the upgrade completes");
+}

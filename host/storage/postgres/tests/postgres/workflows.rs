@@ -1,4 +1,4 @@
-//! The index of workflows: its backfill, writes that bypass it, and the cost of its queries.
+//! The index of workflows: its upgrade, concurrent writes, and the cost of its queries.
 
 use sprag_store::prelude::*;
 use sprag_testkit::{
@@ -9,35 +9,32 @@ use sprag_testkit::{
     },
 };
 
-use crate::support::{fresh, open};
-
-const DROP_INDEX: &str = "DROP FUNCTION sprag_mark_workflow, sprag_delete_workflow CASCADE; \
-    DROP TABLE sprag_workflow, sprag_workflow_count, sprag_workflow_stale, sprag_workflow_backfill;";
+use crate::support::{fresh, open, upgrade};
 
 async fn count(client: &Client, table: &str) -> i64 {
     client.query_one(&format!("SELECT count(*) FROM {table}"), &[]).await.expect("the table is readable").get(0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_index_is_filled_while_old_and_new_hosts_write() {
+async fn an_upgrade_fills_the_index_and_hosts_maintain_it() {
     let (store, database) = fresh().await;
     let client = database.client().await;
     workflows::populate(&*store, 0..250).await;
-    assert_eq!((count(&client, "sprag_workflow").await, count(&client, "sprag_workflow_stale").await), (375, 0));
-    client.batch_execute(&[DROP_INDEX, include_str!("../../src/schema_v10/workflows.sql")].concat()).await.unwrap();
-
+    assert_eq!(count(&client, "sprag_workflow").await, 375);
+    // Release 0.4.0 wrote no index rows: before the index existed, and after a rollback.
+    client.batch_execute("TRUNCATE sprag_workflow, sprag_workflow_count").await.unwrap();
+    workflows::populate(&*store, 0..100).await;
+    let upsert = "INSERT INTO sprag_state (endpoint, key, version, value) VALUES ($1, $2, 1, $3) \
+        ON CONFLICT (endpoint, key) DO UPDATE SET value = $3";
+    for n in 0..40 {
+        let write = record(&format!("s{:06}", n * 7), n, &["step old"]);
+        client.execute(upsert, &[&endpoint().as_str(), &write.key.as_bytes(), &write.value.as_deref()]).await.unwrap();
+    }
+    client.batch_execute("UPDATE sprag_state SET expires_at = 1 WHERE key LIKE '%/s00001%'").await.unwrap();
+    upgrade(database.url()).await;
     let other = open(database.url()).await;
-    let old_host = async {
-        let upsert = "INSERT INTO sprag_state (endpoint, key, version, value) VALUES ($1, $2, 1, $3) \
-            ON CONFLICT (endpoint, key) DO UPDATE SET value = $3";
-        for n in 0..40 {
-            let write = record(&format!("s{:06}", n * 7), n, &["step old"]);
-            client
-                .execute(upsert, &[&endpoint().as_str(), &write.key.as_bytes(), &write.value.as_deref()])
-                .await
-                .unwrap();
-        }
-    };
+    assert_eq!(find_difference(&other, &endpoint()).await, None);
+
     let new_host = async {
         for n in 0..20 {
             let writes = vec![
@@ -47,15 +44,13 @@ async fn the_index_is_filled_while_old_and_new_hosts_write() {
             store.write(&endpoint(), changes(writes, vec![])).await.unwrap();
         }
     };
-    let ((), (), first, second) =
-        tokio::join!(old_host, new_host, store.maintain_workflow_index(), other.maintain_workflow_index());
+    let ((), first, second) = tokio::join!(new_host, store.maintain_workflow_index(), other.maintain_workflow_index());
     first.and(second).unwrap();
-    client.batch_execute("UPDATE sprag_state SET expires_at = 1 WHERE key LIKE '%/s00001%'").await.unwrap();
     assert_eq!(find_difference(&other, &endpoint()).await, None);
 
     client.batch_execute("UPDATE sprag_state SET version = 2; DELETE FROM sprag_state").await.unwrap();
     store.maintain_workflow_index().await.unwrap();
-    for table in ["sprag_workflow", "sprag_workflow_count", "sprag_workflow_stale", "sprag_workflow_backfill"] {
+    for table in ["sprag_workflow", "sprag_workflow_count"] {
         assert_eq!(count(&client, table).await, 0, "{table}");
     }
 }

@@ -12,6 +12,7 @@ pub fn tables_of(scripts: impl IntoIterator<Item = &'static str>) -> Vec<Table> 
         let words: Vec<&str> = words.collect();
         if let [verb, "TABLE", name, ..] = words[..] {
             current = name;
+            tables.retain(|(table, _)| verb != "DROP" || *table != name);
             tables.extend((verb == "CREATE").then(|| (name, Vec::new())));
         }
         if words.contains(&"FUNCTION") {

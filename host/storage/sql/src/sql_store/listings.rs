@@ -1,5 +1,6 @@
 //! Listings of events and of the inbox. A cursor is the position of the previous page's last row.
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, Published},
     ids::{ActionId, Digest, EndpointName, EventId},
@@ -30,12 +31,11 @@ pub(super) const BATCH: i64 = 1_000;
 
 pub(super) fn parse_cursor(cursor: &str) -> Option<Position> {
     let (at, key) = cursor.split_once(':').filter(|(_, key)| key.len() == 64)?;
-    let key = (0..64).step_by(2).map(|n| u8::from_str_radix(key.get(n..n + 2)?, 16).ok());
-    Some((at.parse().ok()?, key.collect::<Option<_>>()?))
+    Some((at.parse().ok()?, HEXLOWER_PERMISSIVE.decode(key.as_bytes()).ok()?))
 }
 
 pub(super) fn cursor((at, key): &Position) -> String {
-    key.iter().fold(format!("{at}:"), |text, byte| format!("{text}{byte:02x}"))
+    format!("{at}:{}", HEXLOWER.encode(key))
 }
 
 pub(super) fn failure(row: &Row, first: usize) -> Result<Option<Failure>, Fault> {

@@ -65,7 +65,7 @@ async fn take(connection: &mut Connection, role: &str, and: &str) -> Result<Cook
         ))
         .await?;
     let row = row.ok_or_else(|| Fault::Unreadable("EXECUTE AS returned no cookie".to_owned()))?;
-    let hexadecimal = bytes(&row, 0)?.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hexadecimal = data_encoding::HEXLOWER.encode(bytes(&row, 0)?);
     Ok(Cookie { hexadecimal: Some(hexadecimal), who: text(&row, 1)? })
 }
 

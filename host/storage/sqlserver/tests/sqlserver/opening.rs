@@ -141,12 +141,29 @@ const TO_VERSION_4: &str = "DROP TABLE sprag.fence; ALTER TABLE sprag.state DROP
     ALTER TABLE sprag.event DROP recording, DROP correlation_id, DROP correlation_key; \
     UPDATE sprag.schema_version SET version = 4";
 
+/// Takes the store's own steps of `sprag upgrade`. Hosts are refused until the last one.
+async fn upgrade(options: Options) {
+    SqlServerStore::migrate_schema(options.clone()).await.expect("the schema is migrated");
+    assert!(matches!(refused(options.clone()).await, OpenError::Older { found: SCHEMA_VERSION }));
+    SqlServerStore::complete_upgrade(&options).await.expect("the upgrade completes");
+}
+
+#[tokio::test]
+async fn an_open_store_counts_as_a_connected_host() {
+    let (store, fake) = fake().await;
+    let hosts = async || SqlServerStore::connected_hosts(&options(&fake.url())).await.unwrap();
+    assert_eq!(hosts().await.len(), 1);
+    drop(store);
+    until("the store has disconnected", async || hosts().await.is_empty()).await;
+}
+
 #[tokio::test]
 async fn version_4_is_migrated_with_its_data() {
     let (store, fake) = fake().await;
     let migrate = async {
         fake.database().client().await.batch_execute(TO_VERSION_4).await.unwrap();
-        assert!(matches!(refused(strict(&fake)).await, OpenError::Older { found: 4, .. }));
+        assert!(matches!(refused(options(&fake.url())).await, OpenError::Older { found: 4 }));
+        upgrade(options(&fake.url())).await;
         std::sync::Arc::new(open(options(&fake.url())).await) as _
     };
     sprag_testkit::store::expiry::survives_migration(store, migrate).await;
@@ -164,13 +181,15 @@ async fn bring_forward(by_administrator: bool) {
                 UPDATE sprag.schema_version SET version = 1";
     fake.database().client().await.batch_execute(back).await.expect("it answers");
     let error = refused(strict(&fake)).await;
-    assert!(matches!(error, OpenError::Older { found: 1, known: SCHEMA_VERSION }), "{error:?}");
+    assert!(matches!(error, OpenError::Older { found: 1 }), "{error:?}");
     if by_administrator {
         let steps = SqlServerStore::schema_steps(&strict(&fake)).await.expect("it answers");
         assert_eq!(steps, SchemaSteps { found: 1, sql: schema_sql(&strict(&fake), 1).expect("it answers") });
         run(&fake, &steps.sql).await;
     }
-    let store = open(Options { auto_create_table: !by_administrator, ..options(&fake.url()) }).await;
+    let chosen = Options { auto_create_table: !by_administrator, ..options(&fake.url()) };
+    upgrade(chosen.clone()).await;
+    let store = open(chosen).await;
     let leases = store.leases().expect("the store has leases");
     let leased = leases.acquire(&shop(), &"n".into(), &"a".into(), Duration::from_secs(1)).await.expect("it answers");
     assert_eq!(leased, Leased::Acquired);
@@ -184,7 +203,7 @@ async fn bring_forward(by_administrator: bool) {
 }
 
 #[tokio::test]
-async fn two_hosts_migrate_concurrently() {
+async fn two_upgrades_migrate_concurrently() {
     let fake = Fake::start_without_users().await;
     open(options(&fake.url())).await;
     let (blocker, observer) = (fake.database().client().await, fake.database().client().await);
@@ -196,10 +215,10 @@ async fn two_hosts_migrate_concurrently() {
     blocker.batch_execute("BEGIN; LOCK sprag.history").await.unwrap();
     let release = async {
         let waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
-        until("both hosts have read version 3", async || observer.execute(waiting, &[]).await.unwrap() >= 2).await;
+        until("both have read version 3", async || observer.execute(waiting, &[]).await.unwrap() >= 2).await;
         blocker.batch_execute("ROLLBACK").await.unwrap();
     };
-    let patient = || open(options(&fake.url()));
+    let patient = async || SqlServerStore::migrate_schema(options(&fake.url())).await.unwrap();
     fake.sent();
     tokio::join!(patient(), patient(), release);
     assert_eq!(fake.sent().iter().filter(|sent| sent.text.contains("ADD retry_at")).count(), 1);
@@ -296,14 +315,9 @@ mod variants {
     }
 
     #[tokio::test]
-    async fn a_newer_schema_is_refused_unless_it_only_has_more() {
+    async fn a_newer_schema_is_refused() {
         let (store, fake) = fake().await;
         drop(store);
-        let more = format!("UPDATE sprag.schema_version SET version = {} WHERE one = 1", SCHEMA_VERSION + 1);
-        fake.database().client().await.batch_execute(&more).await.unwrap();
-        for options in [options(&fake.url()), strict(&fake)] {
-            drop(open(options).await);
-        }
         let newer = format!("UPDATE sprag.schema_version SET version = {}", SCHEMA_VERSION + 1);
         fake.database().client().await.batch_execute(&newer).await.unwrap();
         for options in [options(&fake.url()), strict(&fake)] {

@@ -18,8 +18,4 @@ impl WorkflowIndex for MemoryStore {
     async fn workflow_records(&self, query: &WorkflowQuery, page: &Page) -> Result<Listing<IndexedRecord>, Error> {
         unindexed::records(self, query, page).await
     }
-
-    async fn maintain_workflow_index(&self) -> Result<(), Error> {
-        Ok(())
-    }
 }

@@ -130,6 +130,7 @@ pub(super) struct Login {
     pub(super) password: String,
     pub(super) database: String,
     pub(super) server: String,
+    pub(super) application: String,
     pub(super) token: Option<String>,
 }
 
@@ -142,7 +143,15 @@ pub(super) fn read_login(message: &[u8]) -> Result<Login> {
     let password: Vec<u8> = part(44)?.iter().map(|byte| (byte ^ 0xa5).rotate_left(4)).collect();
     let (server, has_extensions) = (utf16(part(52)?)?, message[27] & 0x10 != 0);
     let token = has_extensions.then(|| read_token(message)).transpose()?;
-    Ok(Login { server, token, user: utf16(part(40)?)?, password: utf16(&password)?, database: utf16(part(68)?)? })
+    let application = utf16(part(48)?)?;
+    Ok(Login {
+        server,
+        application,
+        token,
+        user: utf16(part(40)?)?,
+        password: utf16(&password)?,
+        database: utf16(part(68)?)?,
+    })
 }
 
 /// The access token in a login's FEDAUTH extension.

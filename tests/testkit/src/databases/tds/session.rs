@@ -61,7 +61,7 @@ async fn converse(tcp: TcpStream, shared: Arc<Shared>) -> std::io::Result<()> {
         login.token == policy.token && (login.token.is_some() || (login.user == USER && login.password == PASSWORD));
     let has_database = shared.postgres.contains(&format!("/{}?", login.database));
     let cause = policy.error.or((is_known && !has_database).then_some(4060));
-    let postgres = if is_known && cause.is_none() { log_in(&shared).await } else { None };
+    let postgres = if is_known && cause.is_none() { log_in(&shared, &login.application).await } else { None };
     let Some(postgres) = postgres else { return refuse_login(writing, cause).await };
     let (sender, messages) = mpsc::channel(4);
     let reader = Guard(tokio::spawn(async move {
@@ -106,9 +106,10 @@ impl Drop for Guard {
 }
 
 /// The connection to PostgreSQL of who may come in.
-async fn log_in(shared: &Shared) -> Option<Client> {
+async fn log_in(shared: &Shared, application: &str) -> Option<Client> {
     let url = shared.postgres.replace("sslmode=prefer", "sslmode=disable");
-    let (client, connection) = tokio_postgres::connect(&url, NoTls).await.ok()?;
+    let mut config: tokio_postgres::Config = url.parse().ok()?;
+    let (client, connection) = config.application_name(application).connect(NoTls).await.ok()?;
     tokio::spawn(async move {
         // Its error is the client's next one too.
         let _ = connection.await;

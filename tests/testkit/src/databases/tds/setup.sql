@@ -48,4 +48,5 @@ CREATE VIEW sys.partitions AS SELECT oid::bigint AS object_id, 1::bigint AS inde
 -- A role's comment is its default schema.
 CREATE VIEW sys.database_principals AS SELECT rolname::text AS name, coalesce(shobj_description(oid, 'pg_authid'), 'dbo') AS default_schema_name FROM pg_roles;
 CREATE VIEW sys.dm_exec_requests AS SELECT pid AS session_id, coalesce((pg_blocking_pids(pid))[1], 0) AS blocking_session_id FROM pg_stat_activity;
-CREATE VIEW sys.dm_exec_sessions AS SELECT pid AS session_id, usename::text AS login_name, application_name AS program_name FROM pg_stat_activity;
+CREATE VIEW sys.dm_exec_sessions AS SELECT pid AS session_id, usename::text AS login_name, application_name AS program_name,
+  datname::text AS database_id FROM pg_stat_activity;

@@ -73,7 +73,9 @@ const REFUSED: [&str; 22] = [
     "HAVING", "DISTINCT", "OVER", "NEXT", "GOTO", "RETURN", "TRY", "CATCH", "WITH", "OFFSET",
 ];
 /// By their names here and there.
-const FUNCTIONS: [(&str, &str); 17] = [
+const FUNCTIONS: [(&str, &str); 18] = [
+    // The fake's catalog identifies a database by its name.
+    ("DB_ID", "current_database"),
     ("DB_NAME", "current_database"),
     ("LOWER", "lower"),
     ("SCHEMA_NAME", "schema_name"),

@@ -144,6 +144,7 @@ impl Import {
         rows += parts::copy(session, source, &context, progress)?;
 
         progress.begin("committing", 0);
+        session.index_state()?;
         session.batch(&format!("{ADD_LANES}; ANALYZE {tables}"))?;
         let report = ImportReport { fingerprint: source.fingerprint().to_owned(), at: sprag_clock::now(), rows };
         let stored = (REPORT, serde_json::to_value(&report).map_err(Error::new)?);

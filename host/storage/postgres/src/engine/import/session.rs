@@ -12,6 +12,7 @@ use crate::{
     login,
     options::{OpenError, Options},
     pool::Connections,
+    reindex,
 };
 
 /// The user or the server may have defaults for these. Older servers lack some of them.
@@ -25,7 +26,7 @@ const ADVANCE: &str = "SELECT setval(seqrelid, $2) FROM pg_sequence WHERE seqrel
 pub(super) struct Session {
     pub(super) runtime: Handle,
     login: login::Session,
-    _connections: Connections,
+    connections: Connections,
 }
 
 /// Unlike a host's errors, these quote the server: the operator needs the value or key that it refused.
@@ -45,7 +46,7 @@ impl Session {
             let path = options.schema.as_deref().map(|name| format!("SET search_path = {}; ", quoted(name)));
             let setup = format!("{}{SETTINGS}", path.unwrap_or_default());
             let login = connections.dedicated(&setup).await.map_err(|failure| failure.error)?;
-            Ok(Self { runtime: runtime.clone(), login, _connections: connections })
+            Ok(Self { runtime: runtime.clone(), login, connections })
         })
     }
 
@@ -68,6 +69,12 @@ impl Session {
     /// Runs a query that returns one value.
     pub(super) fn value<T: for<'a> FromSql<'a>>(&self, sql: &str, values: Values<'_>) -> Result<T> {
         self.runtime.block_on(self.client().query_one(sql, values)).and_then(|row| row.try_get(0)).map_err(failed)
+    }
+
+    /// Indexes the copied call records and workflows.
+    pub(super) fn index_state(&self) -> Result<()> {
+        let connection = self.connections.wrap(&self.login.client).with_patience(sprag_sql::MIGRATION_TIMEOUT);
+        self.runtime.block_on(reindex::index_state(connection)).map_err(|fault| Error::new(fault.into_error()))
     }
 
     /// Undoes whatever `work` did, so that its error does not end the transaction. That error is the inner one.

@@ -96,9 +96,5 @@ async fn a_watermark_is_set_under_the_lease_and_outlasts_it() {
         successor
     };
     exercise(&engines.embedded, &engines.embedded).await;
-    let _feed = exercise(&engines.postgres, &engines.postgres).await;
-    // Release 0.4.0 takes the lease without changing the lane's state.
-    let take_over = "UPDATE sprag_lane SET token = 7 WHERE lane LIKE '%feed:%'";
-    engines.database.client().await.batch_execute(take_over).await.unwrap();
-    assert_eq!(pending(&engines.postgres, "s", 0).await.watermark, Watermark::Unsupported);
+    exercise(&engines.postgres, &engines.postgres).await;
 }

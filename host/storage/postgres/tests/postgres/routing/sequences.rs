@@ -116,11 +116,12 @@ async fn stranded_messages_are_delivered_in_the_order_of_their_arrival() {
         send(&old, session, id).await;
     }
     drop(old);
-    // What release 0.2.0 leaves: a number below the lane's head, and a message whose lane was released as empty.
+    // What release 0.2.0 left: a number below the lane's head, and a message whose lane was released as empty.
     let strand = "UPDATE sprag_message SET enqueued_at = seq; \
         UPDATE sprag_message SET seq = 5 WHERE position('stranded' IN header) > 0; \
         DELETE FROM sprag_lane WHERE position('laneless' IN lane) > 0";
     client.batch_execute(&format!("{strand}; {RESET}")).await.unwrap();
+    crate::support::upgrade(database.url()).await;
 
     let engine = host(&database, Vec::new()).await;
     let mut delivered = Vec::new();
@@ -135,14 +136,4 @@ async fn stranded_messages_are_delivered_in_the_order_of_their_arrival() {
     }
     delivered.sort();
     assert_eq!(delivered, ["before stranded after", "orphan"]);
-
-    // A running host finds a stranded message in an idle lane at its next cleanup, which declaring entities triggers.
-    send(&engine, "idle", "late").await;
-    client
-        .batch_execute("UPDATE sprag_lane SET head = head + 9, token = NULL, ready_at = NULL WHERE entity = 1")
-        .await
-        .unwrap();
-    engine.declare(vec![queue("other")]).await.unwrap();
-    let session = engine.accept_next(&"q".into(), HANG_GUARD).await.unwrap().unwrap();
-    assert_eq!(take(&*session, Settlement::Complete).await, "late");
 }

@@ -1,7 +1,7 @@
-//! Makes stranded messages deliverable again.
+//! Makes stranded messages deliverable again, during an upgrade.
 //!
-//! A host of release 0.2.0 draws numbers even from a sequence that is behind the data. Such a message lies below its
-//! lane's head, where no fetch looks, and a release may then delete the lane as empty.
+//! Release 0.2.0 drew numbers even from a sequence that was behind the data. Such a message lies below its lane's head,
+//! where no fetch looks, and its lane may have been deleted as empty.
 
 use sprag_sql::common::fault::Fault;
 use sprag_store::Error;
@@ -15,11 +15,6 @@ use crate::{
 
 const LANES_PER_TRANSACTION: usize = 100;
 
-/// An entity has active messages, but no lane that is ready or held. Unlike [`FIND`], this reads no backlog.
-const SUSPECT: &str = "SELECT FROM sprag_depth d WHERE part = 0 GROUP BY entity HAVING sum(messages) > 0 \
-     AND (SELECT 1 FROM sprag_lane WHERE entity = d.entity AND token IS NULL AND ready_at IS NOT NULL LIMIT 1) IS NULL \
-     AND (SELECT 1 FROM sprag_lane WHERE entity = d.entity AND token IS NOT NULL LIMIT 1) IS NULL";
-
 const FIND: &str = "SELECT lane FROM (SELECT lane, min(seq) AS lowest FROM sprag_message WHERE part = 0 GROUP BY lane) m \
      LEFT JOIN sprag_lane l USING (lane) WHERE l.head IS NULL OR l.head > m.lowest ORDER BY lane";
 
@@ -32,11 +27,7 @@ const RENUMBER: &str = "WITH revoked AS (UPDATE sprag_lane l SET token = NULL, r
      renumbered AS (UPDATE sprag_message m SET seq = d.number FROM drawn d WHERE m.ctid = d.place) \
      SELECT lane FROM revoked";
 
-pub(super) async fn is_suspected(queues: &Queues) -> Result<bool, Error> {
-    Ok(!queues.rows(SUSPECT, Vec::new()).await?.is_empty())
-}
-
-pub(in super::super) async fn rescue_stranded(queues: &Queues) -> Result<(), Error> {
+pub(super) async fn rescue_stranded(queues: &Queues) -> Result<(), Error> {
     let found = queues.call(|connection| {
         Box::pin(async move {
             let rows = schema::scan(connection, FIND).await?;
@@ -48,17 +39,15 @@ pub(in super::super) async fn rescue_stranded(queues: &Queues) -> Result<(), Err
     let mut rescued = 0;
     for batch in lanes.chunks(LANES_PER_TRANSACTION).map(<[Lane]>::to_vec) {
         let entities = Vec::from_iter(batch.iter().map(Lane::entity));
-        let checked = entities.clone();
         let renumbered = queues.call(move |connection| {
             Box::pin(async move {
-                let mut steps = vec![routing::check_sequence(checked, &batch)];
+                let mut steps = vec![routing::check_sequence(entities, &batch)];
                 steps.extend(change::lock(&batch));
                 steps.push(Step { sql: RENUMBER, values: vec![column(&Vec::from_iter(&batch), |lane| &lane.0)] });
                 Ok(connection.together(Around::Both, &steps).await?.last().map_or(0, Vec::len))
             })
         });
         rescued += renumbered.await?;
-        queues.0.wake.notify(entities);
     }
     if rescued > 0 {
         tracing::warn!(sessions = rescued, "found messages that a reset sequence had stranded; they will be delivered");

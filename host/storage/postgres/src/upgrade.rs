@@ -1,0 +1,70 @@
+//! What `sprag upgrade` reads from a database of any schema version. `engine::upgrade` changes the database.
+
+use std::sync::Arc;
+
+use sprag_core::ids::EndpointName;
+use sprag_sql::SqlStore;
+
+use crate::{
+    abandoned::MID_STATEMENT,
+    components::ComponentTable,
+    driver::ReadColumn as _,
+    options::{OpenError, Options},
+    pool::Connections,
+    reindex, schema,
+    store::PostgresStore,
+};
+
+/// The schema versions that added the expiry of state keys, and the table of components.
+const HAS_EXPIRY: i32 = 5;
+const HAS_COMPONENTS: i32 = 10;
+
+/// A host's connections hold the advisory lock `$1`, except those of release 0.1.0, which have only their application
+/// name. The server does not show a connection's schema, so any whose user can write the tables counts.
+const HOSTS: &str = "SELECT DISTINCT format('user %s at %s', usename, coalesce(host(client_addr), 'an unknown address')) \
+     FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid() \
+     AND has_table_privilege(usesysid, 'sprag_state', 'INSERT') \
+     AND (application_name IN ('sprag', nullif(current_setting('application_name'), '')) \
+       OR pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND classid = $1 AND objsubid = 2)) ORDER BY 1";
+
+impl PostgresStore {
+    /// The schema's version, if hosts refuse the database until it is upgraded.
+    pub async fn outdated_version(options: &Options) -> Result<Option<i32>, OpenError> {
+        Connections::new(options)?.open(|connection| Box::pin(schema::outdated_version(connection))).await
+    }
+
+    /// A store, and the endpoints that have state in it. With an older schema, it can only read state and components.
+    /// `None` before the first schema in which hosts kept values of their own.
+    pub async fn open_unchecked(options: &Options) -> Result<Option<(SqlStore, Vec<EndpointName>)>, OpenError> {
+        let connections = Connections::new(options)?;
+        let found = connections.open(|connection| Box::pin(async move { schema::version(&connection).await })).await?;
+        if found < HAS_EXPIRY {
+            return Ok(None);
+        }
+        let endpoints =
+            connections.open(|connection| Box::pin(async move { Ok(reindex::endpoints(connection).await?) }));
+        let endpoints = endpoints.await?;
+        let mut store = SqlStore::new(Arc::new(connections.clone()), options.pool_size, 0, None);
+        if found >= HAS_COMPONENTS {
+            store = store.with_components(ComponentTable(Arc::new(connections)));
+        }
+        Ok(Some((store, endpoints)))
+    }
+
+    /// Describes the hosts that are connected. The caller's other connections to the database count too.
+    pub async fn connected_hosts(options: &Options) -> Result<Vec<String>, OpenError> {
+        let connections = Connections::new(options)?;
+        let hosts = connections.open(|connection| {
+            Box::pin(async move {
+                let rows = connection.rows(HOSTS, &[&MID_STATEMENT]).await?;
+                Ok(rows.iter().map(|row| row.read(0)).collect::<Result<Vec<String>, _>>()?)
+            })
+        });
+        hosts.await
+    }
+
+    /// Migrates the schema if `auto_create_table` allows it, and checks it. Older releases then refuse the database.
+    pub async fn migrate_schema(options: Options) -> Result<(), OpenError> {
+        Self::prepare(Connections::new(&options)?, options, schema::Purpose::Upgrade).await.map(drop)
+    }
+}
