@@ -140,13 +140,5 @@ fn an_entity_stays_while_another_host_declares_it() {
     assert!(failing_checks(&host).is_empty());
     assert_fails(&sprag(&place, "entities delete events/old --yes"), 1, "another running host declares");
     assert_eq!(old.stop(), Some(0));
-
-    // The status that a host of release 0.2.0 writes.
-    let client = runtime.block_on(database.client());
-    let status = r#"INSERT INTO sprag_state SELECT DISTINCT endpoint, 'host/0'::bytea, 1, '{"endpoints": {"work": {}}}'::bytea
-        FROM sprag_state WHERE position('host/' IN key) = 1"#;
-    flow::execute(&runtime, &client, status);
-    assert_fails(&sprag(&place, "entities delete events/old --yes"), 1, "older release");
-    flow::execute(&runtime, &client, "DELETE FROM sprag_state WHERE key = 'host/0'");
     sprag(&place, "entities delete events/old --yes").done();
 }

@@ -11,17 +11,15 @@
 //!    `routes/answer.rs` turns it into 200, 204 or 422.
 //!
 //! At the timeout or a shutdown, the route makes the message durable (`volatile`) and responds with 202. A `GET` of the
-//! response's `Location` subscribes again. A `GET` with only the id also searches the queue for calls of release 0.3.0,
-//! and has the worker record them (`legacy`).
+//! response's `Location` subscribes again.
 
-mod legacy;
 mod subscriber;
 mod target;
+pub(crate) mod upgrade;
 mod volatile;
 
-use std::{collections::HashMap, slice::from_mut, sync::Arc, time::Duration};
+use std::{slice::from_mut, time::Duration};
 
-use parking_lot::Mutex;
 use sprag_api::{
     Error, Result,
     call::{OpenCall, Request},
@@ -40,18 +38,17 @@ use sprag_transport::{Awaited, SentCall};
 use sprag_worker::{EndpointConfig, signal::Signals};
 
 pub use self::target::EndpointFilter;
-use self::{legacy::QueueSearch, subscriber::Subscriber, target::CallTarget, volatile::VolatileSend};
+use self::{subscriber::Subscriber, target::CallTarget, volatile::VolatileSend};
 use crate::sender::TracedSender;
 
 pub struct CallService {
     pub(crate) directory: EndpointDirectory,
     sender: TracedSender,
-    searches: Mutex<HashMap<EndpointName, Arc<QueueSearch>>>,
 }
 
 impl CallService {
     pub fn new(directory: EndpointDirectory, signals: Signals) -> Self {
-        Self { sender: TracedSender::new(directory.clone(), signals), directory, searches: Mutex::default() }
+        Self { sender: TracedSender::new(directory.clone(), signals), directory }
     }
 
     /// Sends the message as a call, unless a call with its id is already recorded.
@@ -105,8 +102,7 @@ impl CallService {
     ) -> Result<Box<dyn OpenCall>> {
         let target = target::select(&self.directory, entity, endpoint, is_allowed, None).await?;
         let mut call = Subscriber::new(target.endpoint, id, request)?;
-        let search = Arc::clone(self.searches.lock().entry(target.endpoint.name.clone()).or_default());
-        call.prefetch(search).await?;
+        call.prefetch().await?;
         Ok(Box::new(call))
     }
 

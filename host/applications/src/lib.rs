@@ -16,9 +16,9 @@ mod sender;
 mod sends;
 
 pub use self::{
-    calls::{CallService, EndpointFilter},
+    calls::{CallService, EndpointFilter, upgrade::convert_calls},
     queries::QueryService,
     routes::{ApplicationServices, FailureProblem, routes},
-    schedules::{ScheduleEngine, ScheduleService, Scheduler, adopt_cursor},
+    schedules::{ScheduleEngine, ScheduleService, Scheduler, adopt_cursor, convert_cursors},
     sends::{SendEngine, SendService},
 };

@@ -7,7 +7,7 @@ mod scheduler;
 
 use std::sync::Arc;
 
-pub use scheduler::{ScheduleEngine, Scheduler, adopt_cursor};
+pub use scheduler::{ScheduleEngine, Scheduler, adopt_cursor, convert_cursors};
 use serde::{Deserialize, Serialize};
 use sprag_api::{
     Caller, Error, Result,
@@ -74,7 +74,7 @@ impl ScheduleService {
         let (cursor, _) = scheduler.cursor(schedule).await?;
         let (trigger, _) = scheduler.state_of(schedule).get(&trigger_key(schedule)).await?;
         let status = scheduler.status(schedule);
-        let position = status.started_at.and(cursor.as_ref()).and_then(|cursor| cursor.position(schedule));
+        let position = cursor.as_ref().filter(|_| status.is_started).and_then(|cursor| cursor.position(schedule));
         let (last_sent, skipped) = cursor.map(|cursor| (cursor.last_sent, cursor.skipped)).unwrap_or_default();
         let last = last_sent.and_then(|time| Some(SentTime { time, message_id: schedule.message(time.0).message_id? }));
         Ok(view::Schedule {

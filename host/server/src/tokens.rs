@@ -14,9 +14,9 @@ mod group;
 mod hash;
 mod local;
 mod store;
-mod stored;
 #[cfg(test)]
 mod tests;
+pub mod upgrade;
 mod views;
 
 pub use self::{

@@ -1,22 +1,16 @@
 //! Finds the call that a delivery is about, and wakes its callers.
 
 use sprag_core::{
-    call::{self, Record, StoredCall, Ticket, acceptance},
+    call::{self, Record, StoredCall},
     effect::{Commit, StoreWrite},
-    ids::SequenceNumber,
     machine::{self, Arrival},
-    message::Message,
     run::StateRead,
     session_state::SessionState,
     workflow::StoredWorkflow,
 };
 use sprag_store::Error;
 
-use crate::{
-    config::EndpointConfig,
-    erasure::{self, Presence},
-    fence::Fence,
-};
+use crate::{config::EndpointConfig, fence::Fence};
 
 /// Reads the record of the call that a delivery may be about.
 pub async fn read_for(
@@ -48,28 +42,6 @@ pub(crate) async fn reserve(
     let Some((value, version)) = value.zip(version) else { return config.call_records().reread(call).await };
     let record = Record::decode(&value).expect("this host has encoded the record");
     Ok(StoredCall { record: Some(record), version, ..call.clone() })
-}
-
-/// Records the acceptance of a waiting call that release 0.3.0 has sent. Does nothing for any other message.
-pub async fn adopt(config: &EndpointConfig, message: &Message, sequence: SequenceNumber) -> Result<(), Error> {
-    match acceptance::unrecorded(message).filter(|_| config.transport.call_support().is_some()) {
-        Some(ticket) => Box::pin(adopt_ticket(config, ticket, sequence)).await,
-        None => Ok(()),
-    }
-}
-
-async fn adopt_ticket(config: &EndpointConfig, ticket: Ticket<'_>, sequence: SequenceNumber) -> Result<(), Error> {
-    let places = config.transport.places(&config.source);
-    while let Some(mut write) = config.call_records().acceptance_write(ticket.id, ticket.fingerprint).await? {
-        if erasure::guard_message(config, &places, sequence, &mut write).await? == Presence::Gone {
-            break;
-        }
-        match config.store.reserve_call(&config.name, write).await {
-            Err(Error::StateConflict) => {}
-            written => return written.map(drop),
-        }
-    }
-    Ok(())
 }
 
 /// Wakes the callers, if there is a call. Also after a failed commit, because it may have taken effect.

@@ -5,7 +5,6 @@ use std::{borrow::Cow, time::Duration};
 use sprag_core::{
     action::Action,
     call::StoredCall,
-    call::acceptance,
     machine::{self, Arrival, CrashEvidence, Crashes, Known},
     session_state::SessionState,
     time::Timestamp,
@@ -153,7 +152,6 @@ async fn query(
     state: &SessionState,
 ) -> Result<Facts, sprag_store::Error> {
     let (config, queried_at) = (&endpoint.config, endpoint.now());
-    calls::adopt(config, &arrival.message, arrival.sequence).await?;
     // An engine that no other host shares is local, and has no round trips to save.
     let (mut call, mut identified, workflows) = if config.engine.is_shared() && machine::may_run_ahead(arrival, state) {
         Box::pin(look_up_concurrently(endpoint, fence, arrival, state)).await?
@@ -217,7 +215,6 @@ pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming]
     let is_eligible = |Incoming { delivery, arrival, .. }: &&Incoming| {
         machine::may_run_ahead(arrival, state)
             && !machine::copies_former_blocker(arrival, context.former_blockers())
-            && acceptance::unrecorded(&arrival.message).is_none()
             && evidence(endpoint, claim.provenance(delivery)).is_empty()
             && !endpoint.store_faults.is_suspect(claim.provenance(delivery).key)
             && nimbus::Request::recognize(config, arrival, state).is_none()

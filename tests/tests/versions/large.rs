@@ -23,7 +23,7 @@ fn push_remaining_size(bytes: &mut Vec<u8>) {
     bytes.push((size >> 28) as u8);
 }
 
-/// A handler for the current contract, which is stored in compressed parts. An added core module holds the data.
+/// An added core module holds the data.
 fn largest_component() -> Vec<u8> {
     const MODULE_SECTION: u8 = 1;
     const MEMORY_OF_4096_PAGES: [u8; 6] = [5, 4, 1, 0, 0x80, 0x20];
@@ -41,8 +41,8 @@ fn largest_component() -> Vec<u8> {
     fill(bytes)
 }
 
-/// A handler for the first contract, which is stored in the chunks that release 0.4.0 reads.
-fn largest_old_handler() -> Vec<u8> {
+/// A custom section holds the data.
+fn largest_orders_handler() -> Vec<u8> {
     const CUSTOM_SECTION: u8 = 0;
     let mut bytes = version("round-up");
     bytes.push(CUSTOM_SECTION);
@@ -81,7 +81,7 @@ fn deploy_reload_and_purge(place: &Place) {
     let host = place.run();
     let current = deploy_bytes(place, &largest_component());
     assert_eq!(process_conformance(&host, "current"), current);
-    let old = deploy_bytes(place, &largest_old_handler());
+    let old = deploy_bytes(place, &largest_orders_handler());
     assert_eq!(process(&host, "old"), old);
 
     // The next process has to read both from the engine.

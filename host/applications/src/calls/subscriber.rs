@@ -1,6 +1,6 @@
 //! One caller's view of a call: it reads the call's record, and waits for changes to it.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use sprag_api::{
     Error, Result,
@@ -18,10 +18,7 @@ use sprag_store::Question;
 use sprag_transport::{Awaited, CallSupport, Part, Priority, Subscription};
 use sprag_worker::EndpointConfig;
 
-use super::{
-    legacy::{self, QueueSearch},
-    volatile::VolatileSend,
-};
+use super::volatile::VolatileSend;
 
 /// Commits wake the caller. These reads only cover a notification that is lost: its host crashed after the commit, or
 /// a pooler does not pass it on.
@@ -33,8 +30,8 @@ pub(super) struct Subscriber {
     endpoint: EndpointConfig,
     id: MessageId,
     request: Option<Request>,
-    /// Set for a request that only waits.
-    search: Option<Arc<QueueSearch>>,
+    /// The request sends nothing.
+    only_waits: bool,
     repeat: Option<Repeat>,
     /// The state at the time of opening, until it has been returned.
     initial: Option<CallState>,
@@ -59,7 +56,7 @@ impl Subscriber {
             endpoint: endpoint.clone(),
             id,
             request,
-            search: None,
+            only_waits: false,
             repeat: None,
             initial: None,
             may_collide: false,
@@ -87,7 +84,7 @@ impl Subscriber {
 
     /// A request that only waits does not name the session of its workflow.
     async fn prioritize_workflow(&mut self, record: &Record) -> Result<()> {
-        if self.priority.is_some() || self.search.is_none() || !record.is_workflow || !record.is_waiting() {
+        if self.priority.is_some() || !self.only_waits || !record.is_workflow || !record.is_waiting() {
             return Ok(());
         }
         let owner = self.check_id(&record.event_id).await?.owner;
@@ -104,7 +101,7 @@ impl Subscriber {
             let Some(record) = &stored.record else { return Ok(false) };
             self.check_owner(record).await?;
             if !self.has_expired(record, ttl).await? {
-                self.initial = Some(self.state_of(record.clone()).await?);
+                self.initial = Some(self.state_of(record.clone()));
                 return Ok(true);
             }
             // Should the earlier message still be running, this makes its commit fail, and only one of the two counts.
@@ -132,8 +129,8 @@ impl Subscriber {
     }
 
     /// Reads the state for a request that only waits.
-    pub(super) async fn prefetch(&mut self, search: Arc<QueueSearch>) -> Result<()> {
-        self.search = Some(search);
+    pub(super) async fn prefetch(&mut self) -> Result<()> {
+        self.only_waits = true;
         let state = self.state().await?;
         // An accepted call may still run, whatever else has used its id. Only its record can refuse it.
         if state == PENDING && self.endpoint.call_records().read_acceptance(self.id.as_str()).await?.is_none() {
@@ -231,9 +228,6 @@ impl Subscriber {
             }
             return Ok(());
         }
-        if let Some(search) = &self.search {
-            search.adopt_waiting_calls(&self.endpoint).await?;
-        }
         let accepted = self.endpoint.call_records().read_acceptance(self.id.as_str()).await?;
         if acceptance::is_unambiguous(accepted.as_ref().map(|stored| &stored.value[..]), &record.fingerprint) {
             return Ok(());
@@ -246,15 +240,12 @@ impl Subscriber {
         )))
     }
 
-    async fn state_of(&mut self, record: Record) -> Result<CallState> {
+    fn state_of(&mut self, record: Record) -> CallState {
         self.may_collide = false;
         self.awaits_first_answer &= record.is_waiting();
         self.volatile = None;
         self.repeat = self.request.as_ref().and_then(|request| request.repeat_of(&record));
-        match legacy::answer_by_operator(&self.endpoint, &record).await? {
-            Some(answer) => Ok(CallState::Answered(answer)),
-            None => Ok(record.into_state()),
-        }
+        record.into_state()
     }
 
     fn conflict(&self, user: &str) -> Error {
@@ -293,7 +284,7 @@ impl OpenCall for Subscriber {
         };
         self.check_owner(&record).await?;
         self.prioritize_workflow(&record).await?;
-        self.state_of(record).await
+        Ok(self.state_of(record))
     }
 
     async fn sync(&self) -> Result<()> {

@@ -31,7 +31,7 @@ impl Encoding {
     fn encode(self, bytes: &[u8]) -> String {
         match self {
             Self::Base64 => STANDARD.encode(bytes),
-            Self::Hex => bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
+            Self::Hex => data_encoding::HEXLOWER.encode(bytes),
         }
     }
 

@@ -28,7 +28,7 @@ type Range = (Timestamp, Timestamp);
 /// The progress of one schedule.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Cursor {
-    /// The latest time that any timetable has reached. Hosts of release 0.3.0 continue from here.
+    /// The latest time that any timetable has reached.
     through: Time,
     /// The expression and zone of the host that wrote the cursor last, and when they came into use.
     timetable: String,
@@ -39,7 +39,7 @@ pub(super) struct Cursor {
     pub is_removed: bool,
     pub last_sent: Option<Time>,
     pub skipped: Option<(Time, Time)>,
-    /// The one that took over most recently is last. Empty if a host of release 0.3.0 wrote the cursor.
+    /// The one that took over most recently is last. Release 0.3.0 stored none: see [`Self::converted`].
     #[serde(default)]
     timetables: Vec<Progress>,
 }
@@ -73,26 +73,24 @@ pub(super) struct CursorChange {
     pub times: Vec<Timestamp>,
     /// Each with its timetable.
     pub skipped: Vec<(String, Range)>,
-    stored: Vec<Progress>,
 }
 
 impl Cursor {
     /// The time after which the schedule's timetable continues. `None` until a host has started it.
     pub(super) fn position(&self, schedule: &Schedule) -> Option<Timestamp> {
         let name = timetable_name(schedule);
-        self.progress().into_iter().find(|it| it.timetable == name).map(|it| it.through.0)
+        self.timetables.iter().find(|it| it.timetable == name).map(|it| it.through.0)
     }
 
     pub(super) fn is_behind(&self, other: &Self) -> bool {
         self.through < other.through
     }
 
-    fn progress(&self) -> Vec<Progress> {
-        if !self.timetables.is_empty() || self.timetable.is_empty() {
-            return self.timetables.clone();
-        }
+    /// For the upgrade: a cursor of release 0.3.0, with its progress in today's form. `None` for any other cursor.
+    pub(super) fn converted(&self) -> Option<Self> {
         let through = self.through.max(self.since);
-        vec![Progress { through, ..Progress::starting(self.timetable.clone(), self.since.0) }]
+        let progress = Progress { through, ..Progress::starting(self.timetable.clone(), self.since.0) };
+        self.timetables.is_empty().then(|| Self { timetables: vec![progress], ..self.clone() })
     }
 
     /// A host's first step. It sends nothing, so that a full queue cannot delay the start of a new timetable.
@@ -122,21 +120,11 @@ impl Cursor {
         step
     }
 
-    /// The next step of a host that started the schedule at `started_at`. It sends at most `limit` times.
-    pub(super) fn advance(
-        &self,
-        schedule: &Schedule,
-        started_at: Timestamp,
-        now: Timestamp,
-        limit: usize,
-    ) -> CursorChange {
-        let name = timetable_name(schedule);
+    /// A later step. It sends at most `limit` times.
+    pub(super) fn advance(&self, schedule: &Schedule, now: Timestamp, limit: usize) -> CursorChange {
         let mut step = CursorChange::new(self);
-        let own = step.index_of(&name).unwrap_or_else(|| {
-            // A host of release 0.3.0 has rewritten the cursor, and only its `through` tells what was sent.
-            step.cursor.timetables.push(Progress::starting(name, started_at.max(self.through.0)));
-            step.cursor.timetables.len() - 1
-        });
+        // Other hosts may have purged the timetable while this one was stalled.
+        let Some(own) = step.index_of(&timetable_name(schedule)) else { return self.start(schedule, now) };
         step.cursor.timetables[own].replaced_at = None;
         for index in (0..step.cursor.timetables.len()).filter(|index| *index != own) {
             let other = &mut step.cursor.timetables[index];
@@ -159,9 +147,7 @@ impl Cursor {
 
 impl CursorChange {
     fn new(stored: &Cursor) -> Self {
-        let progress = stored.progress();
-        let cursor = Cursor { timetables: progress.clone(), ..stored.clone() };
-        Self { cursor, times: Vec::new(), skipped: Vec::new(), stored: progress }
+        Self { cursor: stored.clone(), times: Vec::new(), skipped: Vec::new() }
     }
 
     fn index_of(&self, name: &str) -> Option<usize> {
@@ -198,7 +184,7 @@ impl CursorChange {
 
     /// Completes the cursor for a host with this schedule and these endpoints. `None` if there is nothing to commit.
     pub(super) fn finish(mut self, stored: &Cursor, schedule: &Schedule, endpoints: &[EndpointName]) -> Option<Self> {
-        if self.cursor.timetables == self.stored && self.cursor.is_removed == stored.is_removed {
+        if self.cursor.timetables == stored.timetables && self.cursor.is_removed == stored.is_removed {
             return None;
         }
         let own = self.cursor.timetables[self.index_of(&timetable_name(schedule))?].clone();

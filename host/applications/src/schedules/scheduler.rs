@@ -14,7 +14,6 @@ use sprag_core::{
     ids::{EndpointName, EntityName},
     message::Message,
     run::{StateRead, StateWrite, UnitOfWork, Version},
-    time::Timestamp,
 };
 use sprag_macros::async_trait;
 use sprag_schedules::{MISSED_AFTER, Schedule};
@@ -51,8 +50,8 @@ pub trait ScheduleEngine: Send + Sync + 'static {
 /// What this host knows about one of its schedules.
 #[derive(Clone, Default)]
 pub(super) struct ScheduleStatus {
-    /// When this host found its timetable in the cursor, or added it.
-    pub started_at: Option<Timestamp>,
+    /// This host has found its timetable in the cursor, or added it.
+    pub is_started: bool,
     pub error: Option<String>,
 }
 
@@ -186,11 +185,8 @@ impl Scheduler {
         let (stored, version) = self.cursor(schedule).await?;
         let now = self.state_of(schedule).store().now().await?;
         let stored = stored.unwrap_or_default();
-        let started_at = self.status(schedule).started_at;
-        let step = match started_at {
-            Some(started_at) => stored.advance(schedule, started_at, now, batch),
-            None => stored.start(schedule, now),
-        };
+        let is_started = self.status(schedule).is_started;
+        let step = if is_started { stored.advance(schedule, now, batch) } else { stored.start(schedule, now) };
         let step = step.finish(&stored, schedule, &self.endpoints);
         if let Some(step) = &step {
             let messages = step.times.iter().map(|time| schedule.message(*time)).collect();
@@ -202,9 +198,9 @@ impl Scheduler {
                 warn!(schedule = schedule.name, %first, %last, rule, timetable, "missed times were skipped");
             }
         }
-        self.update_status(schedule, |status| status.started_at = started_at.or(Some(now)));
+        self.update_status(schedule, |status| status.is_started = true);
         // More times may be due, of this timetable or of a replaced one.
-        if step.is_some() || started_at.is_none() {
+        if step.is_some() || !is_started {
             return Ok(Duration::ZERO);
         }
         let position = stored.position(schedule).unwrap_or(now);
@@ -286,6 +282,14 @@ pub async fn adopt_cursor(schedule: &Schedule, from: &SharedState, to: &SharedSt
             return Ok(());
         }
     }
+}
+
+/// Converts the cursors of release 0.3.0, which had one timetable. No host may be running.
+pub async fn convert_cursors(state: &SharedState) -> Result<()> {
+    for (name, _) in state.list::<serde::de::IgnoredAny>(CURSORS, None).await? {
+        state.convert(&format!("{CURSORS}{name}"), |cursor: Cursor| Ok(cursor.converted())).await?;
+    }
+    Ok(())
 }
 
 fn cursor_key(schedule: &Schedule) -> String {

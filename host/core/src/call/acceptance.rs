@@ -4,8 +4,7 @@
 //! later asks by the id alone must not get the other call's answer. The acceptance has its own key, because writing
 //! the record would invalidate a run in progress.
 
-use super::Ticket;
-use crate::{ids::MessageId, message::Message};
+use crate::ids::MessageId;
 
 /// The value once calls with different fingerprints have been accepted. No fingerprint equals it.
 const CONTESTED: &[u8] = b"*";
@@ -15,15 +14,9 @@ pub fn key(record_key: &str) -> String {
     format!("{record_key}/accepted")
 }
 
-/// The nonce of a request whose host records its acceptance. Those of release 0.3.0 are the random id alone.
+/// A request's nonce. The prefix tells the upgrade that the call's acceptance is recorded.
 pub fn nonce(random_id: &MessageId) -> String {
     format!("r{random_id}")
-}
-
-/// The ticket of a call that release 0.3.0 has sent under its caller's id. That release recorded no acceptance.
-pub fn unrecorded(message: &Message) -> Option<Ticket<'_>> {
-    let is_bare_id = |nonce: &str| nonce.len() == 32 && nonce.bytes().all(|byte| byte.is_ascii_hexdigit());
-    Ticket::of(message).filter(|ticket| is_bare_id(ticket.nonce) && ticket.nonce != ticket.id)
 }
 
 /// The value to store when a call with this fingerprint is accepted. `None`: the stored one stays.

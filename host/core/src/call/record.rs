@@ -125,7 +125,7 @@ pub struct Record {
     /// The message's number in that queue. It counts only while `queued_since` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence: Option<SequenceNumber>,
-    /// The call did not run, and the event is another message's. `progress` is a failure, which release 0.3.0 can read.
+    /// The call did not run, and the event is another message's. `progress` is a failure.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refused: bool,
     /// The call has started a workflow. Its event is completed, and only the workflow changes the record.
@@ -309,7 +309,7 @@ fn insert_write(write: &mut StoreWrite, change: StateWrite) {
 pub(super) fn body_digest(message: &Message) -> String {
     // A call's body is one data section, or is empty.
     let bytes = if let Body::Data(bytes) = &message.body { &bytes[..] } else { &[] };
-    crate::hex::hex(&Digest::of(bytes).0[..8])
+    data_encoding::HEXLOWER.encode(&Digest::of(bytes).0[..8])
 }
 
 #[cfg(test)]

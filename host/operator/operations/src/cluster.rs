@@ -38,14 +38,6 @@ const RATES: &str = "rates/";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RATES_TTL: Duration = Duration::from_secs(3_600);
 
-/// The endpoints of all hosts whose status has not expired.
-pub(crate) async fn running_endpoints(
-    state: &SharedState,
-) -> std::result::Result<Vec<EndpointName>, sprag_store::Error> {
-    let statuses = state.list::<HostStatus>(HOSTS, None).await?;
-    Ok(statuses.into_iter().flat_map(|(_, status)| status.endpoints.into_keys()).collect())
-}
-
 /// This host's view of the others.
 pub struct Cluster {
     state: SharedState,
@@ -130,7 +122,7 @@ impl Cluster {
             has_listeners: is_serving && self.remote_events.receiver_count() > 0,
             next_event: published.feed.publish(&self.state, &self.id, is_wanted).await?,
             endpoints,
-            entities: Some(if is_serving { self.entities.clone() } else { BTreeSet::new() }),
+            entities: if is_serving { self.entities.clone() } else { BTreeSet::new() },
         };
         self.statuses.announce(&status).await?;
         let minutes = self.rates.busy_minutes(sprag_clock::now());
@@ -161,14 +153,9 @@ impl Cluster {
         self.remote_events.subscribe()
     }
 
-    /// For each other running host, the entities in its configuration, if it reports them.
-    pub(crate) async fn remote_entities(&self) -> Result<Vec<Option<BTreeSet<EntityName>>>> {
-        let peers = self.statuses.peers().await?.into_iter();
-        // The final status of a stopped host has no endpoints.
-        Ok(peers
-            .filter(|(_, it)| it.entities.is_some() || !it.endpoints.is_empty())
-            .map(|(_, it)| it.entities)
-            .collect())
+    /// The entities in the configurations of the other running hosts.
+    pub(crate) async fn remote_entities(&self) -> Result<BTreeSet<EntityName>> {
+        Ok(self.statuses.peers().await?.into_iter().flat_map(|(_, status)| status.entities).collect())
     }
 
     /// The counts of the other hosts, including those that have stopped.

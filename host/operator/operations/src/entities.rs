@@ -75,13 +75,6 @@ fn fold(name: &str) -> EntityName {
     name.to_lowercase().into()
 }
 
-/// The engine's entities at one moment.
-struct EntitySnapshot {
-    entities: Vec<(StoredEntity, Entity)>,
-    /// A running host does not report what it declares.
-    has_old_host: bool,
-}
-
 pub(crate) struct EntityService {
     pub(crate) directory: EndpointDirectory,
     pub(crate) audit: AuditWriter,
@@ -108,7 +101,7 @@ impl EntityService {
                 return Vec::new();
             }
         };
-        let removed = inventory.entities.iter().filter(|(_, entity)| entity.origin == EntityOrigin::Removed);
+        let removed = inventory.iter().filter(|(_, entity)| entity.origin == EntityOrigin::Removed);
         let removed = Vec::from_iter(removed.map(|(_, entity)| store.advice(entity)));
         let reasons = [
             ("entities", (!removed.is_empty()).then(|| removed.join(". Also, "))),
@@ -162,7 +155,7 @@ impl EntityService {
         }
     }
 
-    async fn inventory(&self) -> Result<EntitySnapshot> {
+    async fn inventory(&self) -> Result<Vec<(StoredEntity, Entity)>> {
         let store = self.entity_store()?;
         let describe = |stored| {
             let entity = store.declared().describe(&stored);
@@ -173,22 +166,22 @@ impl EntityService {
             Some(cluster) if entities.iter().any(|(_, it)| it.origin == EntityOrigin::Removed) => {
                 cluster.remote_entities().await?
             }
-            _ => Vec::new(),
+            _ => BTreeSet::new(),
         };
-        let elsewhere = Declared::from_iter(others.iter().flatten().flatten());
+        let elsewhere = Declared::from_iter(&others);
         for (_, entity) in &mut entities {
             if entity.origin == EntityOrigin::Removed && elsewhere.contains(&entity.entity) {
                 entity.origin = EntityOrigin::OtherHost;
             }
         }
-        Ok(EntitySnapshot { entities, has_old_host: others.iter().any(Option::is_none) })
+        Ok(entities)
     }
 }
 
 #[async_trait]
 impl Entities for EntityService {
     async fn entities(&self) -> Result<Listing<Entity>> {
-        Ok(Listing::whole(self.inventory().await?.entities.into_iter().map(|(_, entity)| entity).collect()))
+        Ok(Listing::whole(self.inventory().await?.into_iter().map(|(_, entity)| entity).collect()))
     }
 
     async fn check_entity(&self, entity: &EntityName) -> Result<()> {
@@ -197,7 +190,7 @@ impl Entities for EntityService {
 
     async fn delete_entity(&self, request: DeleteEntity, caller: &Caller) -> Result<EntityDeletion> {
         let DeleteEntity { entity: ref name, dry_run, reason } = request;
-        let EntitySnapshot { entities, has_old_host } = self.inventory().await?;
+        let entities = self.inventory().await?;
         let key = fold(name.as_str());
         let (doomed, remaining): (Vec<_>, Vec<_>) = entities.into_iter().partition(|(StoredEntity { spec, .. }, _)| {
             fold(spec.name.as_str()) == key || spec.topic_name().is_some_and(|topic| fold(topic) == key)
@@ -208,7 +201,7 @@ impl Entities for EntityService {
                 "the host's engine has no entity {name:?}; `sprag entities` lists them"
             )));
         }
-        if let Some(problem) = entities.iter().find_map(|entity| obstacle(entity, &remaining, has_old_host)) {
+        if let Some(problem) = entities.iter().find_map(|entity| obstacle(entity, &remaining)) {
             return Err(Error::Conflict(format!("cannot delete {name:?}: {problem}")));
         }
         let names = Declared::from_iter(entities.iter().map(|entity| &entity.entity));
@@ -229,7 +222,7 @@ impl Entities for EntityService {
 }
 
 /// Why the entity must stay.
-fn obstacle(entity: &Entity, remaining: &[(StoredEntity, Entity)], has_old_host: bool) -> Option<String> {
+fn obstacle(entity: &Entity, remaining: &[(StoredEntity, Entity)]) -> Option<String> {
     let name = &entity.entity;
     match entity.origin {
         EntityOrigin::Configuration => Some(format!(
@@ -239,9 +232,6 @@ fn obstacle(entity: &Entity, remaining: &[(StoredEntity, Entity)], has_old_host:
             "another running host declares {name:?}; finish the deployment first. A host that has crashed counts as \
              running for 15 s"
         )),
-        _ if has_old_host => {
-            Some("a running host has an older release, which does not report its entities; upgrade it first".to_owned())
-        }
         _ => remaining.iter().filter(|(_, other)| other.origin != EntityOrigin::Removed).find_map(|(other, _)| {
             let targets = Declared::from_iter(other.spec.forward_to.iter().chain(&other.spec.forward_dead_letters_to));
             targets.contains(name).then(|| format!("{:?} forwards to {name:?}; change that first", other.spec.name))

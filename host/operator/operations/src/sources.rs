@@ -7,8 +7,6 @@ use sprag_core::ids::{EndpointName, EntityName};
 use sprag_store::Error;
 use sprag_worker::EndpointConfig;
 
-use crate::cluster::running_endpoints;
-
 /// The key of the endpoints whose source and store are the engine.
 pub const ATOMIC_SOURCES: &str = "endpoint-sources";
 /// The key of all other endpoints.
@@ -56,10 +54,5 @@ pub async fn may_be_read(state: &SharedState, entity: &EntityName) -> Result<boo
         return Ok(true);
     }
     let others: OtherSources = state.get(OTHER_SOURCES).await?.0.unwrap_or_default();
-    if others.values().flatten().any(|source| is_same(source, entity)) {
-        return Ok(true);
-    }
-    // A host of release 0.4.0 records only its atomic endpoints. Its others could have any source.
-    let running = running_endpoints(state).await?;
-    Ok(running.iter().any(|name| !atomic.contains_key(name) && !others.contains_key(name)))
+    Ok(others.values().flatten().any(|source| is_same(source, entity)))
 }

@@ -1,5 +1,5 @@
 //! Uploads and reads a component: as compressed parts in the components' table, or as chunks in the state, where
-//! releases up to 0.4.0 find it. Each piece has its own write, so no write's duration depends on the component's size.
+//! host groups and earlier releases store it. Each piece has its own write, so no write's duration depends on its size.
 //!
 //! An upload has a marker from before its first piece. The commit that lists its version is conditional on that marker,
 //! so an abandoned upload can be deleted while another host resumes it. Chunks need no marker after that commit. Parts
@@ -7,16 +7,19 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sprag_api::shared::SharedState;
 use sprag_core::{
     effect::StoreWrite,
     ids::{Digest, HandlerName},
     run::{StateRead, StateWrite, UnitOfWork},
     time::Timestamp,
 };
-use sprag_store::Error;
+use sprag_store::{
+    Error,
+    components::Components,
+    shared::{NAMESPACE, SharedReader, SharedState},
+};
 
-use crate::{layout, parts, record::StoredVersion};
+use crate::{parts, record::StoredVersion};
 
 /// Part of the stored format.
 const CHUNK_SIZE: usize = 512 << 10;
@@ -43,6 +46,11 @@ pub(crate) fn marker_key(name: &HandlerName, digest: &str) -> String {
     format!("{UPLOADS}{name}/{digest}")
 }
 
+/// The table has no namespaces, so it belongs to the engine's hosts. A host group in the same database uses chunks.
+fn table(state: SharedReader<'_>) -> Option<&dyn Components> {
+    state.state.components().filter(|_| state.namespace.as_str() == NAMESPACE)
+}
+
 pub(crate) struct Uploaded {
     /// Holds while the upload has not been deleted.
     pub(crate) condition: StateRead,
@@ -59,8 +67,8 @@ pub(crate) async fn upload(
     let digest = &version.digest;
     let key = marker_key(name, digest);
     let started_at = state.store().now().await?;
-    let is_in_table = layout::may_use_table(state, version.contract_patch).await?;
-    let id = is_in_table.then(|| format!("{digest}-{}-{:x}", started_at.0, sprag_clock::random().to_bits()));
+    let table = table(state.reader());
+    let id = table.map(|_| format!("{digest}-{}-{:x}", started_at.0, sprag_clock::random().to_bits()));
     let upload = Upload { name: name.clone(), digest: digest.clone(), size: bytes.len(), started_at, id };
     let is_resumable = |upload: &Upload| upload.started_at != PURGED;
     let (existing, version) = state.get::<Upload>(&key).await?;
@@ -71,9 +79,9 @@ pub(crate) async fn upload(
     let (upload, version) = state.get::<Upload>(&key).await?;
     let upload = upload.filter(is_resumable).ok_or(Error::StateConflict)?;
     let condition = StateRead::Key { key, version };
-    if is_in_table && let Some((table, id)) = layout::table(state).zip(upload.id) {
+    if let Some((table, id)) = table.zip(upload.id) {
         parts::write(table, &id, bytes).await?;
-        return Ok(Uploaded { condition, is_in_table });
+        return Ok(Uploaded { condition, is_in_table: true });
     }
     for (key, chunk) in keys(name, digest, bytes.len()).zip(bytes.chunks(CHUNK_SIZE)) {
         let stored = state.store().state_get(state.namespace(), &key).await?;
@@ -86,21 +94,21 @@ pub(crate) async fn upload(
 
 /// `None` if the component is incomplete or damaged.
 pub(crate) async fn read(
-    state: &SharedState,
+    state: SharedReader<'_>,
     name: &HandlerName,
     version: &StoredVersion,
 ) -> Result<Option<Vec<u8>>, Error> {
     let is_intact = |bytes: &Vec<u8>| Digest::of(bytes).to_string() == version.digest;
     let (upload, _) = state.get::<Upload>(&marker_key(name, &version.digest)).await?;
-    // An older host can have stored chunks beside an unfinished upload.
-    if let Some((table, id)) = layout::table(state).zip(upload.and_then(|upload| upload.id))
+    // An earlier release can have stored chunks beside an unfinished upload.
+    if let Some((table, id)) = table(state).zip(upload.and_then(|upload| upload.id))
         && let Some(bytes) = parts::read(table, &id, version.size).await?.filter(is_intact)
     {
         return Ok(Some(bytes));
     }
     let mut bytes = Vec::with_capacity(version.size);
     for key in keys(name, &version.digest, version.size) {
-        if let Some(chunk) = state.store().state_get(state.namespace(), &key).await? {
+        if let Some(chunk) = state.state.state_get(state.namespace, &key).await? {
             bytes.extend_from_slice(&chunk.value);
         }
     }
@@ -109,7 +117,7 @@ pub(crate) async fn read(
 
 /// Deletes the parts whose marker is gone.
 pub(crate) async fn delete_unmarked_parts(state: &SharedState) -> Result<(), Error> {
-    let Some(table) = layout::table(state) else { return Ok(()) };
+    let Some(table) = table(state.reader()) else { return Ok(()) };
     // In this order, because a marker is written before its parts.
     let ids = table.component_ids().await?;
     let uploads = state.list::<Upload>(UPLOADS, None).await?;

@@ -1,7 +1,7 @@
 //! Handler versions of a host group: hosts that share a store, but have their own embedded engines.
 //!
 //! The record is in the shared store. A joining host merges its engine's record into it, and then keeps that record as
-//! a copy. It therefore serves the same versions without the store, or after a rollback to release 0.4.0.
+//! a copy. It therefore serves the same versions without the store.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

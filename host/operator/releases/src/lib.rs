@@ -18,6 +18,8 @@
 //!    often than the live version.
 //! 6. Once all hosts have switched, `workflows` moves the waiting workflows.
 //!
+//! `next_start` tells `sprag check` and `sprag upgrade` what a host would serve, without starting one.
+//!
 //! `shadow` and `retirement` implement trials and retirement. No service holds the background `tasks`, which resubmit a
 //! withdrawn canary's failures through the API's `Actions` trait.
 
@@ -32,8 +34,8 @@ mod folder;
 mod follower;
 mod group;
 mod history;
-mod layout;
 mod loader;
+mod next_start;
 mod orphans;
 mod parts;
 mod plan;
@@ -63,9 +65,10 @@ pub use self::{
         states::FileStates,
     },
     group::{GroupConfig, adopt_versions, return_versions},
+    next_start::{HandlerFinding, HandlerVerdict, NextStart, StartInputs, StoredReleases},
     retirement::Retirement,
     service::ReleaseService,
-    shadow::erase::{erase_event_examples, erase_examples},
+    shadow::{erase::erase_examples, upgrade::convert_examples},
     status::running_hosts,
     store::workflow_endpoints,
     tasks::ReleaseTasks,

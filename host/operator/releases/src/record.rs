@@ -63,9 +63,6 @@ pub(crate) enum LiveSource {
 pub(crate) struct StoredVersion {
     pub(crate) digest: String,
     pub(crate) size: usize,
-    /// Known only while the version is added, when it decides where the component is stored.
-    #[serde(skip)]
-    pub(crate) contract_patch: u32,
     pub(crate) event_types: Vec<EventType>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) workflows: Vec<Definition>,
@@ -163,7 +160,7 @@ impl Release {
             stored.at = version.at;
             stored.migrations = version.migrations;
         }
-        // A host of release 0.3.0 drops this field when it writes the record.
+        // A record that release 0.3.0 has rewritten lacks this field.
         stored.workflows = version.workflows;
         stored.label = version.label.or(stored.label.take());
         number
@@ -180,9 +177,13 @@ impl Release {
 
     /// Records a file that a host has loaded.
     pub(crate) fn add_file(&mut self, file: StoredVersion, previous: Option<&str>) {
-        if !self.yields_to_file(&file.digest, previous) {
-            return;
+        if self.yields_to_file(&file.digest, previous) {
+            self.serve_file(file);
         }
+    }
+
+    /// Makes a file the live version, even if a command has superseded it.
+    pub(crate) fn serve_file(&mut self, file: StoredVersion) {
         let now = file.at;
         self.note_file(&file.digest, false);
         let number = self.add(file);

@@ -9,6 +9,7 @@ mod ids;
 mod merge;
 mod sampler;
 pub(crate) mod stored;
+pub(crate) mod upgrade;
 
 use std::sync::Arc;
 

@@ -13,7 +13,10 @@ use sprag_runtime::Registry;
 use sprag_store::membership::Topic;
 use tokio::sync::Notify;
 
-use crate::{layout::STATUS_KEYS, record::ReleaseRecord, router::VersionRouter};
+use crate::{record::ReleaseRecord, router::VersionRouter};
+
+/// The prefix of the hosts' status keys.
+pub(crate) const STATUS_KEYS: &str = "release-status/";
 
 /// What a host reports to the others.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -23,8 +26,6 @@ pub(crate) struct HostReleases {
     /// The handlers that its endpoints list. `None` if an endpoint takes all.
     listed: Option<BTreeSet<HandlerName>>,
     handlers: BTreeMap<HandlerName, HandlerStatus>,
-    /// For [`crate::layout`].
-    reads_component_table: bool,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -138,7 +139,7 @@ impl StatusBoard {
         for name in self.router.routes.draining_handlers() {
             handlers.entry(name).or_default().is_draining = true;
         }
-        HostReleases { host: self.host.clone(), listed, handlers, reads_component_table: true }
+        HostReleases { host: self.host.clone(), listed, handlers }
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
     record::{ReleaseRecord, StoredVersion},
 };
 
-const RECORD: &str = "releases";
+pub(crate) const RECORD: &str = "releases";
 /// The most chunks of a component that one commit deletes. Many more can exceed a database's statement timeout.
 const DELETE_BATCH: usize = 32;
 /// Why [`ReleaseStore::component`] has found no component.
@@ -60,10 +60,10 @@ impl ReleaseStore {
 
     /// `None` if the component is incomplete or damaged.
     pub(crate) async fn component(&self, name: &HandlerName, version: &StoredVersion) -> Result<Option<Vec<u8>>> {
-        Ok(chunks::read(&self.state, name, version).await?)
+        Ok(chunks::read(self.state.reader(), name, version).await?)
     }
 
-    /// Deletes the uploads that began before `cutoff` and have no version: they were never completed, or an older host
+    /// Deletes the uploads that began before `cutoff` and have no version: they were never completed, or release 0.4.0
     /// has purged the version.
     pub(crate) async fn delete_abandoned_uploads(&self, cutoff: Timestamp) -> Result<()> {
         let record = self.read().await?;
@@ -170,7 +170,6 @@ pub(crate) fn version_of(handler: &Handler, bytes: &[u8], at: Timestamp) -> Stor
     StoredVersion {
         digest: handler.digest().to_string(),
         size: bytes.len(),
-        contract_patch: handler.contract_patch(),
         event_types: handler.info().event_types.clone(),
         workflows: handler.info().workflows.clone(),
         at,
@@ -217,14 +216,14 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_chunks_of_abandoned_uploads_are_deleted() {
-        let state = SharedState::new(Arc::new(MemoryStore::new()));
+        let state = SharedState::in_namespace(Arc::new(MemoryStore::new()), "group");
         let store = ReleaseStore::new(state.clone(), Arc::default());
         let name = HandlerName::from("orders");
         let bytes = Bytes::from(vec![7; (1 << 20) + 1]);
         let digest = Digest::of(&bytes).to_string();
         let version = StoredVersion { digest: digest.clone(), size: bytes.len(), ..StoredVersion::default() };
         let stored_keys = async || {
-            let rows = state.store().state_scan(&NAMESPACE.into(), "component", None, 100).await.unwrap();
+            let rows = state.store().state_scan(state.namespace(), "component", None, 100).await.unwrap();
             Vec::from_iter(rows.into_iter().map(|(key, _)| key))
         };
 
@@ -253,7 +252,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_purge_does_not_delete_a_new_upload_of_the_same_component() {
-        let state = SharedState::new(Arc::new(MemoryStore::new()));
+        let state = SharedState::in_namespace(Arc::new(MemoryStore::new()), "group");
         let store = ReleaseStore::new(state.clone(), Arc::default());
         let name = HandlerName::from("orders");
         let bytes = Bytes::from(vec![7; 17 << 20]);
@@ -269,13 +268,12 @@ mod tests {
     #[tokio::test]
     async fn parts_stay_as_long_as_their_version_or_their_upload() {
         let state = SharedState::new(Arc::new(MemoryStore::new()));
-        crate::layout::initialize(&state, false).await.unwrap();
         let store = ReleaseStore::new(state.clone(), Arc::default());
         let table = state.store().components().unwrap();
         let name = HandlerName::from("orders");
         let bytes = Bytes::from(vec![7; (1 << 20) + 1]);
         let digest = Digest::of(&bytes).to_string();
-        let version = StoredVersion { digest, size: bytes.len(), contract_patch: 5, ..StoredVersion::default() };
+        let version = StoredVersion { digest, size: bytes.len(), ..StoredVersion::default() };
         let ids_after_cleanup = async |cutoff| {
             store.delete_abandoned_uploads(Timestamp(cutoff)).await.unwrap();
             table.component_ids().await.unwrap()
@@ -294,7 +292,7 @@ mod tests {
         assert!(store.component(&name, &version).await.unwrap().unwrap() == bytes);
         assert_eq!(state.store().state_scan(&NAMESPACE.into(), "component/", None, 1).await.unwrap(), []);
 
-        // Release 0.4.0 purges a version without its marker and its parts.
+        // Release 0.4.0 purged a version without its marker and its parts.
         state.delete(RECORD).await.unwrap();
         assert!(ids_after_cleanup(i64::MAX).await.is_empty());
     }

@@ -29,7 +29,6 @@ use crate::{
     follower::RecordFollower,
     group::{GroupConfig, GroupMember},
     history::HistoryReader,
-    layout::{self, STATUS_KEYS},
     loader::VersionLoader,
     orphans::OrphanSearch,
     plan::ServingPlan,
@@ -38,7 +37,7 @@ use crate::{
     router::VersionRouter,
     service::ReleaseService,
     shadow::ShadowFactory,
-    status::StatusBoard,
+    status::{STATUS_KEYS, StatusBoard},
     steps::StepErrors,
     store::ReleaseStore,
     supervisor::TrialSupervisor,
@@ -105,7 +104,6 @@ impl HandlerVersions {
         };
         let store = ReleaseStore::new(state.clone(), Arc::clone(&wake_follower));
         let record = store.read().await?;
-        layout::initialize(&engine, !record.is_empty()).await?;
         registry.set_deployed(ServingPlan::new(&registry, &record).overrides(|_| None));
         let components = Arc::new(ComponentLoader::new(config.runtime, config.configs));
         let pinned = PinnedVersions::new(Arc::clone(&registry), store.clone(), Arc::clone(&components));
@@ -192,7 +190,7 @@ impl HandlerVersions {
                 orphans: orphans.clone(),
                 migrations: self.migrations,
             },
-            workflows: FitReporter { registry: registry.clone(), directory: directory.clone(), router: router.clone() },
+            workflows: FitReporter { registry: registry.clone(), directory: directory.clone() },
             history: HistoryReader { store: store.clone(), status: status.clone(), clock: clock.clone() },
             results: results.clone(),
             status: status.clone(),

@@ -9,7 +9,7 @@ use sprag_core::{
     time::Timestamp,
 };
 
-use super::{hash::TokenHash, stored, views::TokenLine};
+use super::{hash::TokenHash, views::TokenLine};
 use crate::access::{Access, Origin, Role};
 
 /// The key of [`Credentials`] in the shared state.
@@ -25,7 +25,6 @@ pub(super) struct Credentials {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct CreatedToken {
     pub hash: TokenHash,
-    #[serde(with = "stored")]
     pub line: TokenLine,
 }
 

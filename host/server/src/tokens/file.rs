@@ -2,10 +2,10 @@
 
 use std::{fs, io, path::Path};
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::{Deserialize, Serialize};
 
-use super::{credentials::CreatedToken, hash::TokenHash, stored, views::TokenLine};
-use crate::hex;
+use super::{credentials::CreatedToken, hash::TokenHash, upgrade, views::TokenLine};
 
 /// Why a token file cannot be read, or copied into the database.
 #[derive(Debug, thiserror::Error)]
@@ -16,6 +16,8 @@ pub enum TokenFileError {
     Json(#[from] serde_json::Error),
     #[error("the hash of {0:?} is invalid")]
     InvalidHash(String),
+    #[error("it is from an earlier release; convert it with `sprag upgrade --apply`")]
+    Outdated,
     #[error(transparent)]
     Import(#[from] sprag_store::Error),
 }
@@ -24,10 +26,10 @@ pub enum TokenFileError {
 struct FileEntry {
     /// In hexadecimal.
     sha256: String,
-    /// Any change outside the host group removes this mark, also one by release 0.4.0.
+    /// Any change outside the host group removes this mark.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     group_copy: bool,
-    #[serde(flatten, with = "stored")]
+    #[serde(flatten)]
     line: TokenLine,
 }
 
@@ -35,7 +37,9 @@ struct FileEntry {
 pub(super) fn read(path: &Path) -> Result<Vec<CreatedToken>, TokenFileError> {
     let mut tokens = Vec::new();
     for FileEntry { sha256, line, .. } in read_entries(path)? {
-        let Some(hash) = hex::decode(&sha256).and_then(|bytes| <[u8; 32]>::try_from(bytes).ok()) else {
+        let Some(hash) =
+            HEXLOWER_PERMISSIVE.decode(sha256.as_bytes()).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok())
+        else {
             return Err(TokenFileError::InvalidHash(line.name));
         };
         tokens.push(CreatedToken { hash: TokenHash(hash), line });
@@ -49,11 +53,15 @@ pub(super) fn is_group_copy(path: &Path) -> Result<bool, TokenFileError> {
 }
 
 fn read_entries(path: &Path) -> Result<Vec<FileEntry>, TokenFileError> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(serde_json::from_str(&text)?),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error.into()),
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        text => text?,
+    };
+    // Such a token would be read with another role.
+    if serde_json::from_str::<Vec<serde_json::Value>>(&text)?.iter().any(upgrade::is_outdated) {
+        return Err(TokenFileError::Outdated);
     }
+    Ok(serde_json::from_str(&text)?)
 }
 
 /// Replaces the file atomically and durably.
@@ -74,8 +82,11 @@ pub(super) fn write_group_copy(path: &Path, tokens: &[CreatedToken]) -> io::Resu
 }
 
 fn write_entries(path: &Path, tokens: &[CreatedToken], group_copy: bool) -> io::Result<()> {
-    let to_entry =
-        |token: &CreatedToken| FileEntry { sha256: hex::encode(&token.hash.0), group_copy, line: token.line.clone() };
+    let to_entry = |token: &CreatedToken| FileEntry {
+        sha256: HEXLOWER.encode(&token.hash.0),
+        group_copy,
+        line: token.line.clone(),
+    };
     fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
     let mut text = serde_json::to_vec_pretty(&Vec::from_iter(tokens.iter().map(to_entry)))?;
     text.push(b'\n');

@@ -1,10 +1,11 @@
 //! Moves tokens between a host group and a host's file or PostgreSQL engine, without reviving a revoked one.
 //!
-//! A database keeps a tombstone for each revoked token. In a file, and in release 0.4.0, a revocation only removes the
-//! token from a list. The engine therefore records which tokens came from a group: a missing one has been revoked.
+//! A database keeps a tombstone for each revoked token. In a file, a revocation only removes the token from the list.
+//! The engine therefore records which tokens came from a group: a missing one has been revoked.
 
 use std::{collections::BTreeSet, fmt::Display, path::Path, sync::Arc};
 
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use sprag_api::{Error, Result};
 use sprag_store::shared::SharedState;
@@ -14,7 +15,6 @@ use super::{
     file,
     local::Tokens,
 };
-use crate::hex;
 
 /// In the engine: the hashes of the tokens that came from a group.
 const COPIED: &str = "host-group-tokens";
@@ -226,7 +226,7 @@ async fn read(state: &SharedState) -> Result<Vec<CreatedToken>> {
 }
 
 fn hash_text(token: &CreatedToken) -> String {
-    hex::encode(&token.hash.0)
+    HEXLOWER.encode(&token.hash.0)
 }
 
 fn hashes(tokens: &[CreatedToken]) -> BTreeSet<String> {

@@ -1,9 +1,8 @@
 //! Creates and hashes secrets.
 
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-
-use crate::hex;
 
 /// Starts every created token and browser token.
 pub(crate) const PREFIX: &str = "sprag-";
@@ -23,8 +22,7 @@ impl PartialEq for TokenHash {
 impl Eq for TokenHash {}
 
 impl TokenHash {
-    /// An application token is hashed after a NUL byte, which no HTTP header can contain. A host that does not know
-    /// the role therefore finds no match, however the token is presented.
+    /// A stored format: an application token is hashed after a NUL byte.
     pub(super) fn of(token: &str) -> Self {
         let domain = if token.starts_with(APP_PREFIX) { "\0" } else { "" };
         Self(Sha256::new_with_prefix(domain).chain_update(token).finalize().into())
@@ -34,5 +32,5 @@ impl TokenHash {
 pub(super) fn generate_secret(prefix: &str) -> String {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).expect("the system gives random bytes");
-    format!("{prefix}{}", hex::encode(&bytes))
+    format!("{prefix}{}", HEXLOWER.encode(&bytes))
 }

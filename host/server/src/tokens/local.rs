@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use sprag_api::time::Time;
 use sprag_core::ids::{EndpointName, EntityName};
@@ -21,7 +22,6 @@ use super::{
 use crate::{
     access::{Access, Origin, Role},
     error::ServerError,
-    hex,
 };
 
 const TICKET_LIFETIME: Duration = Duration::from_secs(10 * 60);
@@ -227,7 +227,7 @@ impl Tokens {
         let ticket = generate_secret("");
         let hash = TokenHash::of(&ticket);
         let now = sprag_clock::now();
-        let link = hex::encode(&hash.0[..4]);
+        let link = HEXLOWER.encode(&hash.0[..4]);
         let tickets = &mut self.credentials.lock().tickets;
         tickets.retain(|ticket| now < ticket.until);
         if tickets.len() >= MAX_CREDENTIALS {

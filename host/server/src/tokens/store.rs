@@ -7,7 +7,7 @@ use sprag_store::shared::SharedState;
 use tokio::time::{Instant, timeout};
 
 use super::{
-    credentials::{CreatedToken, Credentials, KEY},
+    credentials::{Credentials, KEY},
     file::{self, TokenFileError},
     group::{OwnTokens, Tombstone, merge, tombstone_key},
     local::Tokens,
@@ -17,44 +17,18 @@ use crate::access::Access;
 /// Operators need the console during a database outage, so authentication then uses the last copy.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Applies changes to the shared credentials, or to the host's own if it shares none.
 pub struct TokenStore {
     local: Arc<Tokens>,
     state: Option<SharedState>,
-    /// `None` outside a host group.
-    group_copy: Option<tokio::sync::Mutex<GroupCopy>>,
     /// When the last successful read began.
     read_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
-/// A member's copy of its group's tokens, which release 0.4.0 uses after a rollback.
-struct GroupCopy {
-    own: OwnTokens,
-    saved: Vec<CreatedToken>,
-    failed_at: Option<Instant>,
-}
-
-impl GroupCopy {
-    async fn save(&mut self, local: &Tokens) {
-        let current = local.entries();
-        if current == self.saved || self.failed_at.is_some_and(|at| at.elapsed() < SAVE_RETRY_DELAY) {
-            return;
-        }
-        match self.own.save_copy(&self.saved, &current).await {
-            Ok(()) => self.saved = current,
-            Err(error) => {
-                tracing::warn!(%error, "cannot update this host's copy of the shared tokens; retrying");
-                self.failed_at = Some(Instant::now());
-            }
-        }
-    }
-}
-
 impl TokenStore {
     pub(crate) fn new(local: Arc<Tokens>, state: Option<SharedState>) -> Self {
-        Self { local, state, group_copy: None, read_at: tokio::sync::Mutex::default() }
+        Self { local, state, read_at: tokio::sync::Mutex::default() }
     }
 
     /// Shares the tokens with a host group. If `imports`, the group gets those of `local` that it has not revoked.
@@ -68,10 +42,8 @@ impl TokenStore {
         own.report_revocations(&group).await?;
         let previous = if imports { local.entries() } else { Vec::new() };
         local.copy_from(merge(&group, &previous).await?);
-        let saved = local.entries();
-        own.save_copy(&previous, &saved).await?;
-        let copy = GroupCopy { own, saved, failed_at: None };
-        Ok(Self { group_copy: Some(copy.into()), ..Self::new(local, Some(group)) })
+        own.save_copy(&previous, &local.entries()).await?;
+        Ok(Self::new(local, Some(group)))
     }
 
     /// This host's credentials, with its copy of the shared ones.
@@ -89,9 +61,6 @@ impl TokenStore {
                 let started = Instant::now();
                 self.local.copy_from(state.get::<Credentials>(KEY).await?.0.unwrap_or_default());
                 *read_at = Some(started);
-                if let Some(copy) = &self.group_copy {
-                    copy.lock().await.save(&self.local).await;
-                }
             }
             Ok(())
         })
@@ -123,11 +92,7 @@ impl TokenStore {
             for removed in before.entries.iter().filter(|entry| !after.entries.contains(entry)) {
                 state.insert(&tombstone_key(removed), &Tombstone::Revoked, None).await?;
             }
-            let changes_files = self.group_copy.is_some() && after.entries != before.entries;
             if state.compare_and_set(KEY, version, &after, None).await? {
-                if changes_files && let Err(error) = self.refresh().await {
-                    tracing::debug!(%error, "cannot refresh the shared tokens; the next poll retries");
-                }
                 return Ok(result);
             }
         }
@@ -162,7 +127,15 @@ pub fn shared_tokens(file: &Path) -> std::result::Result<Option<(&'static str, s
 
 /// Copies a token file into a database that has no credentials yet. Merging could bring a revoked token back.
 pub(crate) async fn import(state: &SharedState, file: &Path) -> std::result::Result<(), TokenFileError> {
-    if file::is_group_copy(file)? {
+    let is_group_copy = match file::is_group_copy(file) {
+        // The upgrade converts only the file of the machine that it runs on.
+        Err(TokenFileError::Outdated) if state.get::<Credentials>(KEY).await?.0.is_some() => {
+            tracing::warn!("{} is ignored because the database holds the tokens", file.display());
+            return Ok(());
+        }
+        result => result?,
+    };
+    if is_group_copy {
         tracing::warn!(
             "{} is ignored because it is a host group's copy, which can contain revoked tokens; the engine imports a \
              group's tokens from the group's store, if that is in the configuration",

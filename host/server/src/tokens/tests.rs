@@ -1,14 +1,12 @@
 use std::{num::NonZeroU32, os::unix::fs::PermissionsExt as _, path::PathBuf, time::Duration};
 
+use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 use sprag_api::time::Time;
 use sprag_core::{ids::EndpointName, time::Timestamp};
 
-use super::{Grant, TokenError, Tokens, credentials::Credentials};
-use crate::{
-    access::{Access, Origin, Role},
-    hex,
-};
+use super::{Grant, TokenError, Tokens, credentials::Credentials, upgrade};
+use crate::access::{Access, Origin, Role};
 
 fn grant(role: Role, endpoint: Option<EndpointName>) -> Grant {
     Grant { role, endpoint, entities: Vec::new(), rate: None }
@@ -50,9 +48,8 @@ fn tokens_outlive_the_process_and_only_their_hashes_are_kept() {
     assert_eq!(tokens(Some(path)).list(), []);
 }
 
-/// Release 0.2.0 knows only these fields and three roles, and looks a token up by its plain SHA-256.
 #[test]
-fn the_stored_form_keeps_entities_and_rates_in_released_fields() {
+fn roles_entities_and_rates_are_stored() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("tokens.json");
     let first = tokens(Some(path.clone()));
@@ -60,18 +57,47 @@ fn the_stored_form_keeps_entities_and_rates_in_released_fields() {
     let (secret, _) = first.create("shop", app, None, "root").unwrap();
     first.create("ci", Grant { rate: NonZeroU32::new(5), ..grant(Role::Owner, None) }, None, "root").unwrap();
     let (deployer, _) = first.create("release", grant(Role::Deployer, None), None, "root").unwrap();
-    let stored: Vec<serde_json::Map<_, _>> = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-    for (record, role) in stored.iter().zip(["reader", "owner", "reader"]) {
-        let mut fields = Vec::from_iter(record.keys());
-        fields.sort();
-        assert_eq!(fields, ["created_at", "created_by", "endpoint", "expires_at", "name", "role", "sha256"]);
-        assert_eq!(record["role"], role);
-        assert_ne!(record["sha256"], hex::encode(&Sha256::digest(&secret)));
-    }
     let second = tokens(Some(path));
     assert_eq!(second.list(), first.list());
     assert_eq!(second.authenticate(&deployer).map(|access| access.role), Some(Role::Deployer));
     assert_eq!(second.authenticate(&secret).map(|access| (access.role, access.rate)), Some((Role::App, None)));
+}
+
+#[test]
+fn a_file_of_release_0_6_0_is_refused_until_it_is_converted() {
+    let old = |hashed: &str, role: &str, endpoint: Option<&str>, created_by: &str| {
+        serde_json::json!({
+            "sha256": HEXLOWER.encode(&Sha256::digest(hashed)), "name": hashed.trim_start_matches('\0'), "role": role,
+            "endpoint": endpoint, "created_at": Time(Timestamp(0)), "created_by": created_by, "expires_at": null,
+        })
+    };
+    let app = r#"root sprag-extension={"entities":["orders"],"rate":null}"#;
+    let stored = [
+        old("\0sprag-app-1", "reader", Some("(application token)"), app),
+        old("sprag-2", "reader", None, r#"root sprag-role=deployer sprag-extension={"entities":[],"rate":5}"#),
+        old("sprag-3", "operator", Some("billing"), "root"),
+    ];
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("tokens.json");
+    std::fs::write(&path, serde_json::to_vec(&stored).unwrap()).unwrap();
+    let refusal = Tokens::open("own", "root", Some(path.clone())).err().unwrap().to_string();
+    assert!(refusal.contains("sprag upgrade"), "{refusal}");
+
+    for _ in 0..2 {
+        upgrade::convert_file(&path).unwrap();
+        let tokens = tokens(Some(path.clone()));
+        let found = ["sprag-app-1", "sprag-2", "sprag-3"].map(|secret| {
+            let Access { role, endpoint, entities, rate, .. } = tokens.authenticate(secret).unwrap();
+            (role, endpoint, entities, rate)
+        });
+        let expected = [
+            (Role::App, None, vec!["orders".into()], None),
+            (Role::Deployer, None, vec![], NonZeroU32::new(5)),
+            (Role::Operator, Some("billing".into()), vec![], Role::Operator.default_rate()),
+        ];
+        assert_eq!(found, expected);
+        assert!(tokens.list().iter().all(|line| line.created_by == "root"));
+    }
 }
 
 #[test]
@@ -165,7 +191,6 @@ fn a_token_for_one_endpoint_sees_no_other() {
     assert!(access.require_role(Role::Operator).is_ok() && access.require_role(Role::Owner).is_err());
 }
 
-/// Hosts of different releases share this value.
 #[test]
 fn shared_sessions_keep_their_released_field_names() {
     let host = tokens(None);

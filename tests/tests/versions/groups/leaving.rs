@@ -1,6 +1,6 @@
 //! Leaving a host group, and returning to it.
 
-use std::{env, fs, process::Command};
+use std::fs;
 
 use serde_json::{Map, Value};
 use sprag_testkit::databases::migrated_database;
@@ -47,46 +47,23 @@ fn outdated_member(services: &Services) -> (Place, [String; 2]) {
     (place, tokens)
 }
 
-fn check_revocation_during_rollback(revoke_in_old_release: impl Fn(&Place, &str)) {
+/// Release 0.4.0 revoked a token only in the member's file, and dropped the file's mark.
+#[test]
+fn a_revocation_in_a_members_file_reaches_the_group() {
     let services = Services::start();
     let [place, other] = [project(""), project("")];
-    let host = services.run(&place, "orders", MEMBER);
     let other_host = services.run(&other, "orders", MEMBER);
     let [revoked, kept] = ["revoked", "kept"].map(|name| create_token(&other_host, name));
-    assert!(accepts(&host, &kept));
-    host.kill();
+    services.run(&place, "orders", MEMBER).kill();
     let later = create_token(&other_host, "later");
-    revoke_in_old_release(&place, &kept);
+    let path = place.path().join(".sprag/tokens.json");
+    let mut tokens: Vec<Map<String, Value>> = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    tokens.retain(|token| token["name"] != "revoked");
+    tokens[0].remove("group_copy");
+    fs::write(path, serde_json::to_vec(&tokens).unwrap()).unwrap();
     for host in [place.run(), other_host] {
         assert!(!accepts(&host, &revoked) && accepts(&host, &kept) && accepts(&host, &later));
     }
-}
-
-#[test]
-fn a_revocation_during_a_simulated_rollback_reaches_the_group() {
-    check_revocation_during_rollback(|place, _| {
-        let path = place.path().join(".sprag/tokens.json");
-        let mut tokens: Vec<Map<String, Value>> = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-        tokens.retain(|token| token["name"] != "revoked");
-        // Release 0.4.0 drops the fields that it does not know.
-        tokens[0].remove("group_copy");
-        fs::write(path, serde_json::to_vec(&tokens).unwrap()).unwrap();
-    });
-}
-
-#[test]
-#[ignore = "needs the binary of release 0.4.0"]
-fn a_revocation_by_the_released_binary_reaches_the_group() {
-    check_revocation_during_rollback(|place, kept| {
-        let mut command = Command::new(env::var_os("SPRAG_RELEASED_BINARY").unwrap());
-        command.arg("run").current_dir(place.path());
-        command.envs(place.command(&[]).get_envs().filter_map(|(name, value)| Some((name, value?))));
-        let mut host = place.start(command);
-        host.ready();
-        assert!(accepts(&host, kept));
-        revoke(&host, "revoked");
-        host.stop();
-    });
 }
 
 #[test]

@@ -48,7 +48,7 @@ impl Engine {
     }
 
     fn run(&mut self, schedule: &Schedule, now: i64) {
-        while self.commit(self.cursor.advance(schedule, at(0), at(now), 2), schedule) {}
+        while self.commit(self.cursor.advance(schedule, at(now), 2), schedule) {}
     }
 
     fn restart(&mut self, schedule: &Schedule, now: i64) {
@@ -115,7 +115,7 @@ fn replaced_timetables_are_forgotten() {
 }
 
 #[test]
-fn hosts_of_release_0_3_0_can_share_the_cursor() {
+fn a_cursor_that_release_0_3_0_has_rewritten_continues_after_its_last_time() {
     let schedule = schedule("*/10 * * * * *", Missed::All);
     let mut engine = Engine::default();
     engine.restart(&schedule, 0);
@@ -125,9 +125,14 @@ fn hosts_of_release_0_3_0_can_share_the_cursor() {
     // Such a host sends the next time, and drops the field that it does not know.
     stored["through"] = json!(Time(at(30)));
     stored.as_object_mut().unwrap().remove("timetables");
-    engine.cursor = serde_json::from_value(stored).unwrap();
-    engine.run(&schedule, 40);
+    engine.cursor = converted(stored);
+    assert_eq!(engine.cursor.converted(), None);
+    engine.restart(&schedule, 40);
     assert_eq!(engine.sent, [10, 20, 40]);
+}
+
+fn converted(stored: serde_json::Value) -> Cursor {
+    serde_json::from_value::<Cursor>(stored).unwrap().converted().unwrap()
 }
 
 /// The cursor that a host of release 0.3.0 leaves after it has sent the time `through`.
@@ -136,7 +141,7 @@ fn upgraded_engine(cron: &str, through: i64) -> Engine {
         "through": Time(at(through)), "timetable": format!("{cron} UTC"), "since": Time(at(0)), "next": null,
         "endpoints": [], "is_removed": false, "last_sent": Time(at(through)), "skipped": null,
     });
-    Engine { cursor: serde_json::from_value(stored).unwrap(), ..Engine::default() }
+    Engine { cursor: converted(stored), ..Engine::default() }
 }
 
 fn january(day: i64) -> i64 {
@@ -189,7 +194,7 @@ fn every_time_is_sent_once_or_reported() {
                 first_starts[index].get_or_insert(now);
                 engine.start(schedule, now);
             } else {
-                engine.commit(engine.cursor.advance(schedule, at(0), at(now), 1 + random(3) as usize), schedule);
+                engine.commit(engine.cursor.advance(schedule, at(now), 1 + random(3) as usize), schedule);
             }
         }
         schedules.iter().for_each(|schedule| engine.restart(schedule, now));

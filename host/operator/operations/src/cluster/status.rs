@@ -13,8 +13,8 @@ pub(super) struct HostStatus {
     /// The index of the next live event that this host will publish.
     pub(super) next_event: u64,
     pub(super) endpoints: BTreeMap<EndpointName, EndpointStatus>,
-    /// The entities in this host's configuration. Release 0.2.0 does not report them.
-    pub(super) entities: Option<BTreeSet<EntityName>>,
+    /// The entities in this host's configuration.
+    pub(super) entities: BTreeSet<EntityName>,
 }
 
 #[derive(Default, Clone, PartialEq, Serialize, Deserialize)]

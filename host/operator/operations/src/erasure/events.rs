@@ -13,7 +13,6 @@ use sprag_core::{
     workflow::keys,
 };
 use sprag_engine::{Caused, Selection};
-use sprag_releases::erase_event_examples;
 use sprag_store::{
     Question, Store,
     query::{EventFilter, EventRow, Page},
@@ -82,7 +81,6 @@ impl Job<'_> {
         counts.events += events.len() as u64;
         self.call_answers.extend(calls.iter().map(|key| (endpoint.clone(), key.clone())));
         counts.decisions += decisions.len() as u64;
-        counts.shadow_examples += erase_event_examples(&self.shared, endpoint, &events, self.erases).await?;
         if !self.erases {
             return if replies.caused.is_empty() { Ok(()) } else { self.count_queues(&replies, &events).await };
         }

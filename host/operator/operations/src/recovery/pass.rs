@@ -150,9 +150,6 @@ impl<'a> RecoveryPass<'a> {
         let failure = CallFailure { has_begun, ..CallFailure::new(Failure::new(CALL_REMOVED, reason), None) };
         let answer = if let Some(answer) = record.and_then(|record| record.final_answer(now)) {
             answer
-        } else if let Some(address) = record.and_then(|record| record.return_to.as_ref()) {
-            // Hosts of release 0.4.0 accept only this form.
-            address.answer(Err(failure), &format!("removed {now}"))
         } else {
             current.substitute_answer(&sent.id, source, failure, now)
         };

@@ -5,15 +5,12 @@
 //!
 //! Any host may still have a sample in memory, so hosts apply recent erasures to every report that they write.
 
-use std::{collections::BTreeSet, time::Duration};
-
 use sprag_api::{
     Result,
     releases::{ShadowDifference, ShadowExample, ShadowReport},
     shared::SharedState,
 };
-use sprag_core::ids::{EndpointName, EventId};
-use sprag_endpoints::recent_erasures::{RecentErasure, hash};
+use sprag_endpoints::recent_erasures::RecentErasure;
 
 use super::{
     comparison::state_key,
@@ -21,48 +18,15 @@ use super::{
     stored::{REPORTS, RETENTION},
 };
 
-const ERASED_EVENTS: &str = "shadow-erased/";
-/// Far longer than a sample waits for its comparison.
-const ERASED_RETENTION: Duration = Duration::from_secs(3_600);
 const ERASED_SUBJECT: &str = "(erased)";
 
 /// Counts the examples of the erased sessions and keys and, if `erases`, removes them. Announce `erased` first.
 pub async fn erase_examples(state: &SharedState, erased: &RecentErasure, erases: bool) -> Result<u64> {
-    change_reports(state, erases, |report| remove_selected(report, erased)).await
-}
-
-/// The same by event, for examples of hosts up to release 0.3.0, which name no session.
-pub async fn erase_event_examples(
-    state: &SharedState,
-    endpoint: &EndpointName,
-    events: &[EventId],
-    erases: bool,
-) -> Result<u64> {
-    let hashes = BTreeSet::from_iter(events.iter().map(|event| event_hash(endpoint, event)));
-    if erases && let Some(first) = hashes.first() {
-        state.set(&format!("{ERASED_EVENTS}{first}"), &hashes, ERASED_RETENTION).await?;
-    }
-    change_reports(state, erases, |report| remove_events(report, &hashes)).await
-}
-
-/// Call this after reading the version of the stored report that `report` will replace.
-pub(crate) async fn remove_erased(state: &SharedState, report: &mut ShadowReport) -> Result<()> {
-    for erased in RecentErasure::list(state).await? {
-        remove_selected(report, &erased);
-    }
-    for (_, hashes) in state.list::<BTreeSet<String>>(ERASED_EVENTS, None).await? {
-        remove_events(report, &hashes);
-    }
-    Ok(())
-}
-
-/// Adds up the results of `change`. The changed reports are stored only if `erases`.
-async fn change_reports(state: &SharedState, erases: bool, change: impl Fn(&mut ShadowReport) -> u64) -> Result<u64> {
     let mut count = 0;
     for (name, _) in state.list::<ShadowReport>(REPORTS, None).await? {
         let key = format!("{REPORTS}{name}");
         while let (Some(mut report), version) = state.get::<ShadowReport>(&key).await? {
-            let found = change(&mut report);
+            let found = remove(&mut report, erased);
             // Also written without a change: a host that has read the erasures too early must then read them again.
             if !erases || state.compare_and_set(&key, version, &report, Some(RETENTION)).await? {
                 count += found;
@@ -73,19 +37,19 @@ async fn change_reports(state: &SharedState, erases: bool, change: impl Fn(&mut 
     Ok(count)
 }
 
-fn remove_selected(report: &mut ShadowReport, erased: &RecentErasure) -> u64 {
-    remove(report, |heading_key, example| {
+/// Call this after reading the version of the stored report that `report` will replace.
+pub(crate) async fn remove_erased(state: &SharedState, report: &mut ShadowReport) -> Result<()> {
+    for erased in RecentErasure::list(state).await? {
+        remove(report, &erased);
+    }
+    Ok(())
+}
+
+fn remove(report: &mut ShadowReport, erased: &RecentErasure) -> u64 {
+    let is_erased = |heading_key: Option<&str>, example: &ShadowExample| {
         let key = example.state_key.as_deref().or(heading_key);
         erased.has_session(example.session.as_ref()) || key.is_some_and(|key| erased.has_key(key))
-    })
-}
-
-fn remove_events(report: &mut ShadowReport, hashes: &BTreeSet<String>) -> u64 {
-    remove(report, |_, it| it.session.is_none() && hashes.contains(&event_hash(&it.endpoint, &it.event_id)))
-}
-
-/// `is_erased` gets the state key in the example's heading, if there is one.
-fn remove(report: &mut ShadowReport, is_erased: impl Fn(Option<&str>, &ShadowExample) -> bool) -> u64 {
+    };
     let mut count = 0;
     for group in report.types.iter_mut().flat_map(|counts| &mut counts.differences) {
         let ShadowDifference { area, subject, field, examples, .. } = group;
@@ -99,20 +63,17 @@ fn remove(report: &mut ShadowReport, is_erased: impl Fn(Option<&str>, &ShadowExa
     count as u64
 }
 
-fn event_hash(endpoint: &EndpointName, event: &EventId) -> String {
-    hash(&format!("{endpoint}\0{event}"))
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use parking_lot::Mutex;
     use sprag_api::releases::ShadowType;
+    use sprag_core::ids::{EndpointName, EventId};
     use sprag_store::memory::MemoryStore;
 
     use super::*;
-    use crate::shadow::{flush, stored::read_report};
+    use crate::shadow::{flush, stored::read_report, upgrade::convert_examples};
 
     fn findings(event: &str) -> Mutex<ShadowReport> {
         let examples = vec![ShadowExample {
@@ -139,22 +100,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stored_and_late_examples_of_erased_events_are_removed() {
+    async fn stored_and_late_examples_of_erased_sessions_and_keys_are_removed() {
         let state = SharedState::new(Arc::new(MemoryStore::new()));
-        flush(&findings("stored"), &state).await.unwrap();
-        let endpoint = "orders".into();
-        let events = ["stored".into(), "late".into()];
-        for erases in [false, true] {
-            assert_eq!(erase_event_examples(&state, &endpoint, &events, erases).await.unwrap(), 1);
-        }
-        flush(&findings("late"), &state).await.unwrap();
-        flush(&findings("other"), &state).await.unwrap();
-
-        let report = read_report(&state, &"orders".into()).await.unwrap().unwrap();
-        let groups = &report.types[0].differences;
-        let examples = Vec::from_iter(groups.iter().flat_map(|it| &it.examples).map(|it| it.event_id.as_str()));
-        assert_eq!((groups.iter().map(|it| it.count).sum::<u64>(), examples), (3, vec!["other"]));
-
         let erased = RecentErasure::new(&["ada".into()].into(), &["cart/17/".into()], sprag_clock::now());
         let samples = [("ada", "mail/ada@example.org"), ("bob", "cart/17/items"), ("bob", "cart/18/items")];
         for is_late in [false, true] {
@@ -162,6 +109,7 @@ mod tests {
                 flush(&findings_in(session, key), &state).await.unwrap();
             }
             if !is_late {
+                assert_eq!(erase_examples(&state, &erased, false).await.unwrap(), 2);
                 erased.announce(&state).await.unwrap();
                 assert_eq!(erase_examples(&state, &erased, true).await.unwrap(), 2);
             }
@@ -169,6 +117,24 @@ mod tests {
             let text = serde_json::to_string(&report).unwrap();
             assert!(!text.contains("ada") && !text.contains("cart/17") && text.contains("cart/18"), "{text}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_converted_example_of_release_0_3_0_is_erased_with_its_session() {
+        let state = SharedState::new(Arc::new(MemoryStore::new()));
+        for event in ["stored", "other"] {
+            flush(&findings(event), &state).await.unwrap();
+        }
+        let session_of =
+            async |_: &EndpointName, event: &EventId| Ok((event.as_str() == "stored").then(|| "ada".into()));
+        convert_examples(&state, session_of).await.unwrap();
+        let erased = RecentErasure::new(&["ada".into()].into(), &[], sprag_clock::now());
+        assert_eq!(erase_examples(&state, &erased, true).await.unwrap(), 1);
+
+        let report = read_report(&state, &"orders".into()).await.unwrap().unwrap();
+        let groups = &report.types[0].differences;
+        let examples = Vec::from_iter(groups.iter().flat_map(|it| &it.examples).map(|it| it.event_id.as_str()));
+        assert_eq!((groups.iter().map(|it| it.count).sum::<u64>(), examples), (2, vec!["other"]));
     }
 
     fn findings_in(session: &str, key: &str) -> Mutex<ShadowReport> {

@@ -81,36 +81,29 @@ fn earlier_call(session: &str, name: &str, id: &str) -> Message {
 }
 
 async fn an_id_that_two_calls_of_an_earlier_release_share_answers_neither(bench: Bench) {
-    let release = std::sync::Arc::new(tokio::sync::Semaphore::new(0));
-    let gate = release.clone();
-    let world = start(bench, Setup { inbox: false, ..Setup::default() }, move |input, _| {
-        let gate = (input.event_id.as_str() == "slow").then(|| gate.clone());
-        async move {
-            if let Some(gate) = gate {
-                drop(gate.acquire().await);
-            }
-            End::Done
-        }
-    })
-    .await;
+    let world = start_with_backlog(bench).await;
     let source = SOURCE.into();
     let open = |id: &str| world.calls.open_call(&source, None, &|_| true, id.into(), None);
-
-    // The rival has been dropped.
-    let calls = [("ann", "A1", "done"), ("bob", "B1", "done"), ("ann", "A2", "alone"), ("ann", "A3", "alone")];
+    let calls = [
+        ("ann", "A1", "done"),
+        ("bob", "B1", "done"),
+        ("ann", "A2", "alone"),
+        ("ann", "A3", "alone"),
+        ("bob", "B4", "contested"),
+    ];
     world.send(calls.map(|(session, name, id)| earlier_call(session, name, id)).into()).await;
-    world.until_idle().await;
-    assert!(matches!(open("done").await, Err(sprag_api::Error::Conflict(_))));
-    assert_eq!(answer(&mut *open("alone").await.expect("a repeat is no rival")).await, "run 1");
+    let upgrade = sprag_applications::convert_calls(world.endpoint.call_records(), &*world.transport, &source);
+    upgrade.await.expect("the calls are converted");
 
-    // The rival still waits behind another message of its session.
-    world.send(vec![event("bob", "slow"), earlier_call("bob", "B4", "waiting")]).await;
-    let mut winner = try_call(&world, Message { message_id: Some("waiting".into()), ..event("ann", "A4") })
-        .await
-        .expect("the id has no record yet");
-    assert_eq!(answer(&mut *winner).await, "run 1");
-    assert!(matches!(open("waiting").await, Err(sprag_api::Error::Conflict(_))));
-    release.close();
+    // This rival arrives after the upgrade.
+    let rival = Message { message_id: Some("contested".into()), ..event("ann", "A4") };
+    try_call(&world, rival).await.expect("the id has no record yet").sync().await.expect("the call is stored");
+    world.script.set_ready(true);
+    world.until_idle().await;
+    for id in ["done", "contested"] {
+        assert!(matches!(open(id).await, Err(sprag_api::Error::Conflict(_))), "{id}");
+    }
+    assert_eq!(answer(&mut *open("alone").await.expect("a repeat is no rival")).await, "run 1");
     world.end().await;
 }
 
