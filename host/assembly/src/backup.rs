@@ -35,16 +35,21 @@ impl Folder {
     }
 
     fn beside(&self) -> Result<Vec<Beside>> {
-        let mut beside = Vec::new();
-        for name in CARRIED {
-            match fs::read(self.data.join(name)) {
-                Ok(bytes) => beside.push((name.to_owned(), bytes)),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(Error::Unavailable(format!("{}: {error}", self.data.join(name).display()))),
-            }
-        }
-        Ok(beside)
+        read_beside(&self.data)
     }
+}
+
+/// The files of a data folder that a backup carries.
+pub(crate) fn read_beside(data: &Path) -> Result<Vec<Beside>> {
+    let mut beside = Vec::new();
+    for name in CARRIED {
+        match fs::read(data.join(name)) {
+            Ok(bytes) => beside.push((name.to_owned(), bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(Error::Unavailable(format!("{}: {error}", data.join(name).display()))),
+        }
+    }
+    Ok(beside)
 }
 
 fn unwritten(error: impl std::fmt::Display) -> Error {

@@ -32,15 +32,19 @@ pub enum Problem {
     Away(String),
     /// The section is wrong.
     Options(String),
-    /// The start of a host makes or updates what is missing.
+    /// Tables are missing or differ.
     Schema(String),
+    /// It needs `sprag upgrade`.
+    Outdated(String),
     Other(String),
 }
 
 impl Problem {
     pub fn text(&self) -> &str {
         match self {
-            Self::Away(text) | Self::Options(text) | Self::Schema(text) | Self::Other(text) => text,
+            Self::Away(text) | Self::Options(text) | Self::Schema(text) | Self::Outdated(text) | Self::Other(text) => {
+                text
+            }
         }
     }
 }
@@ -63,7 +67,8 @@ impl From<postgres::OpenError> for Problem {
             E::Unreachable { .. } | E::Unavailable(_) => Self::Away(text),
             E::Token(error) => error.into(),
             E::Options(_) => Self::Options(text),
-            E::Schema(_) | E::Older { .. } => Self::Schema(text),
+            E::Schema(_) => Self::Schema(text),
+            E::Older { .. } => Self::Outdated(text),
             _ => Self::Other(text),
         }
     }
@@ -77,7 +82,8 @@ impl From<sqlserver::OpenError> for Problem {
             E::NoDatabase { number: 4060, .. } | E::Unreachable { .. } | E::Unavailable(_) => Self::Away(text),
             E::Token(error) => error.into(),
             E::Options(_) => Self::Options(text),
-            E::Schema(_) | E::Older { .. } => Self::Schema(text),
+            E::Schema(_) => Self::Schema(text),
+            E::Older { .. } => Self::Outdated(text),
             _ => Self::Other(text),
         }
     }
@@ -140,7 +146,7 @@ fn start_failure(name: &str, database: &Database, problem: &Problem) -> Failure 
     let failure = not_opened(name, problem);
     match problem {
         Problem::Schema(_) if database.kind != StoreKind::Cosmos => {
-            failure.help(format!("`sprag schema {name}` prints the missing migrations for an administrator to apply"))
+            failure.help(format!("`sprag schema {name}` prints the SQL for an administrator to apply"))
         }
         _ => failure,
     }
@@ -168,12 +174,13 @@ async fn connect(
 }
 
 pub(crate) fn not_opened(name: &str, problem: &Problem) -> Failure {
+    let text = format!("[store.{name}]: {}", problem.text());
     let exit = match problem {
+        Problem::Outdated(_) => return Failure::needs_upgrade(text),
         Problem::Away(_) => Exit::TryAgain,
         Problem::Options(_) => Exit::Configuration,
         Problem::Schema(_) | Problem::Other(_) => Exit::Failed,
     };
-    let text = format!("[store.{name}]: {}", problem.text());
     Failure::new(exit, text).code("SPR0504").help("sprag explain SPR0504")
 }
 

@@ -32,6 +32,21 @@ pub struct HostSettings {
     pub has_default_endpoint: bool,
 }
 
+impl HostSettings {
+    /// The settings with which `dev` runs the project in `directory`.
+    pub fn of_project(mut config: Config, directory: &Path) -> Self {
+        // Creating a sprag.toml only to grant a handler something must not remove the endpoint that runs it.
+        let name = config::folder_name(directory);
+        let needs_endpoint = config.endpoints.is_empty()
+            && !config.handlers.is_empty()
+            && config.entities().all(|entity| entity.as_str() != name);
+        if needs_endpoint {
+            config = config.with_folder(directory);
+        }
+        Self { has_default_endpoint: needs_endpoint || config.file.is_none(), config }
+    }
+}
+
 pub struct DevLoop {
     options: DevOptions,
     loaded: FileVersion,
@@ -63,18 +78,10 @@ impl DevLoop {
     }
 
     fn settings(&self, mut config: Config) -> HostSettings {
-        // Creating a sprag.toml only to grant a handler something must not remove the endpoint that runs it.
-        let name = config::folder_name(&self.options.dir);
-        let needs_endpoint = config.endpoints.is_empty()
-            && !config.handlers.is_empty()
-            && config.entities().all(|entity| entity.as_str() != name);
-        if needs_endpoint {
-            config = config.with_folder(&self.options.dir);
-        }
         config.host.console = self.options.console.unwrap_or(config.host.console);
         config.embedded.listen = self.options.amqp.unwrap_or(config.embedded.listen);
         config.embedded.administration = self.options.administration.unwrap_or(config.embedded.administration);
-        HostSettings { has_default_endpoint: needs_endpoint || config.file.is_none(), config }
+        HostSettings::of_project(config, &self.options.dir)
     }
 
     /// Replaces port 0 with the port in use before the restart, so that clients can reconnect.

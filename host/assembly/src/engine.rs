@@ -161,20 +161,27 @@ pub async fn open_embedded(config: &Config) -> Result<Engine, Failure> {
     if fs::create_dir_all(&config.host.data).is_ok() {
         git_ignore::protect_data(&config.host.data);
     }
-    let options = Options {
-        emulate: config.embedded.emulate,
-        max_size: Some(config.host.max_size),
-        ..Options::new(&config.host.data)
+    let options = Options { max_size: Some(config.host.max_size), ..embedded_options(config) };
+    blocking(move || Engine::open(options)).await?.map_err(not_opened)
+}
+
+pub(crate) fn embedded_options(config: &Config) -> Options {
+    Options { emulate: config.embedded.emulate, ..Options::new(&config.host.data) }
+}
+
+/// Runs work that reads or writes whole files.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Failure::failed(format!("a thread has failed: {error}")))
+}
+
+pub(crate) fn not_opened(error: OpenError) -> Failure {
+    let (exit, code) = match &error {
+        OpenError::Older { .. } => return Failure::needs_upgrade(error.to_string()),
+        OpenError::Held { .. } => (Exit::DataHeld, "SPR0401"),
+        OpenError::Folder { .. } => (Exit::Failed, "SPR0403"),
+        OpenError::File { .. } | OpenError::Newer { .. } => (Exit::Failed, "SPR0406"),
     };
-    let opened = tokio::task::spawn_blocking(move || Engine::open(options)).await;
-    opened.map_err(|error| Failure::failed(format!("opening the engine failed: {error}")))?.map_err(|error| {
-        let (exit, code) = match &error {
-            OpenError::Held { .. } => (Exit::DataHeld, "SPR0401"),
-            OpenError::Folder { .. } => (Exit::Failed, "SPR0403"),
-            OpenError::File { .. } | OpenError::Newer { .. } => (Exit::Failed, "SPR0406"),
-        };
-        Failure::new(exit, error.to_string()).code(code).help(format!("sprag explain {code}"))
-    })
+    Failure::new(exit, error.to_string()).code(code).help(format!("sprag explain {code}"))
 }
 
 /// Even with empty queues the file can hold state, inbox records and handlers' tables, so the operator must decide.
@@ -194,7 +201,7 @@ pub fn reject_embedded_data(config: &Config) -> Result<(), Failure> {
 }
 
 /// Uses the embedded engine's lock file, so that hosts of either kind exclude each other.
-fn lock_directory(data: &Path) -> Result<File, Failure> {
+pub(crate) fn lock_directory(data: &Path) -> Result<File, Failure> {
     let failed = |error: io::Error| {
         Failure::failed(format!("cannot use the data directory {}: {error}", data.display())).code("SPR0403")
     };

@@ -4,6 +4,9 @@ use sprag_config::ConfigError;
 
 use crate::terminal;
 
+/// The code of [`Failure::needs_upgrade`].
+pub const NEEDS_UPGRADE: &str = "SPR0409";
+
 /// Exit codes. Scripts depend on their numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
@@ -51,6 +54,14 @@ impl Failure {
     pub fn help(mut self, help: impl Into<String>) -> Self {
         self.help = Some(help.into());
         self
+    }
+
+    /// A store has data of an earlier release, or its upgrade has not finished.
+    pub fn needs_upgrade(text: impl Into<String>) -> Self {
+        Self::new(Exit::Configuration, text).code(NEEDS_UPGRADE).help(
+            "rebuild the handlers and run `sprag upgrade`, which reports what will happen; then stop all hosts and run \
+             `sprag upgrade --apply`",
+        )
     }
 
     /// Prints the error and its help on stderr.

@@ -3,4 +3,7 @@
 mod handover;
 mod membership;
 
-pub(crate) use self::{handover::Handover, membership::HostGroup};
+pub(crate) use self::{
+    handover::Handover,
+    membership::{HostGroup, group_namespaces, stored_group},
+};

@@ -118,7 +118,7 @@ impl Drop for Written {
 pub fn random_hex(bytes: usize) -> String {
     let mut buffer = vec![0; bytes];
     getrandom::fill(&mut buffer).expect("the system gives random bytes");
-    buffer.iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&buffer)
 }
 
 #[cfg(test)]

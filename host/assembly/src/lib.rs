@@ -5,6 +5,8 @@
 //!
 //! To add a part, implement `lifecycle::Part` in `parts`, and add it to the list at the end of `assemble.rs`.
 //!
+//! `upgrade` brings the data of earlier releases up to date.
+//!
 //! Some rules need several crates, and so live here: `destinations` (which broker a published name means), `host_group`
 //! (hosts that share only a store), `storage` (the engine's size), `servicebus::modes` (changing a source's mode) and
 //! `databases::pools` (sizing connection pools).
@@ -54,6 +56,7 @@ mod signals;
 mod storage;
 mod telemetry;
 pub mod terminal;
+pub mod upgrade;
 mod workflow_sources;
 
 pub use handlers::{endpoints_for, load_all, probe_services, unused_settings};

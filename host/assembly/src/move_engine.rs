@@ -43,6 +43,8 @@ pub fn run(
 ) -> Result<Moved, Failure> {
     let source = StoppedEngine::open(request.from, request.skipped_endpoints).map_err(|error| match error {
         OpenError::Held { .. } => Failure::new(Exit::DataHeld, error.to_string()).code("SPR0401").help("stop it first"),
+        OpenError::Older { .. } => Failure::needs_upgrade(error.to_string())
+            .help("first run `sprag upgrade --apply` with the embedded engine's configuration"),
         OpenError::Folder { .. } => Failure::failed(error.to_string()).code("SPR0403"),
         OpenError::File { .. } | OpenError::Newer { .. } => Failure::failed(error.to_string()).code("SPR0406"),
     })?;

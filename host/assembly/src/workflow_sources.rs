@@ -89,7 +89,6 @@ async fn warn_if_running(state: &SharedState, name: &EndpointName, source: &Enti
     Ok(true)
 }
 
-/// Reads the records, because after an upgrade a query of the index waits until all endpoints are indexed.
 async fn find_running(state: &SharedState, endpoint: &EndpointName) -> Result<Option<Workflow>, Failure> {
     let mut after = None;
     loop {

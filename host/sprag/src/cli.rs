@@ -43,6 +43,7 @@ use crate::{
         state::{KeyListArgs, StateCommand},
         test::TestArgs,
         token::TokenCommand,
+        upgrade::UpgradeArgs,
         workflows::WorkflowsCommand,
     },
 };
@@ -103,6 +104,8 @@ Examples:
     Rollback(SwitchArgs<Rollback>),
     /// Validate the configuration, handlers and grants
     Check(CheckArgs),
+    /// Report or apply the upgrade of an earlier release's data
+    Upgrade(UpgradeArgs),
     /// Inspect or create the Service Bus and RabbitMQ entities that endpoints need
     #[command(subcommand)]
     #[command(after_help = "Examples:\n  sprag topology diff\n  sprag topology apply")]
@@ -198,7 +201,6 @@ Examples:
     #[command(after_help = "Example:\n  sprag skip-session customer-3 --reason 'account closed' --dry-run")]
     SkipSession(SessionArgs<SkipSession>),
     /// Rebuild a session's unreadable or reset state
-    #[command(alias = "mend-session")]
     #[command(after_help = "Example:\n  sprag repair-session customer-3 --reason 'left over from the old consumer'")]
     RepairSession(SessionArgs<RepairSession>),
     /// Complete or fail an event that was handed off

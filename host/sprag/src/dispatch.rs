@@ -10,7 +10,8 @@ use crate::{
         act, backup, call, check, demo, doctor, entities,
         exchange::{self, ParkedCommand},
         explain, flow, forget, invoke, jobs, list, manual, migrate, move_engine, offsets, project, purge, releases,
-        replay, retire, schedules, schema, send, serve, session, state, tail, test, token, topology, workflows,
+        replay, retire, schedules, schema, send, serve, session, state, tail, test, token, topology, upgrade,
+        workflows,
     },
 };
 
@@ -30,6 +31,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Command::Promote(args) => releases::promote(&args),
         Command::Rollback(args) => releases::rollback(&args),
         Command::Check(args) => check::check(&args),
+        Command::Upgrade(args) => upgrade::run(&args),
         Command::Topology(verb) => topology::topology(&verb),
         Command::Schema(args) => schema::schema(&args),
         Command::Send(args) => send::send(args),

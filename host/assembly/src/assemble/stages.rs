@@ -23,7 +23,7 @@ use sprag_worker::{
 use crate::{
     databases::{self, OpenedDatabases},
     engine::HostEngine,
-    failure::Failure,
+    failure::{Failure, NEEDS_UPGRADE},
     handlers, hooks,
     host_group::{Handover, HostGroup},
     http, migrations,
@@ -36,7 +36,7 @@ use crate::{
     shared,
     storage::StorageMonitor,
     telemetry::{self, HostTelemetry, ObservedParts},
-    workflow_sources,
+    upgrade, workflow_sources,
 };
 
 /// The engine, the databases and the ports: everything that a host shares with other processes, or competes for.
@@ -55,7 +55,13 @@ pub(super) struct Foundation {
 impl Foundation {
     pub(super) async fn open(plan: &Plan, persistent: &mut Persistent) -> Result<Self, Failure> {
         let config = &plan.config;
-        let engine = persistent.open_engine(plan).await?;
+        let engine = match persistent.open_engine(plan).await {
+            Err(failure) if failure.code.as_deref() == Some(NEEDS_UPGRADE) && config.stores.is_empty() => {
+                upgrade::at_start(plan, &persistent.wasm(config).await?).await?;
+                persistent.open_engine(plan).await?
+            }
+            opened => opened?,
+        };
         let binding = http::bind(config, persistent.token.clone(), &mut persistent.sockets).await?;
         let provider = http::identity_provider(config)?;
         let membership = engine.join().await;

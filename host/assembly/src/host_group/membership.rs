@@ -10,9 +10,12 @@ use std::{
 };
 
 use sprag_api::shared::SharedState;
-use sprag_config::Config;
+use sprag_config::{Config, Endpoint};
 use sprag_core::ids::EndpointName;
-use sprag_store::{Error, Store};
+use sprag_store::{
+    Error, State, Store,
+    shared::{self, SharedReader},
+};
 
 use crate::{
     databases::{self, Opened, OpenedDatabases, Problem},
@@ -192,6 +195,44 @@ pub(super) async fn former_groups(
     Ok(former.into_values().filter(|group| !current.contains(&group.id)).collect())
 }
 
+/// The namespaces of all groups in a store.
+pub(crate) async fn group_namespaces(store: &dyn State) -> Result<BTreeSet<EndpointName>, Error> {
+    Ok(read_directory(store).await?.values().map(|id| group_namespace(id).into()).collect())
+}
+
+/// The store and the namespace of the existing group that [`HostGroup::find`] would choose. Changes nothing.
+///
+/// `stores` are the configured ones that have tables, sorted by name.
+pub(crate) async fn stored_group<'a>(
+    config: &Config,
+    engine: Option<&dyn State>,
+    stores: impl IntoIterator<Item = (&'a str, &'a dyn State)>,
+) -> Result<Option<(&'a str, EndpointName)>, Error> {
+    if config.host.engine.is_some() {
+        return Ok(None);
+    }
+    let last: Option<String> = match engine {
+        Some(state) => SharedReader { state, namespace: &shared::NAMESPACE.into() }.get(LAST_GROUP).await?.0,
+        None => None,
+    };
+    let mut known = Vec::new();
+    for (name, store) in stores {
+        let ids = read_directory(store).await?;
+        let endpoints = BTreeSet::from_iter(service_bus_endpoints(config, name).map(|it| &it.name));
+        known.extend(endpoints.into_iter().filter_map(|endpoint| Some((name, ids.get(endpoint)?.clone()))));
+    }
+    let chosen = known.iter().find(|(_, id)| last.as_ref() == Some(id)).or(known.first());
+    Ok(chosen.map(|(name, id)| (*name, group_namespace(id).into())))
+}
+
+async fn read_directory(state: &dyn State) -> Result<GroupIds, Error> {
+    Ok(SharedReader { state, namespace: &NAMESPACE.into() }.get(ENDPOINTS).await?.0.unwrap_or_default())
+}
+
+fn service_bus_endpoints<'a>(config: &'a Config, store: &'a str) -> impl Iterator<Item = &'a Endpoint> + Clone {
+    config.endpoints.iter().filter(move |it| it.namespace().is_some() && it.store.place() == store)
+}
+
 pub(super) async fn is_successor(engine: &SharedState, group: &SharedState) -> Result<bool, Error> {
     let successor = group.get::<String>(SUCCESSOR).await?.0;
     Ok(successor.is_some() && successor == engine.get::<String>(ENGINE_ID).await?.0)
@@ -205,14 +246,18 @@ pub(super) fn stores(databases: &OpenedDatabases) -> impl Iterator<Item = (&str,
 }
 
 fn group_state(store: &Arc<dyn Store>, id: &str) -> SharedState {
-    SharedState::in_namespace(Arc::clone(store), &format!("{NAMESPACE}/{id}"))
+    SharedState::in_namespace(Arc::clone(store), &group_namespace(id))
+}
+
+fn group_namespace(id: &str) -> String {
+    format!("{NAMESPACE}/{id}")
 }
 
 /// Sorted by name, so that the order in the file does not matter.
 fn candidates<'a>(config: &'a Config, databases: &'a OpenedDatabases) -> Vec<Candidate<'a>> {
     let mut candidates = Vec::new();
     for (name, store) in stores(databases) {
-        let stored = config.endpoints.iter().filter(|it| it.namespace().is_some() && it.store.place() == name);
+        let stored = service_bus_endpoints(config, name);
         let is_shared = stored.clone().any(|it| it.remote.is_some() && !it.single_host);
         let mut endpoints = Vec::from_iter(stored.map(|it| &it.name));
         endpoints.sort();

@@ -59,7 +59,7 @@ Examples:
   sprag schema main | psql postgres://admin@db/shop
   sprag schema main > migration.sql && sqlcmd -b -i migration.sql
 
-With auto_create_table = false, apply this SQL before starting a new Sprag version.")]
+With auto_create_table = false, apply this SQL before the first start, and before `sprag upgrade --apply`.")]
 pub(crate) struct SchemaArgs {
     /// Name of the [store.NAME]
     pub store: String,

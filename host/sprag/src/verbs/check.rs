@@ -1,6 +1,6 @@
 //! Checks a configuration without running it.
 
-use std::{io::Write as _, sync::Arc};
+use std::{io::Write as _, path::Path, sync::Arc};
 
 use serde::Serialize;
 use sprag_api::view::Listing;
@@ -8,11 +8,13 @@ use sprag_runtime::{Registry, Resolution, watch::Roster};
 
 use sprag_assembly::{
     databases::{self, Problem},
-    failure::{Exit, Failure, Outcome},
+    dev::HostSettings,
+    failure::{Exit, Failure, NEEDS_UPGRADE, Outcome},
     namespaces, resources,
     terminal::{self, BAD, GOOD, WAITING},
+    upgrade::{self, HandlerFinding, HandlerVerdict, Status},
 };
-use sprag_config::{Config, ConfigError, ConfigFinding, StoreKind, json_schema, sample};
+use sprag_config::{Config, ConfigError, ConfigFinding, json_schema, sample};
 use sprag_servicebus::{connector::SourceQueue, topology::Severity};
 use sprag_worker::workflows::unsupported_reason;
 
@@ -77,6 +79,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
         Ok((config, proxy_warnings)) => {
             let mut found: Vec<Found> = components(&config, args.deployed)?;
             found.extend(elsewhere(&config)?);
+            found.extend(stored_data(&config)?);
             found.extend(config.warnings().into_iter().chain(proxy_warnings).map(Found::warning));
             if !args.json {
                 for one in &found {
@@ -108,7 +111,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
 }
 
 /// Loads the configuration and checks the proxy variables, whose warnings it also returns.
-fn load(file: &std::path::Path) -> Result<(Config, Vec<String>), ConfigError> {
+fn load(file: &Path) -> Result<(Config, Vec<String>), ConfigError> {
     let config = Config::load(file)?;
     let warnings = sprag_assembly::proxy::check().map_err(|invalid| {
         let text = format!("invalid proxy URL: {}", invalid.problem);
@@ -170,6 +173,33 @@ fn components(config: &Config, are_deployed: bool) -> Result<Vec<Found>, Failure
     Ok(found)
 }
 
+/// Whether the stores need an upgrade, and whether the versions that would serve can load.
+fn stored_data(config: &Config) -> Result<Vec<Found>, Failure> {
+    let unloadable = |handler: &HandlerFinding| {
+        Found::coded("error", "SPR0405", format!("handler {}: {}", handler.name, handler.detail))
+    };
+    let inspect = async {
+        let settings = HostSettings { config: config.clone(), has_default_endpoint: false };
+        let report = upgrade::report(&settings, Path::new(".")).await?;
+        if report.status == Status::UpToDate {
+            return Ok(upgrade::unloadable_versions(config).await?.iter().map(unloadable).collect());
+        }
+        let mut found = Vec::from_iter(report.handlers_with(HandlerVerdict::NeedsRebuild).map(unloadable));
+        let (level, advice) = match config.stores.is_empty() && !report.needs_decision() {
+            true => ("warning", "the host will copy and upgrade it when it starts; see `sprag upgrade`"),
+            false => ("error", "run `sprag upgrade`"),
+        };
+        for store in &report.stores {
+            let name = store.server.as_ref().map_or("the embedded engine".to_owned(), |name| format!("[store.{name}]"));
+            found.push(Found::coded(level, NEEDS_UPGRADE, format!("{name} has data of an earlier release; {advice}")));
+        }
+        Ok::<_, Failure>(found)
+    };
+    // The user may have no access to the host's data. An unreachable store has its own finding.
+    let unread = |failure: Failure| vec![Found::warning(format!("cannot check the stored versions: {}", failure.text))];
+    Ok(resources::executor()?.block_on(inspect).unwrap_or_else(unread))
+}
+
 /// One sentence for each workflow that an endpoint could not run.
 fn unsupported_workflows(config: &Config, registry: &Registry) -> Vec<String> {
     let mut problems = Vec::new();
@@ -216,7 +246,7 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
             let warn = |text| all.push(found("warning", "SPR0504", format!("[store.{name}]: {text}")));
             let inspected = databases::inspect(config, name, database, warn).await;
             if config.host.engine.as_ref() == Some(name) {
-                is_engine_readable = matches!(inspected, Ok(_) | Err(Problem::Schema(_)));
+                is_engine_readable = matches!(inspected, Ok(_) | Err(Problem::Schema(_) | Problem::Outdated(_)));
             }
             match inspected {
                 Ok(skew) => {
@@ -231,15 +261,11 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
                     all.push(found(level, "SPR0504", format!("[store.{name}]: Sprag's tables are missing; {advice}")));
                 }
                 Err(Problem::Schema(text)) if database.auto_create_table => {
-                    let text = format!(
-                        "[store.{name}]: the host will create or migrate the schema when it starts; currently: {text}"
-                    );
+                    let text = format!("[store.{name}]: the host will create what is missing; currently: {text}");
                     all.push(found("warning", "SPR0504", text));
                 }
-                Err(Problem::Schema(text)) if database.kind != StoreKind::Cosmos => {
-                    let text = format!("[store.{name}]: {text}; `sprag schema {name}` prints the pending migrations");
-                    all.push(found("error", "SPR0504", text));
-                }
+                // `stored_data` reports this.
+                Err(Problem::Outdated(_)) => {}
                 Err(problem) => all.push(found("error", "SPR0504", format!("[store.{name}]: {}", problem.text()))),
             }
         }

@@ -134,8 +134,11 @@ fn postgres_engine(config: &Config) -> Option<Finding> {
     let name = config.host.engine.as_ref()?;
     let steps = databases::schema_steps(config, name, &config.stores[name], None);
     let (ok, text) = match reject_embedded_data(config).and_then(|()| resources::executor()?.block_on(steps)) {
-        Ok(steps) if steps.sql.is_empty() => (true, format!("[store.{name}] is reachable and up to date")),
-        Ok(_) => (false, format!("[store.{name}] needs migrations; start a host or see `sprag schema {name}`")),
+        Ok(steps) if steps.found == 0 => {
+            (false, format!("[store.{name}] has no tables; start a host or see `sprag schema {name}`"))
+        }
+        Ok(steps) if steps.sql.is_empty() => (true, format!("[store.{name}] is reachable and has the current schema")),
+        Ok(_) => (false, format!("[store.{name}] has an older schema; run `sprag upgrade`")),
         Err(failure) => (false, failure.text),
     };
     Some(finding("engine", ok, text))
@@ -168,7 +171,7 @@ fn stores(config: &Config) -> Vec<Finding> {
                 }
                 _ => {}
             }
-            if matches!(inspected, Ok(_) | Err(Problem::Schema(_))) {
+            if matches!(inspected, Ok(_) | Err(Problem::Schema(_) | Problem::Outdated(_))) {
                 match runtime.block_on(databases::diagnose(config, name, database)) {
                     Ok(found) => findings
                         .extend(found.into_iter().map(|it| finding(format!("{} {name}", it.topic), it.ok, it.text))),
@@ -181,6 +184,7 @@ fn stores(config: &Config) -> Vec<Finding> {
             Ok(Some(skew)) => {
                 describe_skew(skew).map_or((true, "agrees with this machine's".to_owned()), |text| (false, text))
             }
+            Err(Problem::Outdated(text)) => (false, format!("not compared: {text}; run `sprag upgrade`")),
             Err(problem) => (false, format!("not compared: {}", problem.text())),
         };
         findings.push(finding(format!("clock {name}"), ok, text));

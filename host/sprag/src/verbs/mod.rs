@@ -38,4 +38,5 @@ pub(crate) mod tail;
 pub(crate) mod test;
 pub(crate) mod token;
 pub(crate) mod topology;
+pub(crate) mod upgrade;
 pub(crate) mod workflows;

@@ -21,10 +21,11 @@ pub(crate) fn schema(args: &SchemaArgs) -> Outcome {
     };
     let steps = resources::executor()?.block_on(databases::schema_steps(&config, name, database, args.from))?;
     match (steps.sql.is_empty(), steps.found) {
-        (true, found) => anstream::eprintln!("[store.{name}] is up to date at schema version {found}"),
+        (true, found) => anstream::eprintln!("[store.{name}] already has schema version {found}"),
         (false, 0) => anstream::eprintln!("[store.{name}] has no tables; this SQL creates them"),
         (false, found) => {
-            anstream::eprintln!("[store.{name}] is at schema version {found}; this SQL migrates it")
+            anstream::eprintln!("[store.{name}] is at schema version {found}; this SQL migrates it");
+            anstream::eprintln!("stop all hosts before you apply it, and run `sprag upgrade --apply` afterwards");
         }
     }
     io::stdout().lock().write_all(steps.sql.as_bytes()).map_err(|error| Failure::failed(error.to_string()))?;

@@ -120,7 +120,7 @@ fn failure(error: ScratchError) -> Failure {
     match error.into() {
         Problem::Away(_) => Failure::new(Exit::TryAgain, text),
         Problem::Options(_) => Failure::usage(text),
-        Problem::Schema(_) | Problem::Other(_) => Failure::failed(text),
+        Problem::Schema(_) | Problem::Outdated(_) | Problem::Other(_) => Failure::failed(text),
     }
 }
 

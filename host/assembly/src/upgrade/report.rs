@@ -1,0 +1,153 @@
+//! What an upgrade has found, and whether it may go ahead. The JSON of `sprag upgrade` has this form.
+
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use sprag_core::ids::{EndpointName, EventType, SessionId};
+use sprag_releases::{HandlerFinding, HandlerVerdict};
+
+use crate::failure::Failure;
+
+#[derive(Debug, Default, Serialize)]
+pub struct Report {
+    pub status: Status,
+    /// Only those that need the upgrade.
+    pub stores: Vec<OutdatedStore>,
+    pub handlers: Vec<HandlerFinding>,
+    /// The running workflows that need a conversion.
+    pub workflows: Vec<WorkflowFinding>,
+    /// The copy of the embedded database.
+    pub backup: Option<PathBuf>,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Status {
+    #[default]
+    UpToDate,
+    Ready,
+    Blocked,
+    Upgraded,
+}
+
+#[derive(Debug, Serialize)]
+pub struct OutdatedStore {
+    /// `embedded`, or the NAME of `[store.NAME]`.
+    pub name: String,
+    /// The same NAME, or `None` for the embedded engine.
+    #[serde(skip)]
+    pub server: Option<String>,
+    /// Schema versions.
+    pub from: i64,
+    pub to: i64,
+    /// The store has `auto_create_table = false`, and the SQL of `sprag schema` has not been applied.
+    pub needs_administrator: bool,
+}
+
+impl OutdatedStore {
+    /// Whether only the conversion of its data is missing.
+    pub fn is_migrated(&self) -> bool {
+        self.from == self.to
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub struct WorkflowFinding {
+    pub endpoint: EndpointName,
+    pub session: SessionId,
+    pub event_type: EventType,
+    pub status: WorkflowVerdict,
+    pub reason: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WorkflowVerdict {
+    Continues,
+    NeedsReview,
+    DoesNotFit,
+}
+
+/// A reason not to apply the upgrade.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Obstacle {
+    Handlers,
+    /// `--hold` overrides this one.
+    Workflows,
+    Schema {
+        store: String,
+    },
+}
+
+impl Obstacle {
+    pub fn remedy(&self) -> String {
+        match self {
+            Self::Handlers => "rebuild the handlers that cannot load, into the handlers folder".to_owned(),
+            Self::Workflows => "some workflows cannot continue: finish them on the old release, change the build, or \
+                                add --hold to keep them for an operator"
+                .to_owned(),
+            Self::Schema { store } => format!(
+                "[store.{store}] has auto_create_table = false: stop all hosts, take a backup, and apply the SQL that \
+                 `sprag schema {store}` prints"
+            ),
+        }
+    }
+}
+
+impl Report {
+    pub fn obstacles(&self) -> Vec<Obstacle> {
+        let mut obstacles = Vec::new();
+        if self.handlers_with(HandlerVerdict::NeedsRebuild).next().is_some() {
+            obstacles.push(Obstacle::Handlers);
+        }
+        if self.count_held() > 0 {
+            obstacles.push(Obstacle::Workflows);
+        }
+        let unprepared = self.stores.iter().filter(|store| store.needs_administrator);
+        obstacles.extend(unprepared.map(|store| Obstacle::Schema { store: store.name.clone() }));
+        obstacles
+    }
+
+    /// Whether the upgrade needs a person, even on a host whose stores are all embedded.
+    pub fn needs_decision(&self) -> bool {
+        // An interrupted upgrade began with that decision.
+        let has_begun = self.stores.iter().all(OutdatedStore::is_migrated);
+        !self.obstacles().is_empty() || !has_begun && self.changed_handlers().next().is_some()
+    }
+
+    /// The handlers that load, but would behave differently without a change by their author.
+    fn changed_handlers(&self) -> impl Iterator<Item = &HandlerFinding> {
+        self.handlers_with(HandlerVerdict::EarlierVersion).chain(self.handlers_with(HandlerVerdict::CurrentRules))
+    }
+
+    /// The names of the outdated stores on database servers.
+    pub fn servers(&self) -> impl Iterator<Item = &str> {
+        self.stores.iter().filter_map(|store| store.server.as_deref())
+    }
+
+    pub fn handlers_with(&self, status: HandlerVerdict) -> impl Iterator<Item = &HandlerFinding> {
+        self.handlers.iter().filter(move |handler| handler.status == status)
+    }
+
+    /// The number of workflows that cannot continue without an operator.
+    pub fn count_held(&self) -> usize {
+        self.workflows.iter().filter(|workflow| workflow.status != WorkflowVerdict::Continues).count()
+    }
+
+    /// Why a host does not upgrade its embedded engine's `file` by itself.
+    pub(super) fn start_failure(&self, file: &Path) -> Failure {
+        let line = |handler: &HandlerFinding| format!("\n  {}: {}", handler.name, handler.detail);
+        let unloadable = String::from_iter(self.handlers_with(HandlerVerdict::NeedsRebuild).map(line));
+        let mut help = "run `sprag upgrade` for the details, and `sprag upgrade --apply` once you have decided";
+        let cause = if !unloadable.is_empty() {
+            help = "rebuild these handlers and start again; `sprag upgrade` reports what the host will then do";
+            format!("handlers cannot load:{unloadable}")
+        } else if self.count_held() > 0 {
+            format!("{} of its running workflows cannot continue on these handlers", self.count_held())
+        } else {
+            format!("handlers would behave differently:{}", String::from_iter(self.changed_handlers().map(line)))
+        };
+        Failure::needs_upgrade(format!("{} was not upgraded to this release, because {cause}", file.display()))
+            .help(help)
+    }
+}
