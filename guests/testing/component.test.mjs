@@ -8,8 +8,6 @@ import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
 
-import { cases as attentionCases } from "./test_attention_cases.js";
-import { cases as backlogCases } from "./test_backlog_cases.js";
 import { runCases } from "./test_fetch_cases.js";
 import { listen } from "./test_fetch_server.js";
 import { effects, unawaited } from "./test_run_cases.js";
@@ -17,7 +15,7 @@ import { createCases as createScopeCases } from "./test_scope_cases.js";
 import { errors as topLevelErrors, files as topLevelFiles } from "./test_top_level_cases.js";
 
 /** Creates a project with the imports of the conformance handler, whose engine is prepared already. */
-async function createProject(t, edition = 2027) {
+async function createProject(t) {
   const parent = mkdtempSync(join(tmpdir(), "sprag-"));
   t.after(() => rmSync(parent, { recursive: true }));
   const run = (cwd, options) =>
@@ -25,8 +23,6 @@ async function createProject(t, edition = 2027) {
   await run(parent, ["new", "app", "--lang", "javascript", "--with", "state,config,http"]);
   const directory = join(parent, "app");
   const sprag = (...options) => run(directory, options);
-  const manifest = join(directory, "package.json");
-  writeFileSync(manifest, readFileSync(manifest, "utf8").replace("2027", edition));
   return {
     directory,
     sprag,
@@ -40,7 +36,7 @@ async function createProject(t, edition = 2027) {
       const imports = `import * as sdk from "./sprag/index.js"; import * as config from "./sprag/config.js";`;
       const exported = `export const { describe, handle } = sdk.handler({ ${handlers} });`;
       writeFileSync(join(directory, "handler.js"), [imports, topLevel, exported].join("\n"));
-      return sprag("build", ...(edition === 2026 ? ["--update-sdk"] : []));
+      return sprag("build");
     },
   };
 }
@@ -83,8 +79,8 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
 });
 
 /** Checks the `rejecting`, `clean` and `pending` handlers of a file. */
-async function checkAsyncCases(t, file, edition) {
-  const { directory, sprag, build } = await createProject(t, edition);
+async function checkAsyncCases(t, file) {
+  const { directory, sprag, build } = await createProject(t);
   const cases = new URL(file, import.meta.url);
   const { clean, pending, rejecting } = await import(cases);
   copyFileSync(cases, join(directory, "cases.js"));
@@ -118,10 +114,9 @@ async function checkAsyncCases(t, file, edition) {
 }
 
 test("unhandled rejections fail a run as they fail Node.js, and pending work gets a warning", (t) =>
-  checkAsyncCases(t, "test_async_cases.js", 2027));
+  checkAsyncCases(t, "test_async_cases.js"));
 
-test("the promises of aliases and subclasses are checked too", (t) =>
-  checkAsyncCases(t, "test_async_alias_cases.js", 2026));
+test("the promises of aliases and subclasses are checked too", (t) => checkAsyncCases(t, "test_async_alias_cases.js"));
 
 test("a run finishes its work, or fails and names the place", async (t) => {
   const { directory, sprag, configure, build } = await createProject(t);
@@ -144,18 +139,16 @@ test("a run finishes its work, or fails and names the place", async (t) => {
   const invoke = async (type, ...flags) =>
     (await sprag("invoke", "app", "--allow-http", "--type", type, "--body", origin, ...flags)).stdout;
   const check = async (type, pattern) => assert.match(await invoke(type), new RegExp(pattern), type);
-  const checkUnawaited = async () => {
-    const { result, published, logs } = JSON.parse(await invoke("Unawaited", "--json"));
-    assert.equal(result.status, "completed", result.detail);
-    assert.deepEqual(published.map((message) => message.event_type).sort(), unawaited.notes);
-    assert.equal(logs.length, 1, JSON.stringify(logs));
-    assert.match(logs[0].text, new RegExp(`a timer of 2 ms was dropped.*${place("later")}`));
-  };
 
   limit("60s");
-  await checkUnawaited();
+  const { result, published, logs } = JSON.parse(await invoke("Unawaited", "--json"));
+  assert.equal(result.status, "completed", result.detail);
+  assert.deepEqual(published.map((message) => message.event_type).sort(), unawaited.notes);
+  assert.equal(logs.length, 1, JSON.stringify(logs));
+  assert.match(logs[0].text, new RegExp(`a timer of 2 ms was dropped.*${place("later")}`));
   await check("Published", "first[^]*last[^]*result +completed");
   await check("Rejected", "exception: SyntaxError");
+  await check("Ungranted", "failed.*http-denied");
   await check("Caught", `refused: node:net.connect .* HTTP API.*${place("socket")}.*"socket:mail.invalid:25"`);
   await check("Probes", "^result +completed");
   await check("Lazy", "^result +completed");
@@ -164,7 +157,12 @@ test("a run finishes its work, or fails and names the place", async (t) => {
   await check("Recursing", `exception: .*too much recursion .*${place("recurse")}`);
   await check("Growing", `memory-limit: .*${place("growing")}`);
   await check("Throwing", `trap: SyntaxError[^]*${place("throwing")}`);
-  limit("1s", `ignore_refusals = ${JSON.stringify(Object.keys(effects))}`);
+  const names = Object.keys(effects);
+  for (const name of names) {
+    limit("60s", `ignore_refusals = ${JSON.stringify(names.filter((other) => other !== name))}`);
+    await check("Effects", `refused: .*"${name}"`);
+  }
+  limit("1s", `ignore_refusals = ${JSON.stringify(names)}`);
   await check("Spinning", `timeout: .*${place("spin")} in spin`);
   await check("Sleeping", `timeout: .*waiting at ${place("sleeping")}`);
   await check("Effects", "result +completed");
@@ -183,20 +181,6 @@ test("a run finishes its work, or fails and names the place", async (t) => {
   writeFileSync(join(directory, "pooled.toml"), scenario.join("\n"));
   const pooled = await sprag("test", "--no-build", "pooled.toml");
   assert.equal(pooled.code, undefined, `the work of a failed run must not continue in the next: ${pooled.stdout}`);
-
-  // The edition is the text at the end of the component.
-  const file = join(directory, "handlers/app.wasm");
-  const component = readFileSync(file);
-  component.write("2026", component.lastIndexOf("sprag:edition2027") + "sprag:edition".length);
-  writeFileSync(file, component);
-  limit("60s");
-  await checkUnawaited();
-  await check("Rejected", "did not await has failed[^]*SyntaxError[^]*result +completed");
-  await check("Ungranted", "failed.*http-denied");
-  await check("Polling", "took too long[^]*result +completed");
-  const refused = await invoke("Effects");
-  assert.equal(refused.match(/In edition 2027, the run fails/g).length, Object.keys(effects).length);
-  assert.match(refused, /result +completed/);
 });
 
 test("top-level calls that cannot work are named with their lines", async (t) => {
@@ -239,14 +223,12 @@ test("only statements with random values or timers run per message, and unused c
   assert.equal(hasFetch, false, "a handler that does not use fetch must not contain it");
 });
 
-/** Runs workflows in the format of test_attention_cases.js as scenarios. `topLevel` must define them as `cases`. */
-async function checkWorkflows(t, edition, topLevel, cases) {
-  const { directory, sprag, build } = await createProject(t, edition);
+/** Runs workflows in the format of test_scope_cases.js as scenarios. `topLevel` must define them as `cases`. */
+async function checkWorkflows(t, topLevel, cases) {
+  const { directory, sprag, build } = await createProject(t);
   const settings = `[handler.app]\ngrant = ["state", "http:api.invalid"]\nconfig = {}\nlimits.time = "60s"`;
   writeFileSync(join(directory, "sprag.toml"), `[[endpoint]]\nname = "work"\n${settings}`);
-  for (const name of ["test_attention_cases.js", "test_backlog_cases.js", "test_scope_cases.js"]) {
-    copyFileSync(new URL(name, import.meta.url), join(directory, name));
-  }
+  copyFileSync(new URL("test_scope_cases.js", import.meta.url), join(directory, "test_scope_cases.js"));
   const built = await build(
     `import { workflow } from "./sprag/workflow.js"; ${topLevel}`,
     `Flow: workflow({ receives: ["A", "B"] }, (w, message) => cases[message.sessionId].run(w)),
@@ -270,27 +252,8 @@ async function checkWorkflows(t, edition, topLevel, cases) {
   assert.equal(code, undefined, stdout + stderr);
 }
 
-const IMPORT_CASES = `import { cases as attention } from "./test_attention_cases.js";
-  import { cases as backlog } from "./test_backlog_cases.js";
-  const cases = { ...attention, ...backlog };`;
-
-// CI runs every case with native promises. `./x soak variants` also runs every case in the other variants.
-const variantCases = Object.fromEntries(
-  Object.entries(attentionCases).filter((_, index) => process.env.SPRAG_SOAK || index % 7 === 0),
-);
-
-for (const [variant, code] of Object.entries({
-  "native promises": "",
-  "an alias of Promise": "globalThis.Alias = Promise;",
-  "top-level await": "await null;",
-})) {
-  const cases = code === "" ? { ...attentionCases, ...backlogCases } : variantCases;
-  test(`a workflow of edition 2026 reports what it awaits, with ${variant}`, (t) =>
-    checkWorkflows(t, 2026, `${IMPORT_CASES} ${code}`, cases));
-}
-
 /** Returns cases for `checkWorkflows`, and the code that defines them. */
-function createMemoryCases(edition) {
+function createMemoryCases() {
   async function random(w) {
     const draw = () => Array.from({ length: 8 }, () => [Math.random(), crypto.randomUUID()]);
     let isKept = false;
@@ -329,9 +292,8 @@ function createMemoryCases(edition) {
   const cases = {
     text,
     list,
-    // Edition 2026 only warns about such a failure.
-    leftover: { events: [], result: edition === 2027 },
-    random: { events: [], result: edition === 2026 },
+    leftover: { events: [], result: true },
+    random: { events: [], result: false },
     residue: { events: [], result: '"9007199254740993"' },
   };
   const code = `${run}; ${random}; ${residue}; ${leftover};
@@ -340,17 +302,12 @@ function createMemoryCases(edition) {
   return { code, cases };
 }
 
-test("in 2026, an instance holds values of nearly 1 MiB, survives random numbers, and keeps no garbage of steps", (t) => {
-  const { code, cases } = createMemoryCases(2026);
-  return checkWorkflows(t, 2026, code, cases);
-});
-
-test("a workflow of edition 2027 has native promises, and undoes its steps' changes to memory", (t) => {
-  const { code, cases } = createMemoryCases(2027);
+test("a workflow has native promises, holds values of nearly 1 MiB, and undoes its steps' changes to memory", (t) => {
+  const { code, cases } = createMemoryCases();
   const topLevel = `${code}
     import * as state from "./sprag/state.js";
     import * as workflows from "./sprag/workflow.js";
     import { createCases } from "./test_scope_cases.js";
     Object.assign(cases, createCases({ ...sdk, ...workflows, state }));`;
-  return checkWorkflows(t, 2027, topLevel, { ...cases, ...createScopeCases() });
+  return checkWorkflows(t, topLevel, { ...cases, ...createScopeCases() });
 });

@@ -1,7 +1,6 @@
 // The parts of TestHost that the comparison with the runtime cannot cover. `run` copies this into a new project.
 
 import assert from "node:assert/strict";
-import { copyFileSync } from "node:fs";
 import { test } from "node:test";
 
 import * as http from "./sprag/http.js";
@@ -94,18 +93,4 @@ test("advancing the clock fires recurring timers and expires keys", async () => 
   await host.deliver("Tick");
   assert.equal((await host.advance(2500)).length, 2);
   assert.deepEqual([[...host.state.keys()], host.timers[0].message.at - now], [["2000"], 3000]);
-});
-
-test("the test host of an earlier SDK is told to update", async (t) => {
-  const key = Symbol.for("sprag.runtime");
-  const current = globalThis[key];
-  t.after(() => (globalThis[key] = current));
-  const { format, run, classifyHttpError } = current;
-  const testHosts = { "0.2.0": { format, run }, "0.3.0": { format, run, classifyHttpError } };
-  for (const [version, runtime] of Object.entries(testHosts)) {
-    globalThis[key] = runtime;
-    // Node.js evaluates each file only once.
-    copyFileSync("sprag/index.js", `sprag/index-${version}.js`);
-    await assert.rejects(import(`./sprag/index-${version}.js`), /--update-sdk/);
-  }
 });

@@ -39,6 +39,19 @@ test("only numbers that a double would change get another type", () => {
   assert.throws(() => new JsonNumber('1,"admin":true'), TypeError);
 });
 
+test("bytes are UTF-8 with an optional byte order mark, and the error for any others says so", async () => {
+  const read = (body) => deliver((message) => send(message.json()), {}, { body });
+  for (const text of ['{"a":"é"}', '\ufeff{"a":"é"}']) {
+    assert.deepEqual((await read(Buffer.from(text))).published[0].json(), { a: "é" });
+  }
+  const utf16 = ["{}", "\ufeff{}"].map((text) => Buffer.from(text, "utf16le"));
+  for (const body of [...utf16, ...utf16.map((bytes) => Buffer.from(bytes).swap16()), Buffer.from('"é"', "latin1")]) {
+    const { result, reason, text } = await read(body);
+    assert.deepEqual([result, reason], ["dead-letter", "bad-body"]);
+    assert.match(text, /UTF-8/);
+  }
+});
+
 test("a large BigInt is a string unless the same run read it as a number", async () => {
   const host = new TestHost(handler({ Event: (message) => send([message.json(), ID, new JsonNumber(ID), -0, 2n]) }));
   assert.equal((await host.deliver("Event", { json: ID })).published[0].text(), `[${ID},${ID},${ID},0,2]`);

@@ -98,8 +98,9 @@ test("a run cannot reach the network, but the test and its stubs can", async (t)
     () => new Worker("", { eval: true }),
   ]) {
     const swallowing = async () => void (await Promise.allSettled([Promise.resolve().then(attempt)]));
-    await assert.rejects(deliver(swallowing, { edition: 2026 }), /which handlers do not have/, String(attempt));
-    assert.equal((await deliver(swallowing)).kind, "refused", String(attempt));
+    const { kind, text } = await deliver(swallowing);
+    assert.equal(kind, "refused", String(attempt));
+    assert.match(text, /which handlers do not have/);
   }
   const ignoreRefusals = [`socket:127.0.0.1:${port}`];
   const ignored = await deliver(() => assert.throws(() => net.connect(port, "127.0.0.1")), { ignoreRefusals });

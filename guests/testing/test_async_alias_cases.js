@@ -38,8 +38,6 @@ export const clean = {
 };
 
 export const pending = {
-  // Only edition 2026 compiles async functions, and so counts their promises.
-  stream: () => void (async () => await new ReadableStream().getReader().read())(),
   floatingAlias: () => void new Alias(() => {}),
   floatingArgument: async () => void construct(Promise, () => {}),
   floatingSubclass: () => void new Task(() => {}),

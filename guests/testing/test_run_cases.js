@@ -91,9 +91,6 @@ export const cases = {
     throw new Error("left");
   },
   Following: () => sleep(3),
-  Polling: function poll() {
-    setImmediate(poll);
-  },
   Caught: () => attempt(effects["socket:mail.invalid:25"]).catch(() => {}),
   Effects: async () => void (await Promise.allSettled(Object.values(effects).map(attempt))),
   async Probes() {

@@ -1,4 +1,4 @@
-// Workflows of edition 2027 that depend on JavaScript's promises. The test host and a component run the same cases.
+// Workflows that depend on JavaScript's promises. The test host and a component run the same cases.
 //
 // An event is a message's type and JSON, or milliseconds that pass. `kind` and `text` describe a failed workflow.
 
@@ -74,6 +74,30 @@ export function createCases({ failed, parseJson, stringifyJson, state, Cancelled
         .scope((w) => w.receive("A"), { timeout: 10 })
         .catch((error) => [error instanceof TimedOut, error instanceof Cancelled, error.kind]),
     ),
+    "an async generator gets signals and the cancellation": completes(
+      [[1, 2], "Cancelled"],
+      [["A", 1], ["A", 2], CANCEL],
+      async (w) => {
+        async function* signals() {
+          for (;;) yield (await w.receive("A")).json();
+        }
+        const items = [];
+        try {
+          for await (const item of signals()) items.push(item);
+        } catch (error) {
+          return [items, error.name];
+        }
+      },
+    ),
+    "a cancelled queue skips its waiting job, and runs the compensation": completes(["refund"], [CANCEL], async (w) => {
+      let tail = Promise.resolve();
+      const enqueue = (task) => (tail = tail.then(task, task));
+      const completed = [];
+      const step = async (name, options) => completed.push(await w.step(name, () => name, options));
+      const jobs = [enqueue(() => w.receive("A")), enqueue(() => step("charge"))];
+      await Promise.all(jobs).catch(() => enqueue(() => step("refund", SHIELDED)));
+      return completed;
+    }),
     "an uncaught timeout": fails("timed-out", [10], (w) => w.scope((w) => w.receive("A"), { timeout: 10 })),
 
     "a wait gives the first value, and cancels nothing": completes(

@@ -1,4 +1,4 @@
-// Tests the test host of edition 2027, and runs the workflow suite's scenarios through it:
+// Tests the test host's workflows, and runs the workflow suite's scenarios through it:
 // SPRAG=PATH node --import ../javascript/sprag/testing/register.js workflow-relay.test.mjs
 
 import assert from "node:assert/strict";
@@ -21,7 +21,7 @@ const NOW = new Date("2030-01-01T00:00:00Z");
 
 function createHost(flow, options = {}, others = {}) {
   const module = handler({ Flow: workflow({ receives: ["Go"] }, flow), ...others });
-  return new TestHost(module, { edition: 2027, now: NOW, ...options });
+  return new TestHost(module, { now: NOW, ...options });
 }
 
 test("a step commits once, and its changes to memory are undone", async () => {
@@ -87,6 +87,26 @@ test("a stubbed call gets the cancellation, and stays open until its answer", as
   await calls[0].respond(failed("stopped", "it has stopped"));
   assert.equal(host.workflow("Flow", "s").phase, "cancelled");
   await assert.rejects(calls[0].respond({}), /already has an answer/);
+});
+
+test("a compensation without a shield does not run, and gets a warning", async (t) => {
+  const printed = t.mock.method(console, "warn", () => {}).mock;
+  async function cancel(options) {
+    const host = createHost((w) => w.receive("Go").finally(() => w.step("refund", () => {}, options)));
+    await host.deliver("Flow");
+    await host.deliver(CANCEL_WORKFLOW);
+    const { phase, tries } = host.workflow("Flow");
+    assert.equal(phase, "cancelled");
+    return { steps: tries.map(({ name }) => name), warnings: host.warnings };
+  }
+  assert.deepEqual(await cancel({ cancellable: false }), { steps: ["refund"], warnings: [] });
+  const { steps, warnings } = await cancel({});
+  assert.deepEqual([steps, warnings.length], [[], 1]);
+  assert.match(warnings[0], /`step refund`.*`cancellable: false`/);
+  assert.deepEqual(
+    printed.calls.map((call) => call.arguments[0]),
+    warnings,
+  );
 });
 
 test("a call reaches the handler at its own endpoint, and is refused outside the destinations", async () => {
@@ -167,7 +187,7 @@ function runInChild(env, flow = "(w) => w.sleep(1)") {
     const { handler } = await import("${sdk}index.js");
     const { workflow } = await import("${sdk}workflow.js");
     const { TestHost } = await import("${sdk}testing/index.js");
-    const host = new TestHost(handler({ Plain() {}, Flow: workflow({}, ${flow}) }), { edition: 2027 });
+    const host = new TestHost(handler({ Plain() {}, Flow: workflow({}, ${flow}) }));
     console.log((await host.deliver("Plain")).result);
     console.log((await host.deliver("Flow")).result);`;
   const flags = ["--import", `${sdk}testing/register.js`, "--input-type=module", "--eval", script];
@@ -196,7 +216,7 @@ test("a step that never settles does not keep the test's process running", () =>
 /** Node.js has no TOML parser. */
 function readScenarios() {
   const script = `import json, pathlib, tomllib
-paths = [path for edition in ("both", "2027") for path in sorted(pathlib.Path(edition).glob("*/*.toml"))]
+paths = sorted(pathlib.Path().glob("*/*.toml"))
 print(json.dumps({str(path): tomllib.loads(path.read_text("utf-8")) for path in paths if path.parent.name != "rust"}))`;
   return JSON.parse(execFileSync("python3", ["-c", script], { cwd: join(SUITE, "scenarios") }));
 }
@@ -209,11 +229,7 @@ for (const [name, { given, http: stubs }] of Object.entries(readScenarios())) {
       if (stub.times) stub.times--;
       return stub.error ? new Error(stub.error) : { status: stub.status };
     };
-    const host = new TestHost(name.includes("/sql/") ? sqlHandler : suiteHandler, {
-      edition: 2027,
-      http,
-      sql: () => 1,
-    });
+    const host = new TestHost(name.startsWith("sql/") ? sqlHandler : suiteHandler, { http, sql: () => 1 });
     for (const [key, value] of Object.entries(given?.state?.work ?? {})) host.state.setJson(key, value);
     await host[Symbol.for("sprag.runScenario")](join(SUITE, "scenarios", name), join(SUITE, "sprag.toml"));
   });

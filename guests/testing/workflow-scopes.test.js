@@ -1,7 +1,6 @@
-// Workflows of edition 2027, on the test host. `run` copies this into a new project.
+// Scopes, waits and promises of workflows, on the test host. `run` copies this into a new project.
 
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
 import { test } from "node:test";
 
 import * as sdk from "./sprag/index.js";
@@ -89,8 +88,4 @@ test("invalid arguments of scopes and waits", async () => {
   });
   const { result, text } = await host.deliver("Flow", { sessionId: "s" });
   assert.equal(result, "done", text);
-});
-
-test("the project has none of the code of edition 2026", () => {
-  assert.equal(existsSync(new URL("./sprag/edition2026", import.meta.url)), false);
 });

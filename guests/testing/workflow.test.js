@@ -1,4 +1,4 @@
-// The JavaScript SDK's workflows, on the test host. `run` copies this into a project of edition 2026.
+// The JavaScript SDK's workflows, on the test host. `run` copies this into a new project.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -11,6 +11,7 @@ import { TestHost } from "./sprag/testing/index.js";
 import { CANCEL_WORKFLOW, Cancelled, workflow, workflowProgress } from "./sprag/workflow.js";
 
 const now = new Date("2030-01-01T00:00:00Z");
+const SHIELDED = { cancellable: false };
 const url = "https://api.test/charges";
 const fail = (error) => () => {
   throw error;
@@ -104,18 +105,15 @@ test("an unhandled rejection fails a try or the function, but a failed operation
     Promise.reject(failed("lost"));
     return w.sleep(1);
   });
-  assert.equal(inFunction.started.kind, "lost");
-  assert.throws(inFunction.flow, /no workflow Flow has started/);
+  assert.equal((await inFunction.host.advance(1))[0].kind, "lost");
 
   const { host, flow } = await start(async (w) => {
     const early = w.step("early", fail(failed("declined")));
-    w.step("ignored", fail(failed("unseen")));
     await w.sleep(1);
     return early.catch(kindOf);
   });
-  const [{ logs }] = await host.advance(1);
-  assert.deepEqual([flow().output, logs.length], ["declined", 1]);
-  assert.match(logs[0].text, /without awaiting the step ignored/);
+  await host.advance(1);
+  assert.equal(flow().output, "declined");
 });
 
 test("signals are kept in order, and a receive times out on the workflow's clock", async () => {
@@ -141,33 +139,30 @@ test("an unreadable signal becomes a dead letter, and the workflow keeps waiting
   assert.equal(flow().output, 7);
 });
 
-test("a race abandons its losers, unless other code waits for them", async () => {
-  for (const combinator of ["race", "any"]) {
-    const { host, send, flow } = await start(async (w) => {
-      const shared = w.receive("B");
-      shared.then(() => w.setStatus("seen"));
-      await Promise[combinator]([w.receive("A"), w.step("it", fail(transient("busy"))), shared, w.sleep(10)]);
-      return (await w.receive("A")).json();
-    });
-    await host.advance(60_000);
-    assert.deepEqual([flow().waitingFor, flow().tries.length], [["receive B", "receive A"], 1]);
-    await send("B");
-    await send("A", 7);
-    assert.deepEqual([flow().status, flow().output], ["seen", 7]);
-  }
+test("a scope's timeout ends its receives and retries, but not those that were opened outside it", async () => {
+  const { host, send, flow } = await start(async (w) => {
+    const shared = w.receive("B").then(() => w.setStatus("seen"));
+    const body = (w) => w.wait([w.receive("A"), w.step("it", fail(transient("busy"))), shared]);
+    return [await w.scope(body, { timeout: 10 }).catch(kindOf), (await w.receive("A")).json()];
+  });
+  await host.advance(60_000);
+  assert.deepEqual([flow().waitingFor, flow().tries.length], [["receive B", "receive A"], 1]);
+  await send("B");
+  await send("A", 7);
+  assert.deepEqual([flow().status, flow().output], ["seen", ["timed-out", 7]]);
 });
 
-test("a loser that is awaited again keeps its remaining time, its backoff or its call", async () => {
+test("an operation that outlasts a wait keeps its remaining time, its backoff or its call", async () => {
   const { host, send, flow } = await start(async (w) => {
     const deadline = w.sleep(1000);
     const call = w.call("q", { type: "T" });
-    await Promise.race([deadline, call, w.sleep(100)]);
+    await w.wait([deadline, call, w.sleep(100)]);
     await w.sleep(200);
     await deadline;
     w.setStatus(Date.now() - now);
     const answer = await call;
     const step = w.step("it", () => (context.attempt() === 1 ? transient("busy") : answer));
-    await Promise.race([step, w.receive("A")]);
+    await w.wait([step, w.receive("A")]);
     return step;
   });
   await host.advance(5000);
@@ -196,14 +191,14 @@ test("calls return JSON, nothing, bytes or a failure", async () => {
   assert.equal(flow().calls[0].sessionId, "s");
 });
 
-test("a cancellation is raised once at all waits, and compensation still runs", async () => {
+test("a cancellation is raised at all waits, and a shielded compensation still runs", async () => {
   const { host, send, flow } = await start(async (w) => {
     const code = () => (context.attempt() === 1 ? transient("busy") : "finished");
-    const waits = [w.sleep(9000), w.receive("A"), w.step("a", code), w.step("b", code, { cancellable: false })];
+    const waits = [w.sleep(9000), w.receive("A"), w.step("a", code), w.step("b", code, SHIELDED)];
     w.setStatus(await Promise.all(waits.map((wait) => wait.catch(kindOf))));
-    await w.sleep(1);
-    await w.step("refund", () => {});
-    await Promise.any([waits[0]]);
+    await w.sleep(1, SHIELDED);
+    await w.step("refund", () => {}, SHIELDED);
+    await waits[0];
   });
   await send(CANCEL_WORKFLOW, { reason: "why" });
   assert.equal((await send(CANCEL_WORKFLOW)).result, "discard");
@@ -214,16 +209,15 @@ test("a cancellation is raised once at all waits, and compensation still runs", 
 
 test("a sent call passes a cancellation on, and a later one is not sent", async () => {
   for (const [response, output] of [
-    [failed("cancelled"), ["cancelled: ", "sent"]],
-    [{ json: "shipped" }, ["shipped", "cancelled: "]],
+    [failed("cancelled"), ["cancelled: why", "cancelled: why"]],
+    [{ json: "shipped" }, ["shipped", "cancelled: why"]],
   ]) {
     const ask = (w, type) => w.call("q", { type }).catch(kindOf);
-    const call = ({ eventType }) => (eventType === "Second" ? { json: "sent" } : undefined);
-    const { send, flow } = await start(async (w) => [await ask(w, "First"), await ask(w, "Second")], { call });
-    await send(CANCEL_WORKFLOW);
+    const { send, flow } = await start(async (w) => [await ask(w, "First"), await ask(w, "Second")]);
+    await send(CANCEL_WORKFLOW, { reason: "why" });
     assert.deepEqual([flow().calls[0].cancelled, flow().waitingFor], [true, ["call First at q"]]);
     await flow().calls[0].respond(response);
-    assert.deepEqual(flow().output, output);
+    assert.deepEqual([flow().output, flow().calls.length], [output, 1]);
   }
 });
 
@@ -278,8 +272,9 @@ test("clocks and random numbers repeat in a replay, and a replay that differs is
   assert.equal(flow().output, true);
 
   let executions = 0;
-  const differs = start((w) => w.step(`step-${++executions}`, () => {}));
-  await assert.rejects(differs, /does not fit its journal: expected step step-1 \(0\), but got step step-2/);
+  const { started } = await start((w) => w.step(`step-${++executions}`, () => {}));
+  assert.equal(started.kind, "nondeterministic");
+  assert.match(started.text, /the journal has `step step-1`, but the function has `step step-2`/);
 });
 
 test("the function runs until it is idle, and nothing runs after a stop or a step's end", async () => {
@@ -375,13 +370,13 @@ test("a replay compares arguments and keys, but not the order of members", async
     (await replay({ b: [1], 10: "x", 9: null }, { 9: null, 10: "x", a: undefined, b: [1n] })).flow().output,
     1,
   );
-  await assert.rejects(replay([1, 2], [2, 1]), /expected step pay \(0\) with \[\[1,2\]\], but got .* \[\[2,1\]\]/);
-  await assert.rejects(replay(new Date(1), new Date(2)), /does not fit/);
-  await assert.rejects(replay(new Error("a"), new Error("b")), /does not fit/);
+  for (const create of [(a, b) => [a, b], (a) => new Date(a), (a) => new Error(`${a}`)]) {
+    assert.equal((await replay(create(1, 2), create(2, 1))).started.kind, "nondeterministic");
+  }
 
   let id = 0;
   const { send } = await start((w) => w.receive("A", { key: { id: id++ } }));
-  await assert.rejects(send("A"), /with {"id":0}, but got .* {"id":1}/);
+  assert.equal((await send("A", { id: 0 })).kind, "nondeterministic");
 });
 
 test("arguments and keys without a stable form are refused", async () => {
@@ -470,77 +465,20 @@ test("a resubmission tries a step again whose failure the function has wrapped i
   }
 });
 
-test("the cancellation of a failed workflow does not resume a retry loop", async () => {
-  const { send, flow } = await start(async (w) => {
-    for (;;) {
-      try {
-        return await w.step("charge", fail(failed("declined", "no funds")));
-      } catch (error) {
-        if (error.kind === "declined") throw error;
-      }
-    }
-  });
-  await send(CANCEL_WORKFLOW);
-  assert.deepEqual([flow().phase, flow().tries.length], ["failed", 1]);
-  assert.match(flow().error.text, /The cancellation is pending/);
-});
-
 const triedNames = (flow) => flow().tries.map(({ name }) => name);
 
-test("a race over a pool of steps runs each once, also with a wait between its rounds", async () => {
+test("a wait over a pool of steps runs each once, also with a sleep between its rounds", async () => {
   for (const wrap of [(step) => step, async (step) => await step]) {
     const { host, flow } = await start(async (w) => {
       const pool = new Map(["a", "b", "c"].map((name) => [name, wrap(w.step(name, () => name))]));
       while (pool.size > 0) {
-        pool.delete(await Promise.race(pool.values()));
+        pool.delete(await w.wait(pool.values()));
         await w.sleep(10);
       }
     });
     await host.advance(30);
     assert.deepEqual([flow().phase, triedNames(flow)], ["completed", ["a", "b", "c"]]);
   }
-});
-
-test("the end aborts a race's loser behind any wrapper, and waits for a step that was never awaited", async () => {
-  const work = async (open, resolve) => resolve(await open());
-  const silence = (promise) => {
-    promise.catch(() => {});
-    return promise;
-  };
-  const races = [
-    (winner, open) => Promise.race([winner, open()]),
-    (winner, open) => Promise.race([winner, (async () => await open())()]),
-    (winner, open) => Promise.race([winner, silence(open())]),
-    (winner, open) => Promise.race([winner, new Promise((resolve) => void work(open, resolve))]),
-    (winner, open) => new Promise((resolve) => [winner, open()].forEach((it) => it.then((value) => resolve(value)))),
-  ];
-  for (const race of races) {
-    const { flow } = await start(async (w) => {
-      const step = (name) => w.step(name, () => name);
-      const result = race(step("winner"), () => step("loser"));
-      step("ignored");
-      silence(step("silenced"));
-      step("background").then(String);
-      return result;
-    });
-    assert.deepEqual(
-      [flow().output, triedNames(flow)],
-      ["winner", ["winner", "ignored", "silenced", "background"]],
-      `${race}`,
-    );
-  }
-});
-
-test("the end warns of steps whose await is missing, but not of a race's loser", async () => {
-  const { flow, started } = await start(async (w) => {
-    await w.step("charge", () => 1);
-    w.step("notify", () => 2);
-    w.step("audit", () => 3).then(String);
-    await Promise.race([w.step("loser", () => 4), null]);
-  });
-  assert.deepEqual(triedNames(flow), ["charge"]);
-  const text = "the workflow ended before these steps ran: notify, audit; is an await missing?";
-  assert.deepEqual(started.logs, [{ level: "warn", text }]);
 });
 
 test("a resubmission repeats the failed steps of a join, and not the one that succeeded beside them", async () => {
@@ -594,34 +532,5 @@ test("only a step reports progress, and its limits must be positive", async () =
   for (const options of [{ timeout: 0 }, { maxAttempts: 0 }, { maxAttempts: 1.5 }]) {
     const { started } = await start((w) => w.step("ask", () => 1, options));
     assert.match(started.text, /(timeout|maxAttempts) must be/);
-  }
-});
-
-test("Promise.all gives the same results after the same promise jobs for an array and for an iterator", async () => {
-  const run = (toParts) => async (w) => {
-    const events = [];
-    for (const code of [() => 1, fail(failed("declined"))]) {
-      const first = w.step("first", () => 0);
-      const last = w.step("last", code);
-      const join = Promise.all(toParts([last, first, last])).catch(kindOf);
-      const joined = join.then((result) => events.push(result));
-      let chain = last.catch(kindOf);
-      for (const job of [1, 2, 3]) chain = chain.then(() => events.push(job));
-      await joined;
-      await chain;
-    }
-    return events;
-  };
-  for (const toParts of [(parts) => parts.values(), (parts) => parts]) {
-    const { flow } = await start(run(toParts));
-    assert.deepEqual(flow().output, [1, [1, 0, 1], 2, 3, 1, "declined", 2, 3]);
-  }
-});
-
-test("the functions of edition 2027 name the remedy", async () => {
-  const mistakes = [(w) => w.scope(() => {}), (w) => w.wait([1]), (w) => w.receive("A", { cancellable: false })];
-  for (const run of mistakes) {
-    const { text } = await new TestHost(handler({ Flow: workflow({ receives: ["A"] }, run) })).deliver("Flow");
-    assert.match(text, /needs edition 2027.*package\.json/);
   }
 });

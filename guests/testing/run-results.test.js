@@ -1,4 +1,4 @@
-// Refusals, rollbacks and wrapped errors in the test host. `run` copies this file into a new project.
+// Refusals, unawaited work, rollbacks and wrapped errors in the test host. `run` copies this into a new project.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -13,39 +13,32 @@ import { cases, unawaited } from "./test_run_cases.js";
 
 const deliver = (run, options) => new TestHost(handler({ Run: run }), options).deliver("Run");
 
-test("a caught refusal fails the run of a new project, unless it is ignored", async () => {
+test("a caught refusal fails the run, unless it is ignored", async () => {
   const run = () => fetch("https://metrics.invalid/").then(assert.fail, () => {});
   assert.equal((await deliver(run)).kind, "http-denied");
   assert.equal((await deliver(run, { ignoreRefusals: ["http:metrics.*"] })).result, "done");
-  assert.equal((await deliver(run, { edition: 2026 })).result, "done");
 });
 
 /** Runs a handler of test_run_cases.js. */
-function deliverCase(name, edition) {
+function deliverCase(name) {
   const note = (eventType) => publish({ entity: "out", eventType });
-  return deliver(() => cases[name](note, "https://api.invalid"), { edition, http: () => ({}) });
+  return deliver(() => cases[name](note, "https://api.invalid"), { http: () => ({}) });
 }
 
 test("the commit waits for requests and due timers, and drops later timers", async () => {
-  for (const edition of [2026, 2027]) {
-    const { published, logs } = await deliverCase("Unawaited", edition);
-    assert.deepEqual(published.map((message) => message.eventType).sort(), unawaited.notes);
-    assert.equal(logs.length, 1);
-    assert.match(logs[0].text, /a timer of 2 ms was dropped/);
-  }
+  const { published, logs } = await deliverCase("Unawaited");
+  assert.deepEqual(published.map((message) => message.eventType).sort(), unawaited.notes);
+  assert.equal(logs.length, 1);
+  assert.match(logs[0].text, /a timer of 2 ms was dropped/);
   assert.equal((await deliverCase("Published")).published.length, 2);
-  assert.match((await deliverCase("Polling", 2026)).logs[0].text, /took too long/);
 });
 
-test("an error in unawaited work fails the run in 2027, and is logged in 2026", async () => {
+test("an error in unawaited work fails the run", async () => {
   const run = () => void setImmediate(() => setImmediate(() => JSON.parse("{")));
   assert.match((await deliver(run)).text, /SyntaxError/);
-  const { result, logs } = await deliver(run, { edition: 2026 });
-  assert.equal(result, "done");
-  assert.match(logs[0].text, /did not await has failed[^]*SyntaxError/);
 });
 
-test("a rollback drops messages and state writes in 2027", async () => {
+test("a rollback drops messages and state writes", async () => {
   const run = () => {
     const mark = outgoing.mark();
     publish({ entity: "out", eventType: "Dropped" });
@@ -53,9 +46,11 @@ test("a rollback drops messages and state writes in 2027", async () => {
     outgoing.rollBack(mark);
     publish({ entity: "out", eventType: state.get("a") ? "Written" : "Unwritten" });
   };
-  const types = async (options) => (await deliver(run, options)).published.map((message) => message.eventType);
-  assert.deepEqual(await types(), ["Unwritten"]);
-  assert.deepEqual(await types({ edition: 2026 }), ["Dropped", "Written"]);
+  const { published } = await deliver(run);
+  assert.deepEqual(
+    published.map((message) => message.eventType),
+    ["Unwritten"],
+  );
 });
 
 test("the SDK's client and a library's error agree on what is transient", async () => {
