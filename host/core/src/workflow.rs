@@ -3,11 +3,10 @@
 //! A [`Turn`] changes a workflow's [`Workflow`] record within one delivery. For a start or a wake, a [`TurnRun`] chooses
 //! what happens next. The worker runs the function and reads the store; every decision is made here.
 //!
-//! Edition 2027 has its rules in `scopes` and `scoped_agenda`.
-//!
 //! From the bottom up, the layers are: `protocol` and `keys`; `control` and `journal`; `record`; `turn` and `history`;
-//! `mailbox`; `agenda`; `messages`, `operations`, `cancellation`, `tries` and `calls`; `run`. `settings` and
-//! `arguments` have the facts from which `run/changes` decides whether a workflow continues after a change of `env`.
+//! `mailbox` and `scopes`; `agenda` and `scoped_agenda`; `messages`, `operations`, `cancellation`, `tries` and `calls`;
+//! `run`. `settings` and `arguments` have the facts from which `run/changes` decides whether a workflow continues after
+//! a change of `env`. `upgrade` converts the workflows that earlier releases began under other rules.
 
 mod agenda;
 mod arguments;
@@ -35,6 +34,8 @@ mod settings;
 mod tests;
 mod tries;
 mod turn;
+mod unshielded;
+pub mod upgrade;
 
 pub use self::{
     agenda::{Due, Source},
@@ -48,8 +49,8 @@ pub use self::{
     operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS, notes_failed_try, quotes_error},
     position::JournalPosition,
     protocol::{
-        Attention, Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, ErrorDetails, Membership, Operation,
-        OperationId, Preview, Resolution, RunningStep, StepLimits, StoredMessage, WORKFLOW_SCOPE, kind,
+        Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, ErrorDetails, Membership, Operation,
+        OperationId, Resolution, RunningStep, StepLimits, StoredMessage, WORKFLOW_SCOPE, kind,
     },
     record::{Caller, OpenOperation, Phase, PinnedVersion, ScopeWait, StoredWorkflow, Wait, Workflow, WorkflowStatus},
     recovery::{CALL_REMOVED, answered_call},
@@ -60,5 +61,6 @@ pub use self::{
     settings::Settings,
     tries::FAILING_TRIES,
     turn::Turn,
+    unshielded::UnshieldedOperations,
 };
 pub use crate::problem::Problem;

@@ -56,6 +56,7 @@ fn workflow_record(workflow: Workflow) -> Value {
         "result": json(result),
         "error": failure,
         "waiting_for": workflow.waiting_for(),
+        "unshielded": workflow.unshielded.names,
     })
 }
 

@@ -131,10 +131,6 @@ impl Handler for ProbedHandler {
         self.inner.digest()
     }
 
-    fn reads_envelopes(&self) -> bool {
-        self.inner.reads_envelopes()
-    }
-
     fn workflows(&self) -> &[Definition] {
         self.inner.workflows()
     }
@@ -292,7 +288,7 @@ impl Environment for RunEnvironment {
         self.probe.journal.lock().trace.push(format!("  {level}: {text}"));
     }
 
-    fn warn_about_edition(&self, text: &str) {
+    fn warn(&self, text: &str) {
         self.probe.journal.lock().warnings.insert(text.to_owned());
     }
 }

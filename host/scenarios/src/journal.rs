@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use crate::{effects, file::Fault, http::FakeServer, postgres::Postgres, schedule::Schedule};
 
-/// Warnings about code that a later edition refuses.
+/// Probable mistakes in a handler that do not fail a test.
 pub type Warnings = BTreeSet<String>;
 
 pub(crate) type EventKey = (EndpointName, EventId);

@@ -1,4 +1,4 @@
-//! The server behind the SDKs' `TestHost` in edition 2027.
+//! The server behind the SDKs' `TestHost`.
 //!
 //! A test's process starts `sprag test --pipe`, and exchanges lines of JSON with it ([`wire`]). Each `TestHost` gets the
 //! real worker on a temporary engine with virtual time. The worker's handler is a relay: it asks the test's process to
@@ -93,11 +93,12 @@ impl<'a> Server<'a> {
         let project = (self.load)(config).map_err(Problem::error)?;
         let client = Client::for_scenario(Arc::clone(&self.pipe), request.options.body_limit);
         let relay = Relay::new(Arc::new(client), &request.handler);
+        let mut warnings = Warnings::new();
         let result = Scenario::load(file).and_then(|scenario| {
-            execution::execute(&*project, Arc::new(relay), &scenario, Schedule::Baseline, &mut Warnings::new())
+            execution::execute(&*project, Arc::new(relay), &scenario, Schedule::Baseline, &mut warnings)
         });
         match result {
-            Ok(_) => Ok(Report::default()),
+            Ok(_) => Ok(Report { warnings, ..Report::default() }),
             Err(problem) => Err(Problem::error(format!("{}\n{}", problem.describe(file), problem.trace.join("\n")))),
         }
     }

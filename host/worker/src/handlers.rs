@@ -19,8 +19,6 @@ use tokio::{sync::watch, time::Instant};
 pub trait Handler: Send + Sync + 'static {
     fn name(&self) -> &HandlerName;
     fn digest(&self) -> Digest;
-    /// False for a component built against WIT 0.1.0, which reads raw bodies.
-    fn reads_envelopes(&self) -> bool;
     /// Whether it honours [`RunInput::speculative`].
     fn can_run_ahead(&self) -> bool {
         false
@@ -210,33 +208,20 @@ pub fn names(formats: &FormatConfig, arrival: &Arrival) -> Vec<EventType> {
 /// the subject comes first, so that detecting a format never takes a message away from it.
 pub fn route(handlers: &dyn Handlers, endpoint: &EndpointName, formats: &FormatConfig, arrival: &Arrival) -> Resolved {
     let undecoded = [arrival.message.event_type()];
-    let is_configured = formats.format.is_some() || formats.type_from.is_some();
     if arrival.decoded.malformed.is_some() {
         return match handlers.resolve(endpoint, &undecoded) {
-            Resolved::Handler(handler) if handler.reads_envelopes() || is_configured || formats.id_from.is_some() => {
-                Resolved::Nobody
-            }
+            Resolved::Handler(_) => Resolved::Nobody,
             other => other,
         };
     }
+    let is_configured = formats.format.is_some() || formats.type_from.is_some();
     let decoded = arrival.decoded.event_types.as_slice();
     match decoded {
         [] => handlers.resolve(endpoint, &undecoded),
         _ if is_configured || decoded == undecoded || undecoded[0].as_str().is_empty() => {
             handlers.resolve(endpoint, decoded)
         }
-        _ => {
-            match (handlers.resolve(endpoint, &undecoded), handlers.resolve(endpoint, &[&undecoded, decoded].concat()))
-            {
-                // Among 0.1.0 components, the handler of `*` keeps the messages that it gets without decoding.
-                (Resolved::Handler(any), Resolved::Handler(typed))
-                    if !any.reads_envelopes() && !typed.reads_envelopes() =>
-                {
-                    Resolved::Handler(any)
-                }
-                (_, resolved) => resolved,
-            }
-        }
+        _ => handlers.resolve(endpoint, &[&undecoded, decoded].concat()),
     }
 }
 
@@ -277,10 +262,6 @@ impl Handler for sprag_runtime::Handler {
 
     fn digest(&self) -> Digest {
         sprag_runtime::Handler::digest(self)
-    }
-
-    fn reads_envelopes(&self) -> bool {
-        sprag_runtime::Handler::reads_envelopes(self)
     }
 
     fn can_run_ahead(&self) -> bool {

@@ -9,10 +9,8 @@ mod cache;
 mod destinations;
 mod driver;
 mod error;
-mod hash_order;
 pub(crate) mod input_backlog;
 mod inputs;
-mod late_steps;
 mod messages;
 mod moves;
 mod prefetch;
@@ -29,6 +27,7 @@ mod step_run;
 mod tries;
 mod turn;
 mod turn_access;
+pub mod upgrade;
 mod versions;
 
 pub(crate) use self::{

@@ -49,6 +49,11 @@ pub struct WorkflowLine {
     /// The event of the signal that may have caused its failure. Resubmitting that event with a body corrects the
     /// signal, and skipping it drops the signal.
     pub suspect_signal: Option<EventId>,
+    /// The steps and calls that did not run, because the function opened them without a shield after it had received
+    /// its cancellation. A compensation may be among them. Up to 20 different names.
+    pub unshielded: Vec<String>,
+    /// The number of all such operations.
+    pub unshielded_count: u32,
 }
 
 /// A way to resolve a failed workflow.
@@ -84,7 +89,7 @@ pub struct WorkflowDetail {
     pub remedies: Vec<Remedy>,
     /// Up to 1,000 operations, in the order in which they were opened.
     pub timeline: Vec<WorkflowOperation>,
-    /// The cancellations that took effect among these operations, oldest first. Empty in edition 2026.
+    /// The cancellations that took effect among these operations, oldest first.
     #[serde(default)]
     pub cancellations: Vec<WorkflowCancellation>,
     /// Pass it as `before` for the operations that precede these. Null if there are none.
@@ -142,6 +147,8 @@ pub struct WorkflowOperation {
     #[serde(default)]
     pub scope: Option<u32>,
     pub state: OperationState,
+    /// It is one of the workflow's `unshielded` operations.
+    pub unshielded: bool,
     pub opened_at: Time,
     pub ended_at: Option<Time>,
     /// From its opening to its end, or until now.

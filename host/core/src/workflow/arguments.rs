@@ -9,11 +9,9 @@ use super::{
 
 #[derive(Debug, Clone, Default)]
 pub struct ArgumentCheck {
-    /// The names of the steps and calls that have no arguments, or whose arguments are `uncertain`.
+    /// The names of the steps and calls that have no arguments in the replay or in the journal.
     names: BTreeMap<String, NameUse>,
     pub(super) difference: Option<Difference>,
-    /// The first operation whose arguments differ, perhaps only in an address that release 0.5.0 allowed to change.
-    pub uncertain: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -28,30 +26,6 @@ pub(super) struct Difference {
     pub(super) first: Mismatch,
     /// Of all the arguments that differ.
     pub(super) digest: u64,
-}
-
-/// The words of an operation's `arguments`.
-struct Digests<'a> {
-    exact: &'a str,
-    masked: Option<&'a str>,
-    may_mask_addresses: bool,
-}
-
-impl<'a> Digests<'a> {
-    fn parse(text: &'a str) -> Self {
-        let mut words = text.split(' ');
-        let exact = words.next().unwrap_or_default();
-        let masked = words.next();
-        Self { exact, masked, may_mask_addresses: masked.is_some() && words.next().is_none() }
-    }
-}
-
-impl Operation {
-    /// For arguments that contain the value of a reference, which `masked` has replaced with the variable's name. A
-    /// replay matches after that value has changed. The last word tells this from the two digests of release 0.5.0.
-    pub fn digest_masked_arguments(bytes: &[u8], masked: &[u8]) -> String {
-        format!("{} {} references", Self::digest_arguments(bytes), Self::digest_arguments(masked))
-    }
 }
 
 impl ArgumentCheck {
@@ -73,18 +47,9 @@ impl ArgumentCheck {
         // A version may begin or cease to declare arguments.
         let Some(found) = operation.arguments() else { return };
         let Some(recorded) = recorded else { return self.note_name(id, operation) };
-        let recorded = Digests::parse(recorded);
-        let found = Digests::parse(&found);
-        if recorded.exact == found.exact || (recorded.masked.is_some() && recorded.masked == found.masked) {
-            return;
-        }
-        if recorded.may_mask_addresses {
-            self.uncertain.get_or_insert_with(|| operation.name());
-            self.note_name(id, operation);
-        } else {
+        if recorded != found {
             let difference = self.difference.get_or_insert_with(|| Difference::new(operation, previous));
-            let digest = found.masked.unwrap_or(found.exact);
-            difference.digest = chain(difference.digest, format!("{id} {digest}").into());
+            difference.digest = chain(difference.digest, format!("{id} {found}").into());
         }
     }
 
@@ -114,6 +79,15 @@ impl ArgumentCheck {
             let name = lacks_arguments(operation).then(|| operation.name())?;
             let first = self.names.get(&name)?.first;
             (first != *id && selects(first)).then_some(name)
+        })
+    }
+
+    /// A name that these commands repeat, and that an operation up to `last` has had without arguments. Arguments in
+    /// the repeat do not show which work that operation has done.
+    pub(super) fn find_repeat_of(&self, commands: &[Command], last: OperationId) -> Option<String> {
+        commands.iter().find_map(|command| {
+            let Command::Open(_, operation) = command else { return None };
+            Some(operation.name()).filter(|name| self.names.get(name).is_some_and(|name| name.first <= last))
         })
     }
 

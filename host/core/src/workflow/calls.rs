@@ -2,17 +2,13 @@
 //!
 //! A function acts only on a failure that nobody can repair any more. Otherwise it could refund an order whose shipment
 //! an operator then resubmits. So a repairable failure is only offered to the function. If the function would handle
-//! it, the callee's event is dismissed first. While the function does not await the call, the event stays repairable.
-//!
-//! A join takes a failure without acting on it, and may raise it later. A called workflow's failure is then recorded
-//! as *provisional*: a repair retracts it, and it is dismissed only before a command that depends on it.
+//! it, the callee's event is dismissed first.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    agenda::Due,
     control::{self, CallFailure, Control, ReturnAddress},
     journal::SentCall,
     protocol::{CANCEL_TYPE, Call, Document, OperationId, Resolution, kind},
@@ -62,17 +58,6 @@ impl Workflow {
             _ => None,
         }
     }
-
-    /// The calls with provisional failures, each with its position in the journal.
-    pub(super) fn provisional_failures(&self) -> Vec<(OperationId, u64)> {
-        self.calls().filter_map(|(id, call)| Some((id, call.provisional?))).collect()
-    }
-
-    /// Whether a call's failure is that of a workflow whose blocked session holds up no other open call.
-    pub(super) fn can_leave_failed(&self, id: OperationId) -> bool {
-        let Some(call) = self.call(id) else { return false };
-        call.failed_wake().is_some() && !self.calls().any(|(other, it)| other != id && it.shares_session(call))
-    }
 }
 
 impl CallWait {
@@ -103,7 +88,7 @@ impl Turn {
         self.send_call(id, call, token, routes);
     }
 
-    /// Sends an open call, or fails it. During a cancellation, a cancellable call raises that instead.
+    /// Sends an open call, or fails it. A call that is cancelled is not sent.
     pub(super) fn send_call(&mut self, id: OperationId, call: &Call, token: String, routes: &CallRoutes<'_>) {
         let destination = match routes.destinations.get(&id) {
             _ if self.workflow.hops >= MAX_HOPS => {
@@ -114,12 +99,8 @@ impl Turn {
         };
         let workflow = &self.workflow;
         let Some(operation) = workflow.operations.get(&id) else { return };
-        let mut wait = CallWait { is_cancellable: call.is_cancellable, ..CallWait::default() };
-        let mut is_cancelled = call.is_cancellable && workflow.pending_cancellation().is_some();
-        if workflow.has_scopes() {
-            wait.is_cancellable = !workflow.is_shielded(operation);
-            is_cancelled = workflow.cancellation_of(operation).is_some() || workflow.is_overtaken(operation);
-        }
+        let mut wait = CallWait { is_cancellable: !workflow.is_shielded(operation), ..CallWait::default() };
+        let is_cancelled = workflow.cancellation_of(operation).is_some() || workflow.is_overtaken(operation);
         match destination {
             _ if is_cancelled => {}
             Ok(entity) => wait.sent = Some(self.send_to(entity, call, token, routes.seal)),
@@ -159,11 +140,6 @@ impl Turn {
         let key = self.workflow.data_keys().answer(id);
         let position = self.workflow.next_position();
         let is_final_failure = result.as_ref().is_err_and(|answer| answer.repairable.is_none());
-        if is_final_failure && self.workflow.call(id).is_some_and(|call| call.provisional.is_some()) {
-            self.workflow.operations.remove(&id);
-            return self.note("the failure of a called workflow is final".to_owned());
-        }
-        self.retract_provisional(id);
         let Some(OpenOperation { name, is_cancelled, wait: Wait::Call(call), .. }) =
             self.workflow.operations.get_mut(&id)
         else {
@@ -177,7 +153,6 @@ impl Turn {
             call.answered_at = Some(at);
             call.position = position;
         }
-        call.ignored_at = None;
         match result {
             Ok(reply) => {
                 call.failure = None;
@@ -206,7 +181,6 @@ impl Turn {
 
     /// Forgets a call's repairable failure, because its callee continues.
     pub fn withdraw_answer(&mut self, id: OperationId) {
-        self.retract_provisional(id);
         let Some(call) = self.call_mut(id).filter(|call| call.is_repairable()) else { return };
         call.answered_at = None;
         call.failed_at = None;
@@ -214,33 +188,11 @@ impl Turn {
         self.note("a failed callee has been repaired, and continues".to_owned());
     }
 
-    /// Records a repairable failure that the function has taken without acting on it. The call stays open.
-    pub(super) fn record_provisionally(&mut self, due: &Due, resolution: Resolution) {
-        let Some(mut operation) = self.workflow.operations.get(&due.id).cloned() else { return };
-        self.record(due, resolution);
-        if let Wait::Call(call) = &mut operation.wait {
-            call.provisional = Some(self.workflow.journal.entries);
-            call.answered_at = None;
-            call.is_abandoned = true;
-        }
-        self.workflow.operations.insert(due.id, operation);
-    }
-
-    pub(super) fn retract_provisional(&mut self, id: OperationId) {
-        let Some(call) = self.call_mut(id) else { return };
-        let Some(position) = call.provisional.take() else { return };
-        call.is_abandoned = false;
-        self.workflow.journal.retract(position);
-    }
-
     /// How an answered call ends, or else the key of its [`CallAnswer`].
     pub fn call_resolution(&self, id: OperationId) -> Result<Resolution, String> {
         let operation = self.workflow.operations.get(&id);
         let has_failed = self.workflow.call(id).is_some_and(|call| call.failure.is_some());
-        if has_failed
-            && self.workflow.has_scopes()
-            && let Some(reason) = operation.and_then(|operation| self.workflow.cancellation_of(operation))
-        {
+        if has_failed && let Some(reason) = operation.and_then(|operation| self.workflow.cancellation_of(operation)) {
             return Ok(Resolution::Cancelled(reason.to_owned()));
         }
         match operation {
@@ -263,17 +215,8 @@ impl Turn {
         self.workflow.call(id).is_some_and(CallWait::is_repairable)
     }
 
-    /// Keeps a repairable failure that the function does not await, until the function has continued.
-    pub fn postpone(&mut self, id: OperationId) {
-        let entries = self.workflow.journal.entries;
-        if let Some(call) = self.call_mut(id) {
-            call.ignored_at = Some(entries);
-        }
-    }
-
     /// Withdraws a repairable failure, and waits for the call's next answer. A called workflow is retried.
     pub(super) fn await_repair(&mut self, id: OperationId, seal: &Seal) {
-        self.retract_provisional(id);
         let Some(call) = self.call_mut(id) else { return };
         call.answered_at = None;
         let Some((sent, event)) = call.sent.clone().zip(call.failed_wake().cloned()) else { return };
@@ -337,7 +280,6 @@ impl Turn {
     pub(super) fn dismiss_failed_workflows(&mut self, seal: &Seal) {
         let has_failed = |call: &CallWait| call.failed_wake().is_some() && call.is_cancellable && !call.is_dismissing;
         for id in Vec::from_iter(self.workflow.calls().filter(|(_, call)| has_failed(call)).map(|(id, _)| id)) {
-            self.retract_provisional(id);
             if let Some(OpenOperation { is_cancelled, wait: Wait::Call(call), .. }) =
                 self.workflow.operations.get_mut(&id)
             {
@@ -370,11 +312,6 @@ impl Turn {
 
     /// Passes the cancellation on to the callees that have not answered, or that a repair could still continue.
     pub(super) fn cancel_calls(&mut self) {
-        for (id, _) in self.workflow.provisional_failures() {
-            if self.workflow.call(id).is_some_and(|call| call.is_cancellable && !call.is_dismissing) {
-                self.retract_provisional(id);
-            }
-        }
         self.send_cancellations(|_, call| call.is_cancellable);
     }
 

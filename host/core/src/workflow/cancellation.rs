@@ -4,8 +4,7 @@ use serde::Deserialize;
 
 use super::{
     control::Control,
-    protocol::{Attention, OperationId},
-    record::{CallWait, Cancellation, Wait, Workflow},
+    record::{CallWait, Cancellation, Workflow},
     turn::Turn,
 };
 use crate::{ids::EventType, message::Message, outcome::clip, problem::Problem, seal::Seal, time::Timestamp};
@@ -74,33 +73,16 @@ impl Workflow {
     pub(super) fn dismissed_error(&self) -> Option<&Problem> {
         self.cancellation.as_ref()?.dismissed.as_ref()
     }
-
-    /// Whether a function that gets the cancellation at this operation has seen it, even if it gives no command.
-    pub(super) fn observes_cancellation(&self, id: OperationId, reports_attention: bool) -> bool {
-        let Some(operation) = self.operations.get(&id).filter(|operation| !operation.is_abandoned()) else {
-            return false;
-        };
-        if reports_attention {
-            operation.attention == Attention::Awaited
-        } else {
-            // Sleeps and receives are the operations that functions leave open.
-            matches!(operation.wait, Wait::Step(_) | Wait::Call(_))
-        }
-    }
 }
 
 impl Turn {
-    /// Returns false if the workflow has been cancelled before.
-    pub fn cancel(&mut self, reason: &str, durable_at: Timestamp, seal: &Seal) -> bool {
+    /// The cancellation takes effect when the agenda comes to it. Returns false if the workflow has been cancelled
+    /// before.
+    pub fn cancel(&mut self, reason: &str, durable_at: Timestamp) -> bool {
         if self.workflow.cancellation.is_some() {
             return false;
         }
         self.set_cancellation(reason, durable_at.min(self.now));
-        // With scopes, it reaches the callees when the agenda comes to it.
-        if !self.workflow.has_scopes() {
-            self.cancel_calls();
-            self.dismiss_obstacles(seal);
-        }
         self.note(format!("cancelling workflow {}", self.workflow.event_type));
         // A new wake also continues a workflow whose wake an operator has removed from the queue.
         self.send_wake(self.now);
@@ -120,6 +102,7 @@ impl Turn {
             at,
             reason: clip(reason),
             is_raised: false,
+            is_delivered: false,
             position,
             dismissed: None,
             is_concluding: false,
@@ -130,7 +113,7 @@ impl Turn {
     pub(crate) fn interrupt(&mut self) {
         self.workflow.is_interrupted = true;
         self.forget_unfinished_tries();
-        let raised = self.workflow.raised_error.clone().filter(|_| self.workflow.has_scopes());
+        let raised = self.workflow.raised_error.clone();
         self.withdraw_failure();
         // If the function raises it again, the cancellation has found nothing to end.
         self.workflow.raised_error = raised;
@@ -146,38 +129,22 @@ impl Turn {
             self.clear_wake();
             return self.end_as_dismissed(error);
         }
-        let has_scopes = self.workflow.has_scopes();
-        let signal = self.workflow.suspect_signal.take().filter(|_| has_scopes);
+        let signal = self.workflow.suspect_signal.take();
         self.clear_failure();
         self.workflow.suspect_signal = signal;
         self.keep_caller_waiting();
         self.workflow.is_interrupted = true;
         self.dismiss_failed_workflows(seal);
-        if !self.cancel("the workflow that called it handles its failure", self.now, seal) {
+        if !self.cancel("the workflow that called it handles its failure", self.now) {
             self.send_wake(self.now);
         }
         if let Some(cancellation) = &mut self.workflow.cancellation {
             cancellation.dismissed = error;
-            cancellation.is_concluding = has_scopes;
+            cancellation.is_concluding = true;
         }
     }
 
     pub fn cancellation_reason(&self) -> String {
         self.workflow.cancellation.as_ref().map(|cancellation| cancellation.reason.clone()).unwrap_or_default()
-    }
-
-    /// The function has seen the cancellation. It applies to the operations that are open now, and to no later one.
-    pub(super) fn raise_cancellation(&mut self) {
-        let Some(cancellation) = self.workflow.cancellation.as_mut().filter(|it| !it.is_raised) else { return };
-        cancellation.is_raised = true;
-        for operation in self.workflow.operations.values_mut() {
-            operation.is_cancelled |= match &operation.wait {
-                // The compensation may need the lock that a contingent receive holds.
-                Wait::Sleep { .. } | Wait::Receive { .. } => operation.attention != Attention::Idle,
-                // An untried one would otherwise run after the compensation has begun.
-                Wait::Step(step) => step.is_cancellable,
-                other => other.is_interruptible(),
-            };
-        }
     }
 }

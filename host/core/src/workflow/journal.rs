@@ -26,16 +26,15 @@ pub enum Entry {
     Opened {
         id: OperationId,
         name: String,
-        /// The digest of a step's arguments, or of a receive's key. In edition 2026, further words can follow; see
-        /// `Operation::digest_masked_arguments`.
+        /// The digest of a step's arguments, or of a receive's key.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         arguments: Option<String>,
         /// `None`: the workflow. Only timelines read it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         scope: Option<OperationId>,
     },
-    /// The workflow's cancellation or a scope's timeout has taken effect, in edition 2027. The function learns of it only
-    /// through outcomes.
+    /// The workflow's cancellation or a scope's timeout has taken effect. The function learns of it only through
+    /// outcomes.
     Cancelled {
         scope: OperationId,
         at: Timestamp,
@@ -59,6 +58,8 @@ pub enum Entry {
 pub enum Details {
     Tries(Vec<StepTry>),
     Call(SentCall),
+    /// It did not run, because the function opened it without a shield after receiving its cancellation.
+    Unshielded,
 }
 
 /// One try of a step, for operators.
@@ -125,7 +126,7 @@ pub struct Journal {
     /// The positions, from 1, of the outcomes that replays skip, because a repair has reopened their operations.
     #[serde(default)]
     pub retracted: BTreeSet<u64>,
-    /// A hash chain over the entries and their corrections. Zero if release 0.4.0 has written the record.
+    /// A hash chain over the entries and their corrections.
     #[serde(default)]
     pub(super) digest: u64,
 }
@@ -174,6 +175,17 @@ impl Journal {
     /// An entry has been replaced, so no instance that has seen it may continue.
     pub(super) fn note_correction(&mut self, entry: &Entry) {
         self.digest = chain(self.digest, entry.encode());
+    }
+
+    /// Recomputes the sizes and the digest after entries have changed in place. `parts` has the earlier entries.
+    pub(super) fn recount(&mut self, parts: &[Vec<Entry>]) {
+        self.bytes = 0;
+        self.digest = 0;
+        for encoded in parts.iter().flatten().chain(&self.tail).map(Entry::encode) {
+            self.bytes += encoded.len();
+            self.digest = chain(self.digest, encoded);
+        }
+        self.tail_bytes = self.tail.iter().map(|entry| entry.encode().len()).sum();
     }
 
     /// Moves the beginning of a long tail into a new part. Returns the part's number and entries.

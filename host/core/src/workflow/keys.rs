@@ -12,8 +12,6 @@ use crate::{
 /// The start of every workflow's record.
 pub const RECORDS: &str = "$sprag/call/workflow/";
 const DATA: &str = "$sprag/call/workflow-data/";
-/// The start of an empty key for each workflow whose step keeps failing. The rest is as in the key of its record.
-pub const FAILING: &str = "$sprag/call/workflow-failing/";
 const CALLEES: &str = "$sprag/call/workflow-callee/";
 const CALLERS: &str = "$sprag/call/workflow-caller/";
 const EVENT_PREFIX: &str = "wf-";
@@ -43,16 +41,6 @@ pub fn kept_calls_of(session: &SessionId) -> String {
     format!("{}calls/", data_of(session))
 }
 
-/// The prefix of a session's keys under [`FAILING`].
-pub fn failing_of(session: &SessionId) -> String {
-    format!("{FAILING}{}/", escape(session))
-}
-
-/// The key of the record that a key under [`FAILING`] stands for.
-pub fn record_of_failing(key: &str) -> String {
-    key.replacen(FAILING, RECORDS, 1)
-}
-
 /// The prefix of an empty key for each session in which a workflow that this session called, directly or not, has
 /// written session state. The rest is that session's id.
 pub fn callees_of(session: &SessionId) -> String {
@@ -66,7 +54,7 @@ pub fn callers_of(session: &SessionId) -> String {
 }
 
 pub fn is_key(key: &str) -> bool {
-    [RECORDS, DATA, FAILING, CALLEES, CALLERS].iter().any(|prefix| key.starts_with(prefix))
+    [RECORDS, DATA, CALLEES, CALLERS].iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// The id of a wake or an answer. It names the slot, because an operator's skip carries only the event id.
@@ -101,7 +89,11 @@ impl DataKeys {
         format!("{}signal/{}/{number}", self.0, slot(event_type))
     }
 
+    pub(super) fn answer_prefix(&self) -> String {
+        format!("{}answer/", self.0)
+    }
+
     pub(super) fn answer(&self, id: OperationId) -> String {
-        format!("{}answer/{id}", self.0)
+        format!("{}{id}", self.answer_prefix())
     }
 }

@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::{
     control::{Control, RejectedSignal, Rejection},
-    protocol::{Attention, OperationId, StoredMessage, kind},
-    record::{Cursor, OpenOperation, Overtaken, Receipt, Wait, Workflow},
+    protocol::{StoredMessage, kind},
+    record::{Cursor, Overtaken, Receipt, Wait, Workflow},
     turn::Turn,
 };
 use crate::{
@@ -33,7 +33,7 @@ pub struct SignalSlot {
     pub number: u64,
 }
 
-/// A stored format. Release 0.4.0 reads and writes only `message`.
+/// A stored format. A signal that release 0.4.0 has kept has only `message`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptSignal {
     #[serde(flatten)]
@@ -117,19 +117,10 @@ impl Workflow {
         self.receivable_from(event_type, cursor.number).filter(|_| cursor.found.is_none())
     }
 
-    /// Whether nothing waits for the operation. For a contingent receive, that holds until the next outcome.
-    pub(super) fn is_idle(&self, operation: &OpenOperation) -> bool {
-        let is_declined = |cursor: &Cursor| cursor.found.is_some() && cursor.declined_at == Some(self.journal.entries);
-        match (operation.attention, &operation.wait) {
-            (Attention::Contingent, Wait::Receive { cursors, .. }) => cursors.values().any(is_declined),
-            (attention, _) => attention == Attention::Idle,
-        }
-    }
-
     /// The next signal to pass to [`Turn::search_signal`].
     pub fn next_unsearched(&self) -> Option<SignalSlot> {
         let mut slots = Vec::new();
-        for operation in self.operations.values().filter(|operation| operation.attention != Attention::Idle) {
+        for operation in self.operations.values() {
             if let Wait::Receive { event_types, cursors, .. } = &operation.wait {
                 slots.extend(event_types.iter().filter_map(|event_type| self.unsearched(event_type, cursors)));
             }
@@ -147,17 +138,10 @@ impl Workflow {
         self.unreceived().next()
     }
 
-    /// Whether a receive that was opened later than this one could take the same signals.
-    pub fn has_later_receive(&self, id: OperationId, event_type: &EventType) -> bool {
-        let Some(own) = self.operations.get(&id) else { return false };
-        let mut later = self.operations.values().filter(|operation| operation.opened_at > own.opened_at);
-        later.any(|it| matches!(&it.wait, Wait::Receive { event_types, .. } if event_types.contains(event_type)))
-    }
-
     /// The next signal to pass to [`Turn::backdate_signal`] before a timer with this time fires.
     pub(super) fn next_overtaken(&self, timer: Timestamp) -> Option<SignalSlot> {
         let mut slots = Vec::new();
-        for operation in self.operations.values().filter(|operation| operation.attention != Attention::Idle) {
+        for operation in self.operations.values() {
             if let Wait::Receive { cursors, .. } = &operation.wait {
                 slots.extend(cursors.iter().filter_map(|(name, cursor)| self.uncompared(name, cursor, timer)));
             }
@@ -263,19 +247,6 @@ impl Turn {
             }
         }
         self.workflow.operations = operations;
-    }
-
-    /// Keeps a signal from those of these contingent receives that have found it.
-    pub(super) fn decline_signal(&mut self, slot: &SignalSlot, receives: &[OperationId]) {
-        for id in receives {
-            if let Some(OpenOperation { wait: Wait::Receive { cursors, .. }, .. }) =
-                self.workflow.operations.get_mut(id)
-                && let Some(cursor) = cursors.get_mut(&slot.event_type).filter(|cursor| cursor.number == slot.number)
-            {
-                cursor.declined_at = Some(self.workflow.journal.entries);
-            }
-        }
-        self.note(format!("a signal of type {} is kept, because its receive has lost a race", slot.event_type));
     }
 
     /// A signal counts as in time if a matching one behind it was, because that one cannot be received first.

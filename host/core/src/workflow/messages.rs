@@ -136,8 +136,7 @@ impl Turn {
         if self.workflow.version.as_ref().is_some_and(|pinned| pinned.digest != version.digest) {
             self.note(format!("moved to {} {:.12}", version.handler, version.digest));
         }
-        let baseline = self.workflow.version.take().and_then(|pinned| pinned.baseline);
-        self.workflow.version = Some(PinnedVersion { baseline, ..version });
+        self.workflow.version = Some(version);
     }
 
     /// The wake has failed, and waits for an operator. It stays valid, so that its resubmission continues.
@@ -155,6 +154,9 @@ impl Turn {
         }
         let failure = Failure::new(&failure.kind, clip(&format!("{} (event {})", failure.text, cause.event_id)));
         self.workflow.failure = Some(failure.clone());
+        if let Some(hold) = &mut self.workflow.upgrade_hold {
+            hold.is_reported = true;
+        }
         self.workflow.failed_step = details.step;
         self.forget_unfinished_tries();
         self.workflow.suspect_signal = details.signal;

@@ -10,9 +10,8 @@ use super::{
     calls::CallRoutes,
     history::History,
     journal::{Details, Entry},
-    protocol::{Attention, Call, Command, Document, Ending, Operation, OperationId, Resolution, StoredMessage, kind},
+    protocol::{Call, Command, Document, Ending, Operation, OperationId, Resolution, StoredMessage, kind},
     record::{CallWait, OpenOperation, Phase, ScopeWait, StepRetry, StepWait, Wait},
-    scopes::HUNG,
     turn::Turn,
 };
 use crate::{
@@ -59,9 +58,7 @@ impl Turn {
     /// that is not recorded yet.
     pub fn check(&self, commands: &[Command], ending: Option<OperationId>) -> Result<(), Failure> {
         let workflow = &self.workflow;
-        if workflow.has_scopes() {
-            self.check_scopes(commands, ending)?;
-        }
+        self.check_scopes(commands, ending)?;
         let awaited = workflow.operations.iter().filter(|(id, it)| Some(**id) != ending && !it.is_abandoned());
         let mut awaited: BTreeSet<OperationId> = awaited.map(|(id, _)| *id).collect();
         let mut operations = workflow.journal.operations;
@@ -70,9 +67,7 @@ impl Turn {
                 Command::Open(id, operation) => {
                     self.check_operation(operation)?;
                     operations += 1;
-                    if !awaited.insert(*id) {
-                        return Err(invalid(format!("operation {id} is already open")));
-                    }
+                    awaited.insert(*id);
                 }
                 Command::Abandon(id) => _ = awaited.remove(id),
                 Command::SetStatus(Some(status)) if status.body.0.len() > MAX_STATUS => {
@@ -86,9 +81,7 @@ impl Turn {
         }
         // A workflow that has failed at a limit needs room for its compensation.
         let room: u8 = if workflow.cancellation.is_some() { 2 } else { 1 };
-        let exceeded = if awaited.is_empty() && !workflow.has_scopes() {
-            return Err(invalid(HUNG));
-        } else if awaited.len() > MAX_OPEN {
+        let exceeded = if awaited.len() > MAX_OPEN {
             format!("at most {MAX_OPEN} operations can be open at a time; start them in groups")
         } else if operations > MAX_OPERATIONS * u32::from(room) {
             format!("a journal holds at most {MAX_OPERATIONS} operations; restart the workflow before it has that many")
@@ -145,30 +138,24 @@ impl Turn {
     pub fn apply(&mut self, commands: Vec<Command>, routes: &CallRoutes<'_>, history: &History) -> Option<Ending> {
         self.workflow.journal.push_response(&commands);
         self.workflow.is_unwinding = false;
-        let has_scopes = self.workflow.has_scopes();
+        let mut opened = Vec::new();
         // A later command of the same response can cancel them.
-        let mut scoped_calls = Vec::new();
+        let mut calls = Vec::new();
         for command in commands {
             match command {
                 Command::Open(id, operation) => {
-                    match self.open(id, operation) {
-                        Some(call) if has_scopes => scoped_calls.push((id, call)),
-                        Some(call) => self.send_call(id, &call, history.call_token(&self.workflow, id), routes),
-                        None => {}
-                    }
-                    self.restore_deadline(id, history);
+                    opened.extend(operation.has_effects().then_some(id));
+                    calls.extend(self.open(id, operation).map(|call| (id, call)));
                 }
                 Command::Abandon(id) => self.abandon(id),
-                Command::Attend(id, attention) => self.attend(id, attention, history),
                 Command::Join(..) | Command::Close { .. } | Command::Cancel(_) => {}
                 Command::SetStatus(status) => self.workflow.status = status,
                 Command::End(ending) => return Some(ending),
             }
         }
-        if has_scopes {
-            self.adopt_scopes(history);
-        }
-        for (id, call) in scoped_calls {
+        self.workflow.adopt_scopes(history);
+        self.report_unshielded(&opened);
+        for (id, call) in calls {
             self.send_call(id, &call, history.call_token(&self.workflow, id), routes);
         }
         None
@@ -176,13 +163,9 @@ impl Turn {
 
     /// Takes from a replay what the journal does not record, and another version may have changed.
     pub(super) fn adopt(&mut self, history: &History) {
-        if self.workflow.has_scopes() {
-            self.adopt_scopes(history);
-        }
+        self.workflow.adopt_scopes(history);
         for (id, open) in &mut self.workflow.operations {
-            open.attention = history.attention(*id);
             if let Wait::Step(step) = &mut open.wait {
-                step.is_deferred = history.is_deferred(*id);
                 match history.operation(*id) {
                     Some(Operation::Step { limits, .. }) => step.max_attempts = limits.max_attempts,
                     _ => step.is_abandoned = true,
@@ -209,13 +192,6 @@ impl Turn {
 
     /// Returns a call that has to be sent.
     fn open(&mut self, id: OperationId, operation: Operation) -> Option<Call> {
-        if let Some(OpenOperation { attention, wait, .. }) = self.workflow.operations.get_mut(&id)
-            && let Wait::Call(CallWait { is_abandoned, .. }) | Wait::Step(StepWait { is_abandoned, .. }) = wait
-        {
-            *attention = Attention::Awaited;
-            *is_abandoned = false;
-            return None;
-        }
         let name = operation.name();
         let opened_at = self.workflow.clock;
         let mut call = None;
@@ -247,36 +223,10 @@ impl Turn {
         call
     }
 
-    /// A race's loser that is opened again after its time must not lose to a later message.
-    fn restore_deadline(&mut self, id: OperationId, history: &History) {
-        if let Some(operation) = self.workflow.operations.get_mut(&id)
-            && let Wait::Sleep { until } | Wait::Receive { until: Some(until), .. } = &mut operation.wait
-            && let Some(deadline) = history.deadline(id)
-            && *until == operation.opened_at
-        {
-            *until = deadline.min(*until);
-        }
-    }
-
-    fn attend(&mut self, id: OperationId, attention: Attention, history: &History) {
-        let Some(operation) = self.workflow.operations.get_mut(&id) else { return };
-        operation.attention = attention;
-        match &mut operation.wait {
-            Wait::Call(call) => _ = call.ignored_at.take_if(|_| attention != Attention::Idle),
-            Wait::Step(step) => step.is_deferred = history.is_deferred(id),
-            Wait::Sleep { .. } | Wait::Receive { .. } | Wait::Scope(_) => {}
-        }
-    }
-
     pub(super) fn abandon(&mut self, id: OperationId) {
-        let can_reopen = !self.workflow.has_scopes();
         match self.workflow.operations.get_mut(&id).map(|operation| &mut operation.wait) {
             Some(Wait::Call(call)) if call.sent.is_some() || call.answered_at.is_some() => call.is_abandoned = true,
             Some(Wait::Step(step)) if step.is_running || step.failure.is_some() => step.is_abandoned = true,
-            // If it is opened again, its earlier tries still count.
-            Some(Wait::Step(step)) if can_reopen && step.retry.is_some() && step.max_attempts.is_some() => {
-                step.is_abandoned = true
-            }
             _ => _ = self.workflow.operations.remove(&id),
         }
     }
@@ -308,11 +258,16 @@ impl Turn {
         self.note(format!("{}: {result}", operation.name));
         self.workflow.awaits_input_since = None;
         self.workflow.clock = at;
-        if self.workflow.has_scopes() && (due.is_step() || operation.is_committed_step()) {
+        if due.is_step() || operation.is_committed_step() {
             self.workflow.last_step_end = at;
         }
         self.keeps_recording |= due.is_step() && matches!(resolution, Resolution::Failed(_));
+        let is_cancelled = matches!(resolution, Resolution::Cancelled(_));
+        if is_cancelled {
+            self.note_delivered_cancellation(&operation);
+        }
         let details = match operation.wait {
+            _ if is_cancelled && operation.is_reported => Some(Details::Unshielded),
             Wait::Step(step) => Some(Details::Tries(step.tries)),
             Wait::Call(call) if !call.tries.is_empty() => Some(Details::Tries(call.tries)),
             Wait::Call(call) => call.sent.map(Details::Call),

@@ -3,13 +3,11 @@
 //! Such a try outlives the turn that begins it. The record marks its step as running, so that no host lets the function
 //! compensate, fail or end before that step's outcome is known.
 
-use std::collections::BTreeMap;
-
 use super::{
     agenda::{Due, Source},
     calls::CallAnswer,
     journal::{Details, Entry},
-    protocol::{Attention, Command, Document, OperationId, Resolution},
+    protocol::{Command, Document, OperationId, Resolution},
     record::{CallWait, OpenOperation, StepWait, Wait, Workflow},
     turn::Turn,
 };
@@ -37,27 +35,9 @@ impl Workflow {
         }
     }
 
-    /// Whether the function itself waits for this operation.
+    /// Whether the function still has this operation open.
     pub fn is_awaiting(&self, id: OperationId) -> bool {
-        self.operations.get(&id).is_some_and(|it| !it.is_abandoned() && it.attention == Attention::Awaited)
-    }
-
-    /// Whether the function still waits for all running steps after its response to a failure, and so is not about to
-    /// compensate for them. One that awaits no operation waits for its background tasks.
-    pub(super) fn keeps_awaiting_steps(&self, failed: OperationId, commands: &[Command]) -> bool {
-        let open = self.operations.iter().filter(|(id, it)| **id != failed && !it.is_abandoned());
-        let mut attentions = BTreeMap::from_iter(open.map(|(id, it)| (*id, it.attention)));
-        for command in commands {
-            match command {
-                Command::Open(id, _) => _ = attentions.insert(*id, Attention::Awaited),
-                Command::Attend(id, attention) => _ = attentions.entry(*id).and_modify(|it| *it = *attention),
-                Command::Abandon(id) => _ = attentions.remove(id),
-                Command::End(_) => return false,
-                _ => {}
-            }
-        }
-        let foremost = attentions.values().copied().fold(Attention::Background, Attention::min);
-        self.running_steps().all(|(id, _, step)| step.is_abandoned || attentions.get(&id) == Some(&foremost))
+        self.operations.get(&id).is_some_and(|it| !it.is_abandoned())
     }
 
     fn running_steps(&self) -> impl Iterator<Item = (OperationId, &OpenOperation, &StepWait)> {
@@ -83,20 +63,15 @@ impl Workflow {
 
     /// The steps that are due before any outcome. A redelivered wake finds the same ones.
     pub(super) fn steps_to_begin(&self, horizon: Timestamp) -> Vec<OperationId> {
-        let has_scopes = self.has_scopes();
-        let outcome = self.next_matching(horizon, |due| !(due.is_try() || (has_scopes && self.is_kept_result(due))));
-        // A step that is not cancellable may compensate one that the function has stopped waiting for.
-        let has_unawaited = !has_scopes
-            && self.running_steps().any(|(_, it, _)| it.is_abandoned() || it.attention != Attention::Awaited);
+        let outcome = self.next_matching(horizon, |due| !due.is_try() && !self.is_kept_result(due));
         let mut tries = self.all_due();
         tries.retain(|due| due.is_try() && due.has_arrived(horizon));
         tries.retain(|due| outcome.as_ref().is_none_or(|outcome| due.order() < outcome.order()));
-        tries.retain(|due| !has_unawaited || self.step(due.id).is_some_and(|step| step.is_cancellable));
         tries.sort_by_key(Due::order);
         tries.iter().take(MAX_RUNNING.saturating_sub(self.running_steps().count())).map(|due| due.id).collect()
     }
 
-    /// Whether a step's failure has to wait. A race's loser does not delay it.
+    /// Whether a step's failure has to wait. A step that the function has dropped does not delay it.
     fn holds_failures(&self) -> bool {
         self.running_steps().any(|(_, _, step)| !step.is_abandoned)
     }
@@ -115,36 +90,16 @@ impl Workflow {
     /// Whether a signal or an answer would continue the function.
     pub(super) fn awaits_messages(&self) -> bool {
         self.operations.values().any(|operation| match &operation.wait {
-            Wait::Receive { .. } => operation.attention != Attention::Idle,
+            Wait::Receive { .. } => true,
             Wait::Call(call) => call.answered_at.is_none(),
             Wait::Step(_) | Wait::Sleep { .. } | Wait::Scope(_) => false,
         })
     }
 
-    /// What the function gets when `due` is next. An error may lead to a compensation, so it follows the results of the
-    /// steps that have begun. `None` while it waits for those.
-    pub(super) fn after_begun_steps(&self, due: Due) -> Option<Due> {
-        let is_error = match &due.source {
-            // Its agenda has that rule already.
-            _ if self.has_scopes() => false,
-            Source::StepFailure | Source::Cancellation => true,
-            _ if self.is_interrupted && self.pending_cancellation().is_some() => true,
-            Source::Answer => self.call(due.id).is_some_and(|call| call.failure.is_some() || call.is_refused),
-            Source::Timer => self.is_delayed_cancellation(&due),
-            _ => false,
-        };
-        if !is_error {
-            return Some(due);
-        }
-        let is_only_failure = due.source == Source::StepFailure && self.pending_cancellation().is_none();
-        let is_held = if is_only_failure { self.holds_failures() } else { self.has_running_steps() };
-        self.kept_results().min_by_key(Due::order).or((!is_held).then_some(due))
-    }
-
     /// The results of committed steps that the function has not been offered.
     pub(super) fn kept_results(&self) -> impl Iterator<Item = Due> {
         self.operations.iter().filter(|(_, it)| it.is_committed_step()).filter_map(|(id, operation)| {
-            let at = self.call(*id).filter(|call| !call.is_refused)?.answered_at?;
+            let at = self.call(*id)?.answered_at?;
             Some(Due::new(*id, operation, at, Source::Answer))
         })
     }

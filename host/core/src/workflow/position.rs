@@ -19,15 +19,14 @@ pub struct JournalPosition {
 }
 
 impl JournalPosition {
-    /// `None` if the journal has no digest yet.
-    pub fn of(workflow: &Workflow) -> Option<Self> {
+    pub fn of(workflow: &Workflow) -> Self {
         let journal = &workflow.journal;
-        (journal.digest != 0).then(|| Self {
+        Self {
             entries: journal.entries,
             secret: workflow.secret.clone(),
             digest: journal.digest,
             retracted: journal.retracted.clone(),
-        })
+        }
     }
 
     /// Whether the workflow's journal is this content, followed by `later`.

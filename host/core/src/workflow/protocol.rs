@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::{
@@ -45,13 +46,13 @@ pub mod kind {
     pub const UNAVAILABLE: &str = "workflow-unavailable";
 }
 
-/// The function numbers its operations.
+/// The function numbers its operations and scopes from 1.
 pub type OperationId = u32;
 
-/// The outermost scope of edition 2027. The function closes it without having opened it.
+/// The outermost scope. The function closes it without having opened it.
 pub const WORKFLOW_SCOPE: OperationId = 0;
 
-/// Where an operation or a scope of edition 2027 belongs. This is a stored format.
+/// Where an operation or a scope belongs. This is a stored format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     pub scope: OperationId,
@@ -66,12 +67,6 @@ pub struct Definition {
     pub event_type: EventType,
     /// The types of its signals.
     pub receives: Vec<EventType>,
-    /// Stands for the order in which the component iterates over a set, if that depends on its build.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hash_order: Option<String>,
-    /// The component's edition, unless it is the first.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub edition: Option<u32>,
 }
 
 /// Bytes within JSON: a string if they are UTF-8, and Base64 otherwise.
@@ -146,7 +141,7 @@ pub struct Call {
     pub session: Option<SessionId>,
     pub input: Option<Document>,
     pub is_cancellable: bool,
-    /// A digest that replays compare. The Python SDK derives it from the order of its sets.
+    /// A digest that replays compare.
     pub arguments: Option<String>,
 }
 
@@ -210,7 +205,7 @@ impl Operation {
     }
 
     pub fn digest_arguments(bytes: &[u8]) -> String {
-        crate::hex::hex(&Digest::of(bytes).0[..12])
+        HEXLOWER.encode(&Digest::of(bytes).0[..12])
     }
 
     pub(super) fn has_effects(&self) -> bool {
@@ -234,28 +229,6 @@ impl Operation {
     }
 }
 
-/// What waits for an open operation, in the order of precedence.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Attention {
-    #[default]
-    Awaited,
-    /// Only code that the function does not await.
-    Background,
-    /// A receive that has lost a race, but on which the function may depend. A [`Preview`] decides for each signal.
-    Contingent,
-    Idle,
-}
-
-/// The question that a discarded instance answers about a contingent receive and its signal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Preview {
-    /// Whether the function still needs it once the other contingent receives have ended.
-    AfterOthers,
-    /// Whether it suffices to continue the function.
-    Alone,
-}
-
 /// What a function or a step says about an error that it raises.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ErrorDetails {
@@ -275,9 +248,9 @@ pub enum Ending {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     Open(OperationId, Operation),
+    /// The function has dropped the operation.
     Abandon(OperationId),
-    Attend(OperationId, Attention),
-    /// Follows each opening in edition 2027.
+    /// Follows each opening.
     Join(OperationId, Membership),
     /// The scope's body has ended. `has_failed`: with an error other than a cancellation.
     Close {
@@ -304,12 +277,6 @@ impl Command {
             _ => return None,
         };
         Some((subject, document.as_ref()?.body.0.len()))
-    }
-
-    /// Removes the command with which a function says that nothing awaits the operation that has just failed. Returns
-    /// whether there was one. Journals do not record it.
-    pub fn take_unawaited(commands: &mut Vec<Self>, failed: OperationId) -> bool {
-        commands.extract_if(.., |command| *command == Self::Abandon(failed)).count() > 0
     }
 }
 

@@ -1,19 +1,18 @@
 //! What an endpoint stores about one workflow of one session. This is a stored format.
-//!
-//! During a rolling upgrade, a host of release 0.4.0 rewrites a record without the fields that it does not know. With
-//! the default of each such field, the workflow must be able to continue, if only by the rules of that release.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::Error as _};
 
 use super::{
     control::{self, CallFailure, ReturnAddress},
     journal::{Journal, SentCall, StepTry},
     keys::DataKeys,
-    protocol::{Attention, Document, Membership, OperationId},
+    protocol::{Document, Membership, OperationId},
     settings::SettingsLog,
+    unshielded::UnshieldedOperations,
+    upgrade::{self, UpgradeHold},
 };
 use crate::{
     call,
@@ -25,6 +24,9 @@ use crate::{
     run::Version,
     time::Timestamp,
 };
+
+/// The version of the record's format.
+pub(super) const FORMAT: u32 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -69,16 +71,6 @@ pub struct PinnedVersion {
     pub receives: Vec<EventType>,
     /// The digest of the last version that did not fit, which is not tried again.
     pub unfit: Option<String>,
-    /// As in its definition.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub hash_order: Option<String>,
-    /// As in its definition. A workflow never moves to a version of another edition.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub edition: Option<u32>,
-    /// Release 0.5.0's digests of the handler's variables. They are only kept, because a host of that release may stop a
-    /// workflow without them.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub baseline: Option<serde_json::Value>,
 }
 
 /// The call that has started the workflow. Its record is the workflow's to change from then on.
@@ -98,15 +90,18 @@ pub struct Wake {
 pub struct Cancellation {
     pub at: Timestamp,
     pub reason: String,
-    /// In edition 2026, the function has received it, so later waits are unaffected. In 2027, it has taken effect.
+    /// It has taken effect.
     pub is_raised: bool,
+    /// The function has received it as the outcome of an operation.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_delivered: bool,
     /// As in a [`Receipt`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub position: u64,
     /// The error that its caller has caught, which has caused the cancellation.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dismissed: Option<Problem>,
-    /// In edition 2027: the function has ended with an error, so the workflow only waits for its callees.
+    /// The function has ended with an error, so the workflow only waits for its callees.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_concluding: bool,
 }
@@ -130,9 +125,6 @@ pub struct Cursor {
     /// `found` has the earliest time of the matching [`Overtaken`] signals with lower numbers than this.
     #[serde(default, skip_serializing_if = "is_default")]
     pub compared_below: u64,
-    /// The length of the journal when a preview showed that the function does not depend on the found signal.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub declined_at: Option<u64>,
 }
 
 /// The kept signals that later ones have overtaken on their way to the session, as a direct send overtakes a connector.
@@ -165,16 +157,16 @@ pub(super) struct SignalQueue {
 pub struct OpenOperation {
     pub name: String,
     pub opened_at: Timestamp,
-    /// The cancellation applies to this operation, even once another has raised it. In edition 2027, it has been
-    /// passed on to the callee.
+    /// Its cancellation has been passed on to the callee.
     pub is_cancelled: bool,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub attention: Attention,
     #[serde(default, skip_serializing_if = "is_default")]
     pub membership: Membership,
     /// The function has cancelled it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_cancel_requested: bool,
+    /// It is one of the workflow's [`UnshieldedOperations`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_reported: bool,
     pub wait: Wait,
 }
 
@@ -193,8 +185,7 @@ pub enum Wait {
         #[serde(default, skip_serializing_if = "is_default")]
         cursors: BTreeMap<EventType, Cursor>,
     },
-    /// Also a step that has committed, until the function gets its result. In this form, release 0.4.0 keeps the result
-    /// too, and does not run the step again.
+    /// Also a step that has committed, until the function gets its result.
     Call(CallWait),
     Scope(ScopeWait),
 }
@@ -230,9 +221,6 @@ pub struct StepWait {
     pub is_running: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_abandoned: bool,
-    /// A failure has made the function stop waiting for it, so it does not begin beside a compensation.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub is_deferred: bool,
     /// Its final failure with the time, until the function gets it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failure: Option<Box<(Problem, Timestamp)>>,
@@ -262,21 +250,13 @@ pub struct CallWait {
     /// When the failure arrived that is being dismissed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failed_at: Option<Timestamp>,
-    /// The journal's length when the function was last offered a repairable `failure`, and did not await it.
-    pub ignored_at: Option<u64>,
     pub is_abandoned: bool,
     pub is_cancellable: bool,
     /// When an operator last resubmitted the workflow after this call's failure.
     pub resubmitted_at: Option<Timestamp>,
-    /// The journal's position of a repairable `failure` that the function has got, but has not acted on.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub provisional: Option<u64>,
     /// Empty unless the answer is a step's result.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tries: Vec<StepTry>,
-    /// The function fails on that result, so it gets those of the other steps first.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub is_refused: bool,
 }
 
 impl OpenOperation {
@@ -285,9 +265,9 @@ impl OpenOperation {
             name,
             opened_at,
             is_cancelled: false,
-            attention: Attention::Awaited,
             membership: Membership::default(),
             is_cancel_requested: false,
+            is_reported: false,
             wait,
         }
     }
@@ -308,7 +288,7 @@ impl OpenOperation {
     /// Whether the function waits for this call's failure to become final. No later outcome may overtake that.
     pub(super) fn holds_function(&self) -> bool {
         let Wait::Call(call) = &self.wait else { return false };
-        call.is_dismissing && (call.provisional.is_some() || call.failed_at.is_some())
+        call.is_dismissing && call.failed_at.is_some()
     }
 }
 
@@ -325,6 +305,9 @@ impl CallWait {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workflow {
+    /// Absent up to release 0.6.0.
+    #[serde(default)]
+    pub(super) format: u32,
     pub event_type: EventType,
     pub session: SessionId,
     /// Differs for each start and restart. Keys, ids and random numbers are hashes of it, and it is never shown.
@@ -334,12 +317,15 @@ pub struct Workflow {
     /// A hash of the start message's identity.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) origin: String,
-    /// A step's key derives from its name. Otherwise it derives from its position, as in release 0.4.0.
+    /// A step's key derives from its name. Otherwise it derives from its position, because the workflow began with
+    /// the SDK of release 0.4.0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) has_named_keys: bool,
-    /// The steps and calls up to this one were opened by a version with another order of sets.
+    /// The operations up to this one were opened before the upgrade, by a build that may have ordered sets differently.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) reordered_until: Option<OperationId>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) upgrade_hold: Option<UpgradeHold>,
     /// `None` until its first replay, and if an earlier release has written the record.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) settings: Option<SettingsLog>,
@@ -358,7 +344,7 @@ pub struct Workflow {
     pub status_since: Timestamp,
     /// The time that the function sees.
     pub clock: Timestamp,
-    /// In edition 2027: the time of the last step whose outcome the function has got.
+    /// The time of the last step whose outcome the function has got.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) last_step_end: Timestamp,
     pub operations: BTreeMap<OperationId, OpenOperation>,
@@ -373,13 +359,15 @@ pub struct Workflow {
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) awaits_input_since: Option<Timestamp>,
     pub cancellation: Option<Cancellation>,
-    /// It had failed, so its cancellation does not wait for the next wait.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unshielded: UnshieldedOperations,
+    /// It had failed, so its cancellation goes before everything else on its agenda.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_interrupted: bool,
     /// The function fails or ends as soon as its running steps have ended. Their results are only stored.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_draining: bool,
-    /// In edition 2027: the function fails on the next outcome, so no try begins before it gets that.
+    /// The function fails on the next outcome, so no try begins before it gets that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_unwinding: bool,
     pub wake: Option<Wake>,
@@ -413,16 +401,18 @@ pub struct Workflow {
 impl Workflow {
     pub(super) fn new(event_type: EventType, session: SessionId, secret: String, now: Timestamp) -> Self {
         Self {
+            format: FORMAT,
             event_type,
             session,
             secret,
             ids: 0,
             origin: String::new(),
-            has_named_keys: false,
+            has_named_keys: true,
             settings: None,
             accepted_arguments: None,
             is_sole_recipient: true,
             reordered_until: None,
+            upgrade_hold: None,
             phase: Phase::NotStarted,
             version: None,
             started_at: now,
@@ -435,6 +425,7 @@ impl Workflow {
             input_complete_until: Timestamp::default(),
             awaits_input_since: None,
             cancellation: None,
+            unshielded: UnshieldedOperations::default(),
             is_interrupted: false,
             is_draining: false,
             is_unwinding: false,
@@ -454,8 +445,13 @@ impl Workflow {
         }
     }
 
+    /// Refuses a workflow that the upgrade has not converted, because a turn would apply the wrong rules to it.
     pub fn decode(value: &[u8]) -> Result<Self, serde_json::Error> {
-        serde_json::from_slice(value)
+        let workflow: Self = serde_json::from_slice(value)?;
+        if workflow.format < FORMAT && upgrade::needs_conversion(value) {
+            return Err(serde_json::Error::custom("it has not been converted; stop all hosts and run `sprag upgrade`"));
+        }
+        Ok(Self { format: FORMAT, ..workflow })
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -503,12 +499,9 @@ impl Workflow {
         self.current_operations().map(|operation| operation.name.clone()).collect()
     }
 
-    /// Leaves out the waits that nothing awaits, such as a race's losers. A step runs whether or not it is awaited.
+    /// The steps, sleeps, receives and calls that have yet to end.
     pub fn current_operations(&self) -> impl Iterator<Item = &OpenOperation> {
-        let is_work = |it: &&OpenOperation| !it.is_committed_step() && !matches!(it.wait, Wait::Scope(_));
-        self.awaited().filter(is_work).filter(|operation| {
-            !self.is_idle(operation) || matches!(operation.wait, Wait::Step(_)) || operation.holds_function()
-        })
+        self.awaited().filter(|it| !it.is_committed_step() && !matches!(it.wait, Wait::Scope(_)))
     }
 
     /// The open operations, without those that the function has abandoned.
@@ -530,7 +523,7 @@ impl Workflow {
 
     /// Whether the function waits for a call that has failed. A resubmission may send that call again.
     pub fn has_failed_call(&self) -> bool {
-        let has_failed = |call: &CallWait| call.failure.is_some() && (!call.is_abandoned || call.provisional.is_some());
+        let has_failed = |call: &CallWait| call.failure.is_some() && !call.is_abandoned;
         self.operations.values().any(|operation| matches!(&operation.wait, Wait::Call(call) if has_failed(call)))
     }
 

@@ -38,6 +38,7 @@ pub(crate) fn compensating(wake: &str) -> Workflow {
         at: Timestamp(1),
         reason: "why".into(),
         is_raised: true,
+        is_delivered: true,
         position: 0,
         dismissed: None,
         is_concluding: false,

@@ -1,4 +1,4 @@
-//! What is due in a workflow of edition 2027. Signals, answers and timers keep the order that `agenda` gives them.
+//! What scopes and cancellations make due. Signals, answers and timers keep the order that `agenda` gives them.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::{
 };
 
 impl Workflow {
-    pub(super) fn all_due_in_scopes(&self) -> Vec<Due> {
+    pub(super) fn all_due(&self) -> Vec<Due> {
         let occupied = self.occupied_scopes();
         let due = |(id, operation): (&OperationId, &OpenOperation)| self.due_in_scope(*id, operation, &occupied);
         let mut all = Vec::from_iter(self.operations.iter().filter_map(due));
@@ -39,11 +39,11 @@ impl Workflow {
             Wait::Scope(scope) if scope.is_closed => at_once(Source::ScopeEnd).filter(|_| !occupied.contains(&id)),
             Wait::Scope(scope) if scope.has_timed_out || is_cancelled => None,
             Wait::Scope(scope) => Some(Due::new(id, operation, scope.until?, Source::Timer)),
-            Wait::Step(step) if step.is_running || step.failure.is_some() => self.due(id, operation, true),
+            Wait::Step(step) if step.is_running || step.failure.is_some() => Self::due(id, operation),
             Wait::Call(call) if is_cancelled && call.may_continue() => {
                 at_once(Source::Callee).filter(|_| !operation.is_cancelled)
             }
-            Wait::Call(call) if call.answered_at.is_some() => self.due(id, operation, true),
+            Wait::Call(call) if call.answered_at.is_some() => Self::due(id, operation),
             Wait::Step(step) if is_cancelled => {
                 let at = step.tries.last().map_or(operation.opened_at, |last| last.ended_at);
                 Some(Due::new(id, operation, at, Source::Cancellation))
@@ -52,7 +52,7 @@ impl Workflow {
             _ if self.is_overtaken(operation) => None,
             // It was opened in a cancelled scope of an earlier version.
             Wait::Call(call) if call.sent.is_none() && call.answered_at.is_none() => at_once(Source::Cancellation),
-            _ => self.due(id, operation, true),
+            _ => Self::due(id, operation),
         }
     }
 

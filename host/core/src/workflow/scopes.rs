@@ -1,4 +1,4 @@
-//! The scopes of edition 2027, and the cancellations that they pass to their operations.
+//! Scopes, and the cancellations that they pass to their operations.
 //!
 //! The record has only causes: the workflow's cancellation, a timeout, the end of a body, a request of the function.
 //! Whether an operation is cancelled follows from the scopes around it, so a cancellation stays in force.
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{outcome::Failure, seal::Seal, time::Timestamp};
 
-pub(super) const HUNG: &str = "the function waits for something that is not a step, a sleep, a receive or a call";
+const HUNG: &str = "the function waits for something that is not a step, a sleep, a receive or a call";
 const TIMED_OUT: &str = "its scope has timed out";
 const ENDED: &str = "its scope has ended";
 const REQUESTED: &str = "the function has cancelled it";
@@ -38,11 +38,6 @@ impl OpenOperation {
 }
 
 impl Workflow {
-    /// Whether it follows the rules of edition 2027.
-    pub fn has_scopes(&self) -> bool {
-        self.version.as_ref().is_some_and(|version| version.edition.is_some())
-    }
-
     /// The scopes whose cancellation reaches an operation, from the innermost. An id is lower than those of its members.
     fn scopes_around(&self, operation: &OpenOperation) -> impl Iterator<Item = OperationId> {
         let outer = |membership: Membership| (!membership.is_shielded).then_some(membership.scope);
@@ -158,6 +153,24 @@ impl Workflow {
         self.cancellation.as_ref().is_some_and(|cancellation| cancellation.is_concluding)
     }
 
+    /// Takes from the function's commands what the journal does not record, so that a new version can change it.
+    pub(super) fn adopt_scopes(&mut self, history: &History) {
+        if history.operation(WORKFLOW_SCOPE).is_none() {
+            self.operations.remove(&WORKFLOW_SCOPE);
+        } else if !self.operations.contains_key(&WORKFLOW_SCOPE) {
+            let scope = Wait::Scope(ScopeWait::default());
+            self.operations.insert(WORKFLOW_SCOPE, OpenOperation::new("scope".to_owned(), self.clock, scope));
+        }
+        for (id, operation) in &mut self.operations {
+            let Some(standing) = history.standing(*id) else { continue };
+            operation.membership = standing.membership;
+            operation.is_cancel_requested = standing.is_cancel_requested;
+            if let Wait::Scope(scope) = &mut operation.wait {
+                scope.is_closed = standing.is_closed;
+            }
+        }
+    }
+
     pub(super) fn has_cancelled_callee(&self) -> bool {
         self.calls().any(|(id, call)| call.answered_at.is_none() && self.operations[&id].is_cancelled)
     }
@@ -198,25 +211,6 @@ impl Turn {
             return invalid(HUNG.to_owned());
         }
         Ok(())
-    }
-
-    /// Takes from the function's commands what the journal does not record, so that a new version can change it.
-    pub(super) fn adopt_scopes(&mut self, history: &History) {
-        let workflow = &mut self.workflow;
-        if history.operation(WORKFLOW_SCOPE).is_none() {
-            workflow.operations.remove(&WORKFLOW_SCOPE);
-        } else if !workflow.operations.contains_key(&WORKFLOW_SCOPE) {
-            let scope = Wait::Scope(ScopeWait::default());
-            workflow.operations.insert(WORKFLOW_SCOPE, OpenOperation::new("scope".to_owned(), workflow.clock, scope));
-        }
-        for (id, operation) in &mut workflow.operations {
-            let Some(standing) = history.standing(*id) else { continue };
-            operation.membership = standing.membership;
-            operation.is_cancel_requested = standing.is_cancel_requested;
-            if let Wait::Scope(scope) = &mut operation.wait {
-                scope.is_closed = standing.is_closed;
-            }
-        }
     }
 
     /// Lets the workflow's cancellation, or the timeout of another scope, take effect.

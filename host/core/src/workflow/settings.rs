@@ -75,6 +75,11 @@ impl SettingsLog {
         self.before_new_reference.is_some_and(|last| id <= last)
     }
 
+    pub(super) fn renumber(&mut self, new_id: impl Fn(OperationId) -> OperationId) {
+        self.earlier = self.earlier.iter().map(|(id, written)| (new_id(*id), *written)).collect();
+        self.before_new_reference = self.before_new_reference.map(new_id);
+    }
+
     pub(super) fn accept_written(&mut self) {
         self.earlier.clear();
     }

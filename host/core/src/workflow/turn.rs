@@ -2,7 +2,7 @@
 //!
 //! `messages` applies what arrives, `operations` what the function does, and `calls` what concerns other handlers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -42,6 +42,8 @@ pub struct Turn {
     pub(super) keeps_recording: bool,
     /// The next wake is sent for no earlier time.
     pub(super) not_before: Timestamp,
+    /// The names of the unshielded operations that this turn has reported.
+    pub(super) unshielded: BTreeSet<String>,
 }
 
 /// More notes than this are only counted.
@@ -60,6 +62,7 @@ impl Turn {
             stored_status: workflow.overall_status(),
             keeps_recording: false,
             not_before: now,
+            unshielded: BTreeSet::new(),
             stored,
             workflow,
             now,
@@ -111,7 +114,9 @@ impl Turn {
             self.clear_wake();
             ttl = Some(self.stored.retention);
         }
-        self.note_status();
+        if self.workflow.overall_status() != self.stored_status {
+            self.workflow.status_since = self.now;
+        }
         self.link_to_callers(&unit.writes);
         let key = self.stored.key.clone();
         let value = (!self.is_expired).then(|| self.workflow.encode().into());
@@ -133,20 +138,6 @@ impl Turn {
         report.superseded_wakes.append(&mut self.superseded);
         report.keeps_recording |= self.keeps_recording;
         self.workflow
-    }
-
-    /// Release 0.4.0 finds the failing workflows by this key.
-    fn note_status(&mut self) {
-        let status = self.workflow.overall_status();
-        if status == self.stored_status {
-            return;
-        }
-        self.workflow.status_since = self.now;
-        let is_failing = status == WorkflowStatus::Failing;
-        if is_failing || self.stored_status == WorkflowStatus::Failing {
-            let key = keys::failing_of(&self.workflow.session) + &keys::slot(&self.workflow.event_type);
-            self.writes.insert(key.clone(), StateWrite { key, value: is_failing.then(Bytes::new), ttl: None });
-        }
     }
 
     /// Session state outlasts the journals and events that lead from a caller to it, and an erasure must still find it.
@@ -208,7 +199,7 @@ impl Turn {
     }
 
     /// A wake that comes early enough stays, so that a stream of signals cannot keep moving it to the end of the queue.
-    fn wake_by(&mut self, needed: Timestamp) {
+    pub(super) fn wake_by(&mut self, needed: Timestamp) {
         if self.workflow.wake.as_ref().is_none_or(|wake| wake.at > needed) {
             self.send_wake(needed);
         }

@@ -18,6 +18,8 @@ import { address, badge, breakable, digest, h, number, segment, sessionLink, sho
  * @property {string | null} error_summary
  * @property {string | null} event_id
  * @property {string | null} suspect_signal
+ * @property {string[]} unshielded
+ * @property {number} unshielded_count
  */
 /** @typedef {WorkflowRef & WorkflowState} WorkflowLine */
 
@@ -58,10 +60,20 @@ export function operationNames(operations) {
   return h("span", { class: "break" }, breakable(names.join(", ")), more > 0 && ` and ${number(more)} more`);
 }
 
+/**
+ * The steps and calls that a cancellation has kept from running, although they may be its compensation.
+ * @param {WorkflowLine} workflow
+ */
+export function unshieldedLine({ unshielded, unshielded_count: count }) {
+  if (count === 0) return null;
+  const total = count > unshielded.length && ` (${number(count)} operations)`;
+  return h("div", { class: "break bad-text" }, h("b", {}, "Unshielded, did not run: "), unshielded.join(", "), total);
+}
+
 /** @param {WorkflowLine} workflow */
 function currentStep(workflow) {
-  if (workflow.waiting_for.length === 0 && !workflow.error) return text(null);
-  return h("div", {}, operationNames(workflow.waiting_for), errorLine(workflow));
+  if (workflow.waiting_for.length === 0 && !workflow.error && workflow.unshielded_count === 0) return text(null);
+  return h("div", {}, operationNames(workflow.waiting_for), errorLine(workflow), unshieldedLine(workflow));
 }
 
 /** @type {[string, (workflow: WorkflowLine) => unknown, string?][]} */

@@ -34,6 +34,7 @@ import { table } from "./table.js";
  * @property {string} name
  * @property {number | null} scope
  * @property {string} state
+ * @property {boolean} unshielded
  * @property {string} opened_at
  * @property {string | null} ended_at
  * @property {number} duration_ms
@@ -55,8 +56,8 @@ import { table } from "./table.js";
 const DUE_LABELS = { step: "Next try", sleep: "Ends", receive: "Times out", scope: "Times out" };
 
 /** @param {Operation} operation */
-function needsAttention({ state, ended_at: endedAt, tries }) {
-  return endedAt === null || state === "failed" || tries.some((stepTry) => stepTry.error !== null);
+function needsAttention({ state, ended_at: endedAt, tries, unshielded }) {
+  return unshielded || endedAt === null || state === "failed" || tries.some((stepTry) => stepTry.error !== null);
 }
 
 /**
@@ -84,7 +85,8 @@ function track({ kind, state, opened_at: openedAt, ended_at: endedAt, duration_m
  * One line on the result. A signal's body is a message body, so it is shown only in the opened row.
  * @param {Operation} operation
  */
-function resultPreview({ state, error, signal, result, call }) {
+function resultPreview({ state, error, signal, result, call, unshielded }) {
+  if (unshielded) return h("span", { class: "result bad-text" }, "unshielded after the cancellation, so it did not run");
   if (error && state === "completed") return h("span", { class: "result" }, excerpt(`then cancelled: ${error.text}`));
   if (error) return h("span", { class: "result bad-text" }, excerpt(`${error.kind}: ${error.text}`));
   if (signal) return h("span", { class: "result" }, `received ${signal}`);

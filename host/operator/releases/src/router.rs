@@ -134,10 +134,6 @@ impl Handler for ObservedHandler {
         self.handler.digest()
     }
 
-    fn reads_envelopes(&self) -> bool {
-        self.handler.reads_envelopes()
-    }
-
     fn can_run_ahead(&self) -> bool {
         self.handler.can_run_ahead()
     }

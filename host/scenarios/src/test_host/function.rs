@@ -171,10 +171,6 @@ impl WorkflowFunction for RelayedFunction {
         }
     }
 
-    fn reports_attention(&self) -> bool {
-        true
-    }
-
     fn can_continue(&self) -> bool {
         self.can_continue
     }

@@ -21,8 +21,6 @@ use super::{
 };
 use crate::{Problem, handlers::HandlerSource};
 
-const EDITION: u32 = 2027;
-
 #[derive(Clone)]
 pub(super) struct Relay {
     client: Arc<Client>,
@@ -39,7 +37,7 @@ impl Relay {
         let mut workflows = Vec::new();
         for (event_type, receives) in declared.workflows.iter().cloned() {
             event_types.extend(receives.iter().chain([&event_type]).cloned());
-            workflows.push(Definition { event_type, receives, hash_order: None, edition: Some(EDITION) });
+            workflows.push(Definition { event_type, receives });
         }
         event_types.sort();
         event_types.dedup();
@@ -85,10 +83,6 @@ impl Handler for Relay {
 
     fn digest(&self) -> Digest {
         Digest::of(b"test")
-    }
-
-    fn reads_envelopes(&self) -> bool {
-        true
     }
 
     fn workflows(&self) -> &[Definition] {

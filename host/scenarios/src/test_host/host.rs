@@ -156,7 +156,9 @@ impl Messenger {
             }
             (None, _) => End::Done,
         };
+        let warnings = take(&mut simulator.probe.journal.lock().warnings);
         Ok(Report {
+            warnings,
             result: result.into(),
             failure: runs.iter().find(|run| is_failure(run, &workflows)).map(|run| run.end.clone().into()),
             has_run: !runs.is_empty(),

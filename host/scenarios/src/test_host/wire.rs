@@ -17,6 +17,7 @@ use sprag_core::{
 };
 
 use super::requests::{Document, FunctionRequest};
+use crate::Warnings;
 
 /// A client refuses a server with another number. Raise it with every incompatible change of a released protocol.
 pub(super) const PROTOCOL: u32 = 1;
@@ -271,6 +272,8 @@ pub(super) struct Report {
     pub workflows: Vec<Progress>,
     pub cancelled_calls: Vec<usize>,
     pub dead_signals: Vec<DeadSignal>,
+    #[serde(skip_serializing_if = "Warnings::is_empty")]
+    pub warnings: Warnings,
 }
 
 #[derive(Serialize)]

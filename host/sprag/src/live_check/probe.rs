@@ -45,10 +45,6 @@ impl Handler for Probe {
         Digest::of(self.name.as_str().as_bytes())
     }
 
-    fn reads_envelopes(&self) -> bool {
-        true
-    }
-
     async fn run(&self, input: RunInput) -> RunOutput {
         let end = if input.event_id.as_str() == FAILING && input.attempt <= FAILED_ATTEMPTS {
             End::failed("live-check", "this failure is part of the check")

@@ -14,7 +14,7 @@ use sprag_assembly::{
 };
 use sprag_core::workflow::WorkflowStatus;
 
-use self::timeline::status_cell;
+use self::timeline::{describe_unshielded, status_cell};
 use super::list::{list_page, short};
 use crate::{
     args::{ListArgs, PlainArgs},
@@ -58,7 +58,13 @@ pub(super) const COLUMNS: &[Column<WorkflowLine>] = &[
     }),
     ("FOR", |it| cell(output::age(it.since))),
     ("VERSION", |it| Cell::from(it.digest.as_deref().map(|digest| short(Some(digest))))),
-    ("ERROR", |it| Cell::from(it.error_summary.as_ref())),
+    ("ERROR", |it| match describe_unshielded(it) {
+        Some(names) => {
+            let error = it.error_summary.as_ref().map(|error| format!("; {error}")).unwrap_or_default();
+            Cell(format!("unshielded, did not run: {names}{error}"), BAD)
+        }
+        None => Cell::from(it.error_summary.as_ref()),
+    }),
 ];
 
 pub(crate) fn run(command: WorkflowsCommand) -> Outcome {

@@ -55,7 +55,6 @@ pub(super) struct Driver<'a> {
     start_message: Option<Arc<Message>>,
     idle: IdleInstances,
     tries: Tries,
-    reports_attention: bool,
     /// Its tries so far have only returned values, so further such results can join them.
     may_join_results: bool,
     repair: RepairNeed,
@@ -84,7 +83,6 @@ impl<'a> Driver<'a> {
             claim_tries,
             idle: IdleInstances::default(),
             tries: Tries::default(),
-            reports_attention: false,
             may_join_results: may_run_ahead,
             delivery,
             resources,
@@ -135,7 +133,7 @@ impl<'a> Driver<'a> {
             let workflow = run.turn().workflow();
             let event = match action {
                 Action::Replay => Event::Replayed(Box::new(self.replay(workflow).await?)),
-                Action::Resume { id, at, resolution } => self.resume(workflow, id, at, &resolution).await?,
+                Action::Resume { id, at, resolution } => self.resume(id, at, &resolution).await?,
                 Action::TryStep(ticket) => self.try_step(run.turn(), ticket).await?,
                 Action::AwaitSteps(steps) => Box::pin(self.await_steps(run, steps)).await?,
                 Action::ReadSignal(slot) => {
@@ -154,9 +152,6 @@ impl<'a> Driver<'a> {
                 }
                 Action::Trial { workflow, replacement } => {
                     Event::TrialEnded(self.trial(&workflow, Purpose::Check(replacement.as_ref())).await?)
-                }
-                Action::Preview { workflow, preview } => {
-                    Event::TrialEnded(self.trial(&workflow, Purpose::Preview(preview)).await?)
                 }
                 Action::Commit => return Ok(None),
                 Action::Fail(error, details) => return Ok(Some(failed(error.into(), details))),
@@ -181,6 +176,7 @@ impl<'a> Driver<'a> {
                  the loop's work, read it in a step"
             );
         }
+        self.warn_about_unshielded(run.turn());
         let is_only_start = is_start && !run.has_tried();
         let (turn, history) = run.into_turn();
         let now = turn.now();
@@ -205,6 +201,27 @@ impl<'a> Driver<'a> {
         }
     }
 
+    fn warn_about_unshielded(&self, turn: &Turn) {
+        const REMEDY: &str = "if it compensates, shield it with `cancellable: false`";
+        let workflow = turn.workflow();
+        for operation in turn.unshielded() {
+            match &self.delivery.environment {
+                Some(environment) => environment.warn(&format!(
+                    "workflow {} opened `{operation}` after it had received its cancellation, so that operation did \
+                     not run; {REMEDY}",
+                    workflow.event_type
+                )),
+                None => warn!(
+                    endpoint = %self.delivery.endpoint,
+                    session = %workflow.session,
+                    workflow = %workflow.event_type,
+                    operation,
+                    "a workflow opened an unshielded operation after its cancellation, so it did not run; {REMEDY}"
+                ),
+            }
+        }
+    }
+
     /// Leaves the instances in `idle` that the workflow's next turn can use, the function's own first.
     fn choose_kept_instances(&mut self, workflow: &Workflow, history: Option<History>, now: Timestamp) {
         let is_due = workflow.wake.as_ref().is_some_and(|wake| wake.at <= now);
@@ -212,9 +229,8 @@ impl<'a> Driver<'a> {
         if !workflow.is_running() || !(is_due || is_long) {
             return self.idle.truncate(0);
         }
-        // A failed try may have changed the function's variables.
         if let Some(history) = history
-            && let Some(mut instance) = self.instance.take_if(|it| it.function.can_continue() && it.tried.is_none())
+            && let Some(mut instance) = self.instance.take_if(|it| it.function.can_continue())
         {
             instance.set_position(workflow);
             self.idle.instances.insert(0, Instance { history, ..instance });
@@ -247,7 +263,6 @@ impl<'a> Driver<'a> {
         let replayed =
             Replayed { version, history: take(&mut instance.history), unrecorded: instance.unrecorded.take() };
         self.start_message = Some(Arc::clone(&instance.input.message));
-        self.reports_attention = instance.function.reports_attention();
         self.instance = Some(instance);
         Ok(replayed)
     }
@@ -267,28 +282,14 @@ impl<'a> Driver<'a> {
 
     async fn resume(
         &mut self,
-        workflow: &Workflow,
         id: OperationId,
         at: Timestamp,
         resolution: &Resolution,
     ) -> Result<Event, WorkflowError> {
-        if let Resolution::Received(signal) = resolution
-            && !self.reports_attention()
-            && workflow.has_later_receive(id, &signal.event_type)
-        {
-            warn!(
-                endpoint = %self.delivery.endpoint,
-                session = %workflow.session,
-                signal = %signal.event_type,
-                "a signal goes to the older of two open receives, which may have lost a race; rebuild the handler with \
-                 `sprag build --update-sdk`"
-            );
-        }
         let formats = &self.services.config.formats;
         let resolution = resolution.convert(|signal| inputs::restore(signal, self.delivery, formats).map(Box::new))?;
         let instance = self.instance.as_mut().ok_or_else(not_loaded)?;
-        let moment = Moment { input: Arc::clone(&instance.input), at, is_replay: false, preview: None };
-        instance.tried.take_if(|step| *step == id);
+        let moment = Moment { input: Arc::clone(&instance.input), at, is_replay: false };
         Ok(Event::Responded(instance.function.resume(moment, id, resolution).await))
     }
 }
@@ -302,10 +303,6 @@ impl TurnContext for Driver<'_> {
         self.instance.as_ref().is_some_and(|instance| instance.function.can_continue())
     }
 
-    fn reports_attention(&self) -> bool {
-        self.reports_attention
-    }
-
     fn may_share_commit(&self, step: &str) -> bool {
         let is_local = |it: &Instance| self.services.step_kinds.is_local(self.step_name(&it.input.event_type, step));
         self.may_run_ahead && self.has_room() && self.instance.as_ref().is_some_and(is_local)
@@ -313,7 +310,7 @@ impl TurnContext for Driver<'_> {
 
     fn may_overlap(&self) -> bool {
         let is_allowed = self.services.config.limiter.as_ref().is_none_or(|limiter| limiter.allows_overlap());
-        self.reports_attention && is_allowed && !self.claim_tries.is_closing()
+        is_allowed && !self.claim_tries.is_closing()
     }
 
     fn ready_result(&self) -> Option<OperationId> {

@@ -30,7 +30,6 @@ pub(crate) async fn check(
     let is_connector_behind = match pending.watermark {
         Watermark::Unknown => true,
         Watermark::At(watermark) => watermark <= until,
-        Watermark::Unsupported => false,
     };
     if pending.is_upstream || config.has_connector && is_connector_behind {
         tracing::debug!(endpoint = %config.name, %wake, %until, ?pending, "a timer waits for earlier input");

@@ -130,7 +130,7 @@ impl WorkflowServices {
                 drop(tries.take(&stored.key));
                 turn.terminate(reason, &self.seal);
                 turn.finish(&mut unit);
-            } else if turn.cancel(reason, durable_at(delivery), &self.seal) {
+            } else if turn.cancel(reason, durable_at(delivery)) {
                 turn.finish(&mut unit);
             } else {
                 refusal = format!("workflow {} has been cancelled already", turn.workflow().event_type);

@@ -148,15 +148,14 @@ impl WorkflowMove<'_> {
             return Ok(None);
         }
         let is_covered = own.unfit.is_none() && workflow.overall_status() == WorkflowStatus::Waiting;
-        let (is_exception, version, difference) =
-            match check_fit(self.config, self.handlers, &workflow, &*handler).await? {
-                // Signals are routed by the record's list.
-                Fit::Fits(version) => (!is_covered || version.receives != own.receives, version, None),
-                Fit::Differs(difference) => {
-                    let version = self.earlier_fit(&workflow).await?.unwrap_or_else(|| own.clone());
-                    (is_covered, PinnedVersion { unfit: Some(serving.digest), ..version }, Some(difference))
-                }
-            };
+        let (is_exception, version, difference) = match check_fit(self.config, &workflow, &*handler).await? {
+            // Signals are routed by the record's list.
+            Fit::Fits(version) => (!is_covered || version.receives != own.receives, version, None),
+            Fit::Differs(difference) => {
+                let version = self.earlier_fit(&workflow).await?.unwrap_or_else(|| own.clone());
+                (is_covered, PinnedVersion { unfit: Some(serving.digest), ..version }, Some(difference))
+            }
+        };
         workflow.version = Some(version);
         Ok(Some(Replayed { stored, changed: workflow, difference, is_exception }))
     }
@@ -165,7 +164,7 @@ impl WorkflowMove<'_> {
     async fn earlier_fit(&self, workflow: &Workflow) -> Result<Option<PinnedVersion>, WorkflowError> {
         for moved in &self.earlier_moves.0 {
             if let Some((handler, _)) = moved_version(self.handlers, moved, workflow).await?
-                && let Fit::Fits(version) = check_fit(self.config, self.handlers, workflow, &*handler).await?
+                && let Fit::Fits(version) = check_fit(self.config, workflow, &*handler).await?
             {
                 return Ok(Some(version));
             }

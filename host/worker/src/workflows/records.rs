@@ -95,13 +95,14 @@ impl WorkflowRecords<'_> {
     }
 }
 
-fn parse<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, WorkflowError> {
+pub(super) fn parse<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, WorkflowError> {
     serde_json::from_slice(value).map_err(|source| WorkflowError::Unreadable { key: key.to_owned(), source })
 }
 
-/// Whether resubmitting a failed workflow could send a call again, or reopen another operation that has ended.
+/// Whether resubmitting a failed workflow could send a call again, or reopen another operation that has ended. Nothing
+/// is known about one that the upgrade has held.
 pub async fn may_repeat_operation(config: &EndpointConfig, workflow: &Workflow) -> Result<bool, WorkflowError> {
-    if workflow.has_failed_call() {
+    if workflow.has_failed_call() || workflow.upgrade_hold().is_some() {
         return Ok(true);
     }
     let Some(error) = &workflow.failure else { return Ok(false) };
@@ -112,6 +113,11 @@ pub async fn may_repeat_operation(config: &EndpointConfig, workflow: &Workflow) 
         }
     }
     Ok(false)
+}
+
+/// Pairs entries with their positions from `first` on, and leaves out the retracted ones.
+pub(super) fn number_entries(workflow: &Workflow, first: u64, entries: Vec<Entry>) -> Vec<(u64, Entry)> {
+    (first..).zip(entries).filter(|(position, _)| !workflow.journal.retracted.contains(position)).collect()
 }
 
 /// Reads a journal in order, without holding all of it.
@@ -132,10 +138,9 @@ impl<'a> JournalReader<'a> {
     /// The next entries that are not retracted, with their positions from 1.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<(u64, Entry)>>, WorkflowError> {
         let Some(entries) = self.read_page().await? else { return Ok(None) };
-        let positions = self.entries_read + 1..;
+        let first = self.entries_read + 1;
         self.entries_read += entries.len() as u64;
-        let retracted = &self.workflow.journal.retracted;
-        Ok(Some(positions.zip(entries).filter(|(position, _)| !retracted.contains(position)).collect()))
+        Ok(Some(number_entries(self.workflow, first, entries)))
     }
 
     /// The next entries, including retracted ones. Do not mix this with [`Self::next`].

@@ -3,10 +3,10 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use sprag_core::{
+    format::FormatConfig,
     ids::Digest,
     run::End,
-    time::Timestamp,
-    workflow::{Command, Entry, History, JournalPosition, Mismatch, OperationId, Preview, ReplayCheck, Workflow},
+    workflow::{Entry, History, JournalPosition, Mismatch, OperationId, ReplayCheck, Workflow},
 };
 use sprag_runtime::{
     RunInput,
@@ -16,7 +16,7 @@ use sprag_runtime::{
 use super::{
     error::{WorkflowError, describe},
     inputs,
-    records::{JournalReader, WorkflowRecords},
+    records::{JournalReader, WorkflowRecords, number_entries},
 };
 use crate::handlers::Handler;
 
@@ -31,8 +31,6 @@ pub(super) struct Instance {
     pub(super) seen: u64,
     /// A journal that is known to begin with those. `None` if the instance cannot be used in another turn.
     pub(super) position: Option<JournalPosition>,
-    /// The step that it has tried last, until it gets that step's outcome.
-    pub(super) tried: Option<OperationId>,
 }
 
 /// Whether the function's log is shown once it has passed what the journal records.
@@ -41,8 +39,6 @@ pub(super) enum Purpose<'a> {
     Continue,
     /// Optionally with another entry at one position.
     Check(Option<&'a (u64, Entry)>),
-    /// Of the last entry.
-    Preview(Preview),
     /// It can stop early, at a point where this step is open.
     Step(OperationId),
 }
@@ -58,13 +54,10 @@ pub(super) async fn replay(
     delivery: &RunInput,
     purpose: Purpose<'_>,
 ) -> Result<Result<Instance, Mismatch>, WorkflowError> {
-    let mut history = History::default();
-    history.settings = function.settings();
-    let mut instance =
-        Instance { function, input: Arc::default(), history, unrecorded: None, seen: 0, position: None, tried: None };
+    let mut instance = Instance::new(function);
     let followed = instance.follow_all(records, workflow, delivery, purpose).await;
     // The turn decides about other arguments itself, before it tries any step, because an operator can accept them.
-    let is_trial = matches!(purpose, Purpose::Check(_) | Purpose::Preview(_));
+    let is_trial = matches!(purpose, Purpose::Check(_));
     let arguments = instance.history.argument_mismatch(workflow).filter(|_| is_trial);
     match followed.map(|fit| arguments.map_or(fit, Err)) {
         Ok(Ok(())) => Ok(Ok(instance)),
@@ -79,16 +72,32 @@ pub(super) async fn replay(
     }
 }
 
+/// Replays a workflow whose record has its whole journal, and closes the instance. The caller compares the arguments.
+pub(super) async fn replay_tail(
+    formats: &FormatConfig,
+    workflow: &Workflow,
+    function: Box<dyn WorkflowFunction>,
+    delivery: &RunInput,
+) -> Result<Result<(History, Option<Response>), Mismatch>, WorkflowError> {
+    let mut instance = Instance::new(function);
+    let mut check = ReplayCheck::default();
+    let entries = number_entries(workflow, 1, workflow.journal.tail.clone());
+    let followed = instance.follow(entries, &mut check, formats, workflow, delivery, Purpose::Check(None)).await;
+    instance.function.close().await;
+    Ok(followed?.and_then(|_| check.finish()).map(|()| (instance.history, instance.unrecorded)))
+}
+
 impl Instance {
-    /// In edition 2027, every try sees the variables as they were after the step's opening.
-    fn can_try(&self, id: OperationId, workflow: &Workflow) -> bool {
-        if workflow.has_scopes() { self.history.has_just_opened(id) } else { self.history.operation(id).is_some() }
+    fn new(function: Box<dyn WorkflowFunction>) -> Self {
+        let mut history = History::default();
+        history.settings = function.settings();
+        Self { function, input: Arc::default(), history, unrecorded: None, seen: 0, position: None }
     }
 
     /// Notes that the instance has seen all of this journal.
     pub(super) fn set_position(&mut self, workflow: &Workflow) {
         self.seen = workflow.journal.entries;
-        self.position = JournalPosition::of(workflow);
+        self.position = Some(JournalPosition::of(workflow));
     }
 
     /// Makes a kept instance fit for the purpose. `None` if that takes a replay from the start.
@@ -115,14 +124,8 @@ impl Instance {
         purpose: Purpose<'_>,
     ) -> Result<bool, WorkflowError> {
         let Some(position) = self.position.take() else { return Ok(false) };
-        if self.tried.is_some_and(|id| purpose == Purpose::Step(id)) {
-            // That try has not committed, and may have changed the variables that its step reads.
-            return Ok(false);
-        }
-        // In edition 2026, a retry reads the function's variables as they are now, like one in a new instance.
-        let has_step = matches!(purpose, Purpose::Step(id)
-            if self.can_try(id, workflow) && (workflow.has_scopes() || workflow.next_try(id) == 1));
-        // Also for a step: with a generator that another has seeded, its repeat would send different requests.
+        // Every try sees the variables as they were after the step's opening.
+        let has_step = matches!(purpose, Purpose::Step(id) if self.history.has_just_opened(id));
         if !self.function.can_continue() {
             return Ok(false);
         }
@@ -133,20 +136,20 @@ impl Instance {
             return Ok(false);
         }
         if has_step {
-            self.position = JournalPosition::of(workflow);
+            self.position = Some(JournalPosition::of(workflow));
             return Ok(true);
         }
         let mut check = ReplayCheck::default();
         let entries = (known + 1..).zip(entries).collect();
-        match self.follow(entries, &mut check, records, workflow, delivery, purpose).await? {
+        match self.follow(entries, &mut check, &records.0.formats, workflow, delivery, purpose).await? {
             Ok(ControlFlow::Break(())) => {}
             Ok(ControlFlow::Continue(())) if check.finish().is_ok() => self.set_position(workflow),
             _ => return Ok(false),
         }
         Ok(self.function.can_continue()
             && match purpose {
-                Purpose::Step(id) => self.can_try(id, workflow),
-                Purpose::Continue | Purpose::Check(_) | Purpose::Preview(_) => self.tried.is_none(),
+                Purpose::Step(id) => self.history.has_just_opened(id),
+                Purpose::Continue | Purpose::Check(_) => true,
             })
     }
 
@@ -160,7 +163,7 @@ impl Instance {
         let mut reader = JournalReader::new(records, workflow);
         let mut check = ReplayCheck::default();
         while let Some(entries) = reader.next().await? {
-            match self.follow(entries, &mut check, records, workflow, delivery, purpose).await? {
+            match self.follow(entries, &mut check, &records.0.formats, workflow, delivery, purpose).await? {
                 Ok(ControlFlow::Continue(())) => {}
                 ended => return Ok(ended.map(drop)),
             }
@@ -169,26 +172,15 @@ impl Instance {
         Ok(check.finish())
     }
 
-    /// Whether an open step's try precedes the outcome of this time. An abandoned step may not exist afterwards. In
-    /// Rust, a try directly after the step's opening leaves the instance usable for other steps.
-    fn must_try_before(&self, at: Timestamp, id: OperationId, workflow: &Workflow) -> bool {
-        let Some(step) = workflow.step(id) else { return false };
-        let is_rust = self.function.may_have_hash_maps().is_some();
-        workflow.has_scopes()
-            || step.is_abandoned
-            || (is_rust && workflow.next_try(id) == 1 && workflow.operations[&id].opened_at <= at)
-    }
-
     async fn follow(
         &mut self,
         entries: Vec<(u64, Entry)>,
         check: &mut ReplayCheck,
-        records: WorkflowRecords<'_>,
+        formats: &FormatConfig,
         workflow: &Workflow,
         delivery: &RunInput,
         purpose: Purpose<'_>,
     ) -> Result<Followed, WorkflowError> {
-        let formats = &records.0.formats;
         for (position, entry) in entries {
             let entry = match purpose {
                 Purpose::Check(Some((replaced, other))) if *replaced == position => other.clone(),
@@ -198,42 +190,30 @@ impl Instance {
                 return Ok(Err(mismatch));
             }
             let is_new = workflow.journal.is_behind && position == workflow.journal.entries;
-            if let (Purpose::Step(id), Entry::Finished { at, .. }) = (purpose, &entry)
+            if let (Purpose::Step(id), Entry::Finished { .. }) = (purpose, &entry)
                 && self.history.operation(id).is_some()
-                && (is_new || self.must_try_before(*at, id, workflow))
+                && (is_new || workflow.step(id).is_some())
             {
                 self.seen = position - 1;
                 // A catch-up does not skip retracted entries.
                 let can_catch_up = workflow.journal.retracted.range(position..).next().is_none();
-                self.position = JournalPosition::of(workflow).filter(|_| can_catch_up);
+                self.position = can_catch_up.then(|| JournalPosition::of(workflow));
                 return Ok(Ok(ControlFlow::Break(())));
             }
             self.history.note_entry(position, &entry);
-            if self.function.may_have_hash_maps() == Some(true) {
-                self.history.note_beside_hash_map(&entry);
-            }
             let is_replay = !is_new || purpose != Purpose::Continue || workflow.is_draining;
-            let preview = match purpose {
-                Purpose::Preview(preview) if is_new => Some(preview),
-                _ => None,
-            };
             let response = match entry {
                 Entry::Opened { .. } | Entry::Abandoned { .. } | Entry::Cancelled { .. } => continue,
                 Entry::Started { at, message } => {
                     self.input = Arc::new(inputs::restore(&message, delivery, formats)?);
-                    let moment = Moment { input: Arc::clone(&self.input), at, is_replay, preview };
+                    let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
                     self.function.start(moment, workflow.random_seed()).await
                 }
                 Entry::Finished { id, at, resolution, .. } => {
                     let resolution =
                         resolution.convert(|signal| inputs::restore(signal, delivery, formats).map(Box::new))?;
-                    let moment = Moment { input: Arc::clone(&self.input), at, is_replay, preview };
-                    self.tried.take_if(|step| *step == id);
-                    let mut response = self.function.resume(moment, id, resolution).await;
-                    if let Ok(commands) = &mut response {
-                        Command::take_unawaited(commands, id);
-                    }
-                    response
+                    let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
+                    self.function.resume(moment, id, resolution).await
                 }
             };
             match response {
@@ -275,13 +255,13 @@ impl IdleInstances {
     /// The one that needs the fewest entries to continue the function.
     pub(super) fn take_latest(&mut self) -> Option<Instance> {
         let usable = self.instances.iter().enumerate().filter(|(_, it)| it.function.can_continue());
-        let (index, _) = usable.max_by_key(|(_, it)| (it.seen, it.tried.is_none()))?;
+        let (index, _) = usable.max_by_key(|(_, it)| it.seen)?;
         Some(self.instances.remove(index))
     }
 
     /// One that has not gone past the point at which it can try this step.
-    pub(super) fn take_for_step(&mut self, id: OperationId, workflow: &Workflow) -> Option<Instance> {
-        let is_usable = |it: &Instance| it.history.operation(id).is_none() || it.can_try(id, workflow);
+    pub(super) fn take_for_step(&mut self, id: OperationId) -> Option<Instance> {
+        let is_usable = |it: &Instance| it.history.operation(id).is_none() || it.history.has_just_opened(id);
         let index = self.instances.iter().rposition(is_usable)?;
         Some(self.instances.remove(index))
     }

@@ -246,8 +246,8 @@ struct Ordinary<'a> {
 }
 
 impl Ordinary<'_> {
-    /// A message starts a workflow unless a running one receives it. A signal is also kept for those that may still
-    /// start. `None` leaves the message to its plain handler.
+    /// A message starts a workflow unless a running one receives it. A signal that no running workflow receives is kept
+    /// for those that may still start. `None` leaves the message to its plain handler.
     async fn role(
         &self,
         session: Option<&SessionId>,
@@ -306,19 +306,13 @@ impl Ordinary<'_> {
         others.retain(|(record, recipient)| {
             !record.workflow.as_ref().is_some_and(Workflow::has_ended) && recipient.signal != recipient.workflow
         });
-        if !running.is_empty() {
-            // Only the first edition also keeps it for the workflows that have not started.
-            let is_first_edition =
-                |name: &EventType| own.iter().any(|it| it.event_type == *name && it.edition.is_none());
-            others.retain(|(_, recipient)| is_first_edition(&recipient.workflow));
-        }
-        running.append(&mut others);
-        if running.is_empty() {
+        let recipients = if running.is_empty() { others } else { running };
+        if recipients.is_empty() {
             return Ok(
                 first_other.map(|workflow| not_received(format!("workflow {workflow} has ended in this session")))
             );
         }
-        let (concerned, recipients): (Vec<_>, Vec<_>) = running.into_iter().unzip();
+        let (concerned, recipients): (Vec<_>, Vec<_>) = recipients.into_iter().unzip();
         *records = concerned;
         Ok(Some(Role::Signal(recipients)))
     }

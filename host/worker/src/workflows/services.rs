@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sprag_core::{seal::Seal, time::Timestamp};
 use sprag_runtime::RunInput;
 
-use super::{cache::WorkflowCache, late_steps::LateSteps, records::WorkflowRecords, step_kinds::StepKinds};
+use super::{cache::WorkflowCache, records::WorkflowRecords, step_kinds::StepKinds};
 use crate::{admission::capacity::Load, config::EndpointConfig, handlers::Handlers};
 
 pub(crate) struct WorkflowServices {
@@ -15,7 +15,6 @@ pub(crate) struct WorkflowServices {
     pub(super) load: Arc<Load>,
     pub(super) unsupported: Option<&'static str>,
     pub(super) step_kinds: StepKinds,
-    pub(super) late_steps: LateSteps,
     pub(crate) cache: Arc<WorkflowCache>,
 }
 
@@ -36,7 +35,6 @@ impl WorkflowServices {
             cache,
             unsupported: unsupported_reason(config.is_atomic(), has_sessions),
             step_kinds: StepKinds::default(),
-            late_steps: LateSteps::default(),
         }
     }
 

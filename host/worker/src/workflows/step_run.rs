@@ -33,8 +33,6 @@ pub(super) async fn run(
     let input = RunInput { destinations: services.config.destinations_for(&input.message), ..input };
     let start = Arc::clone(&instance.input);
     let began = services.now(&start).max(earliest);
-    // In edition 2027, a try leaves no trace in an instance that can continue.
-    instance.tried = Some(ticket.due.id).filter(|_| !instance.history.has_scopes());
     let function = &mut instance.function;
     let result = function.run_step(input, began, ticket.due.id, ticket.key.clone()).await;
     let ended = services.now(&start).max(began);

@@ -13,7 +13,6 @@ use sprag_store::workflows::{VersionMove, VersionMoves};
 
 use super::{
     error::WorkflowError,
-    hash_order::HashOrder,
     records::WorkflowRecords,
     replay::{IdleInstances, Instance, Purpose, replay},
     services::WorkflowServices,
@@ -34,7 +33,6 @@ pub enum Fit {
 /// Replays a running workflow's journal on a version. Nothing is changed, and no step runs.
 pub async fn check_fit(
     config: &EndpointConfig,
-    handlers: &dyn Handlers,
     workflow: &Workflow,
     handler: &dyn Handler,
 ) -> Result<Fit, WorkflowError> {
@@ -42,40 +40,29 @@ pub async fn check_fit(
     else {
         return Ok(Fit::Differs(format!("it has no workflow {}", workflow.event_type)));
     };
-    if workflow.version.as_ref().is_some_and(|own| own.edition != version.edition) {
-        return Ok(Fit::Differs("the workflow has started on another edition".to_owned()));
-    }
     let delivery =
         RunInput { endpoint: config.name.clone(), session: Some(workflow.session.clone()), ..RunInput::default() };
-    let order = HashOrder::compare(WorkflowRecords(config), handlers, workflow, handler, &version, &delivery).await?;
     let instance = match replay(WorkflowRecords(config), workflow, function, &delivery, Purpose::Check(None)).await? {
         Ok(instance) => instance,
         Err(mismatch) => return Ok(Fit::Differs(mismatch.to_string())),
     };
-    let keeps_order = order.is_kept_by(&instance);
     instance.function.close().await;
-    if !keeps_order {
-        return Ok(Fit::Differs("it may iterate over sets in another order".to_owned()));
-    }
     // Without a turn, nothing would send the wake for that operation.
     if !instance.history.waits_like(workflow) {
         return Ok(Fit::Differs("it awaits an open operation that the workflow does not await yet".to_owned()));
     }
     let own = workflow.version.as_ref();
-    if let Some(obstacle) = doubt_about_move(&instance.history, workflow)
+    if let Some(obstacle) = doubt_about_move(&instance.history)
         && own.is_some_and(|own| own.digest != version.digest)
     {
         return Ok(Fit::Differs(obstacle));
     }
-    Ok(Fit::Fits(PinnedVersion { baseline: own.and_then(|own| own.baseline.clone()), ..version }))
+    Ok(Fit::Fits(version))
 }
 
 /// Why a replay that fits another version does not prove that its steps stand for the same work.
-fn doubt_about_move(history: &History, workflow: &Workflow) -> Option<String> {
-    if let Some(name) = &history.arguments.uncertain {
-        return Some(format!("the arguments of `{name}` differ, and perhaps not only in a secret or an address"));
-    }
-    let name = history.arguments.repeated_step().filter(|_| workflow.has_scopes())?;
+fn doubt_about_move(history: &History) -> Option<String> {
+    let name = history.arguments.repeated_step()?;
     Some(format!(
         "the workflow has repeated `{name}` without `args`, so a replay cannot tell those steps apart; give that step \
          `args` or distinct names, so that later workflows can move"
@@ -113,9 +100,6 @@ pub(super) fn version_of(handler: &dyn Handler, event_type: &EventType) -> Optio
         digest: handler.digest().to_string(),
         receives: definition.receives.clone(),
         unfit: None,
-        hash_order: definition.hash_order.clone(),
-        edition: definition.edition,
-        baseline: None,
     })
 }
 
@@ -138,34 +122,16 @@ impl WorkflowServices {
         let needs_repair = repair != RepairNeed::None;
         let mut handler = None;
         if let Some((serving, version)) = serving_version(&*self.handlers, &self.config.name, workflow) {
-            // A corrected function must be able to reach a workflow whose hash order no build has any more. If a Rust
-            // function may be within a loop, its turn asks an operator first.
-            let is_repair = |it: &Instance| {
-                needs_repair && (it.function.may_have_hash_maps().is_some() || !it.history.has_repeated_names())
-            };
             let may_fit = needs_repair || own.unfit.as_ref() != Some(&version.digest);
             if version.digest == own.digest {
-                own.hash_order = version.hash_order;
-                own.edition = version.edition;
                 handler = Some(serving);
-            } else if version.edition != own.edition {
-                own.unfit = Some(version.digest);
             } else if may_fit && self.handlers.is_stored(serving.name(), serving.digest()) {
-                let handlers = &*self.handlers;
-                let order =
-                    HashOrder::compare(self.records(), handlers, workflow, &*serving, &version, delivery).await?;
-                let keeps_order = |instance: &Instance| order.is_kept_by(instance);
                 let is_proven = |instance: &Instance| {
                     instance.history.argument_mismatch(workflow).is_none()
-                        && (repair == RepairNeed::Requested || doubt_about_move(&instance.history, workflow).is_none())
+                        && (repair == RepairNeed::Requested || doubt_about_move(&instance.history).is_none())
                 };
                 match self.replay_on(&*serving, workflow, delivery, Purpose::Continue).await {
-                    Ok(Ok(mut instance))
-                        if is_proven(&instance) && (keeps_order(&instance) || is_repair(&instance)) =>
-                    {
-                        if !keeps_order(&instance) {
-                            instance.history.note_other_hash_order();
-                        }
+                    Ok(Ok(instance)) if is_proven(&instance) => {
                         return Ok(Loaded { handler: serving, version, instance: Ok(instance) });
                     }
                     Ok(Ok(instance)) => instance.function.close().await,
@@ -186,7 +152,7 @@ impl WorkflowServices {
                 .handlers
                 .stored_version(&own.handler, &own.digest)
                 .await
-                .map_err(|error| unavailable(&own, error))?,
+                .map_err(|error| unavailable(workflow, &own, error))?,
         };
         let instance = self.replay_own(&*handler, workflow, idle, delivery).await;
         Ok(Loaded { handler, version: own, instance })
@@ -209,11 +175,10 @@ impl WorkflowServices {
                 continue;
             }
             let Some((handler, mut version)) = moved_version(handlers, moved, workflow).await? else { continue };
-            let order = HashOrder::compare(self.records(), handlers, workflow, &*handler, &version, delivery).await?;
             if let Ok(instance) = self.replay_on(&*handler, workflow, delivery, Purpose::Continue).await? {
                 let is_proven = instance.history.argument_mismatch(workflow).is_none()
-                    && doubt_about_move(&instance.history, workflow).is_none();
-                if is_proven && order.is_kept_by(&instance) {
+                    && doubt_about_move(&instance.history).is_none();
+                if is_proven {
                     version.unfit = own.unfit.take();
                     return Ok(Some(Loaded { handler, version, instance: Ok(instance) }));
                 }
@@ -268,7 +233,7 @@ pub fn serving_version(
     Some((handler, version))
 }
 
-/// A move's target, if the move covers the workflow and the target still loads. Release 0.4.0 can have purged it.
+/// A move's target, if the move covers the workflow and the target still loads.
 pub(super) async fn moved_version(
     handlers: &dyn Handlers,
     moved: &VersionMove,
@@ -279,10 +244,7 @@ pub(super) async fn moved_version(
         return Ok(None);
     }
     match handlers.stored_version(&moved.handler, &moved.to).await {
-        Ok(handler) => {
-            let version = version_of(&*handler, &workflow.event_type).filter(|it| it.edition == own.edition);
-            Ok(version.map(|version| (handler, version)))
-        }
+        Ok(handler) => Ok(version_of(&*handler, &workflow.event_type).map(|version| (handler, version))),
         Err(VersionError::Store(text)) => Err(WorkflowError::Interrupted { text, store_failed: true }),
         Err(VersionError::Unloadable(error)) => {
             tracing::warn!(
@@ -296,14 +258,16 @@ pub(super) async fn moved_version(
     }
 }
 
-fn unavailable(version: &PinnedVersion, error: VersionError) -> WorkflowError {
+fn unavailable(workflow: &Workflow, version: &PinnedVersion, error: VersionError) -> WorkflowError {
     match error {
         VersionError::Store(text) => WorkflowError::Interrupted { text, store_failed: true },
         VersionError::Unloadable(text) => {
             let PinnedVersion { handler, digest, .. } = version;
+            let hold = workflow.upgrade_hold().map(|reason| format!(". The upgrade has held it: {reason}"));
             let text = format!(
                 "the workflow needs version {digest:.12} of {handler}, because no serving version fits its journal: \
-                 {text}. Correct that or deploy a version that fits, and resubmit this event"
+                 {text}. Correct that or deploy a version that fits, and resubmit this event{}",
+                hold.unwrap_or_default()
             );
             Failure::new(kind::UNAVAILABLE, text).into()
         }

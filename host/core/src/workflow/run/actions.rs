@@ -18,7 +18,7 @@ use crate::{
         history::History,
         journal::Entry,
         mailbox::{KeptSignal, SignalSlot},
-        protocol::{Call, Command, Document, ErrorDetails, OperationId, Preview, Resolution, StoredMessage, kind},
+        protocol::{Call, Command, Document, ErrorDetails, OperationId, Resolution, StoredMessage, kind},
         record::{PinnedVersion, Workflow},
     },
 };
@@ -58,8 +58,6 @@ pub trait TurnContext {
     fn seal(&self) -> &Seal;
     /// Whether the function's instance is alive, and would continue exactly as a replay would.
     fn can_continue(&self) -> bool;
-    /// False for an SDK of release 0.4.0, all of whose operations count as awaited.
-    fn reports_attention(&self) -> bool;
     /// Whether the commit has room for another step, and the one with this name is likely to have no outside effect.
     fn may_share_commit(&self, step: &str) -> bool;
     /// Whether further tries may begin that outlive this turn.
@@ -105,11 +103,6 @@ pub enum Action {
     Trial {
         workflow: Box<Workflow>,
         replacement: Option<(u64, Entry)>,
-    },
-    /// A trial whose last entry is a signal that the function gets as a preview.
-    Preview {
-        workflow: Box<Workflow>,
-        preview: Preview,
     },
     Commit,
     /// Commit nothing, and end the delivery with this error.

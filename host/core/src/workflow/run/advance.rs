@@ -46,16 +46,11 @@ impl TurnRun {
     ) -> Result<Stage, Failure> {
         self.turn.pin(replayed.version);
         self.turn.adopt(&replayed.history);
-        if self.turn.workflow.journal.operations == 0 {
-            // Release 0.4.0 can run any other component, and must then find the same keys.
-            self.turn.workflow.has_named_keys = context.reports_attention();
-        }
         self.history = replayed.history;
         self.check_changes()?;
-        self.note_hash_order()?;
         self.is_spent = false;
         if matches!(stage, Stage::Load)
-            && let Some(repair) = self.begin_repair(context)
+            && let Some(repair) = self.begin_repair()
         {
             return Ok(repair);
         }
@@ -83,20 +78,13 @@ impl TurnRun {
             (true, true) => workflow.next_outcome(self.horizon),
             (false, _) => workflow.next_due(self.horizon),
         };
-        let next = next.and_then(|due| workflow.after_begun_steps(due));
         let Some(due) = next.filter(|_| !is_full || self.progress == Progress::None) else {
             return Ok(Next::Enter(Stage::Close));
         };
-        // After a failure, an untried step may be a compensation, so it runs first.
-        let due = workflow.step_cancelled_by(&due).filter(|_| !self.history.failures.is_empty()).unwrap_or(due);
         if due.source == Source::Timer
             && let Some(slot) = workflow.next_overtaken(due.arrived_at)
         {
             return self.search_mailbox(slot, Some(due.arrived_at), context);
-        }
-        let has_scopes = workflow.has_scopes();
-        if !has_scopes && let Some(stage) = self.interrupt_at(&due, context) {
-            return Ok(Next::Enter(stage));
         }
         let resolution = match &due.source {
             Source::CancelRequest => return Ok(Next::Enter(self.cancel_scope(&due))),
@@ -104,25 +92,17 @@ impl TurnRun {
                 return Ok(Next::Enter(self.cancel_scope(&due)));
             }
             Source::Callee => return Ok(Next::Enter(self.cancel_callees(context))),
-            Source::ScopeEnd => self.turn.scoped_resolution(&due),
-            Source::Cancellation if has_scopes => self.turn.scoped_resolution(&due),
+            Source::ScopeEnd | Source::Cancellation | Source::StepFailure => self.turn.scoped_resolution(&due),
             Source::Retry if self.may_have_missed_cancellation(&due) => {
                 return Ok(Next::Enter(Stage::CheckInput(due.at)));
             }
             Source::FirstTry | Source::Retry => return Ok(self.try_step(due, context)),
-            Source::StepFailure => {
-                let failure = self.turn.workflow.step(due.id).and_then(|step| step.failure.clone());
-                Resolution::Failed(failure.expect("it is due because of its failure").0)
-            }
             Source::Answer => return Ok(Next::Enter(self.take_answer(due))),
             Source::Signal(_) if self.may_have_missed_request() => return Ok(Next::Enter(Stage::Close)),
             Source::Signal(slot) => match self.cached(slot) {
                 Some(signal) => Resolution::Received(signal.message.clone()),
                 None => return Ok(Next::Act(Action::ReadSignal(slot.clone()))),
             },
-            Source::Timer if self.may_fire(&due) && self.turn.workflow.is_delayed_cancellation(&due) => {
-                Resolution::Cancelled(self.turn.cancellation_reason())
-            }
             Source::Timer if self.may_fire(&due) => Resolution::Elapsed,
             // Only a wake follows the messages that were queued with the start.
             Source::Timer if self.trigger == Trigger::Start => return Ok(Next::Enter(Stage::Close)),
@@ -131,9 +111,8 @@ impl TurnRun {
                 return Ok(Next::Enter(Stage::CheckInput(due.at)));
             }
             Source::Timer => return Ok(Next::Enter(Stage::CheckInput(self.horizon))),
-            Source::Cancellation => Resolution::Cancelled(self.turn.cancellation_reason()),
         };
-        Ok(Next::Enter(self.offer_or_preview(Offer { due, resolution })))
+        Ok(Next::Enter(Stage::Offer(Offer { due, resolution })))
     }
 
     /// Shows a signal to the receives that have none yet, or to those whose signal is too late for `timer`.
@@ -172,7 +151,7 @@ impl TurnRun {
     fn may_have_missed_cancellation(&self, retry: &Due) -> bool {
         let workflow = &self.turn.workflow;
         self.trigger == Trigger::Wake
-            && workflow.operations[&retry.id].wait.is_interruptible()
+            && workflow.step(retry.id).is_some_and(|step| step.is_cancellable)
             && retry.at > workflow.input_complete_until
             && self.turn.now.since(retry.at) > OVERDUE
     }
@@ -217,50 +196,27 @@ impl TurnRun {
             Ok(commands) => commands,
             Err(error) => return self.function_failed(offer, error, context),
         };
-        if self.turn.workflow.has_scopes() {
-            let may_unwind = self.may_unwind(offer.as_ref(), &commands);
-            return Ok(if may_unwind {
-                self.begin_unwinding(offer, commands, context)
-            } else {
-                self.accept(offer, commands, context)
-            });
-        }
-        let review = offer.as_ref().and_then(|offer| self.review_substitution(offer, &commands, context));
-        Ok(review.unwrap_or_else(|| self.accept(offer, commands, context)))
+        Ok(if self.may_unwind(offer.as_ref(), &commands) {
+            self.begin_unwinding(offer, commands, context)
+        } else {
+            self.accept(offer, commands)
+        })
     }
 
-    pub(super) fn accept(
-        &mut self,
-        offer: Option<Offer>,
-        mut commands: Vec<Command>,
-        context: &dyn TurnContext,
-    ) -> Stage {
-        self.fallback = None;
+    pub(super) fn accept(&mut self, offer: Option<Offer>, commands: Vec<Command>) -> Stage {
         if let Some(offer) = offer {
-            let id = offer.due.id;
-            Command::take_unawaited(&mut commands, id);
-            let is_observed = commands.iter().any(Command::is_action)
-                || self.turn.workflow.observes_cancellation(id, context.reports_attention());
-            if matches!(offer.resolution, Resolution::Cancelled(_)) && is_observed && !self.turn.workflow.has_scopes() {
-                self.turn.raise_cancellation();
-            }
             self.record(offer);
         }
-        if self.turn.workflow.provisional_failures().is_empty() {
-            Stage::Follow(commands)
-        } else {
-            Stage::Verify(commands)
-        }
+        Stage::Follow(commands)
     }
 
-    pub(super) fn check(
+    fn check(
         &self,
         offer: Option<&Offer>,
         response: Result<Vec<Command>, FunctionError>,
     ) -> Result<Vec<Command>, FunctionError> {
         let commands = response?;
         self.turn.check(&commands, offer.map(|offer| offer.due.id))?;
-        self.check_hash_order(&commands)?;
         Ok(commands)
     }
 
@@ -291,7 +247,6 @@ impl TurnRun {
         destinations: BTreeMap<OperationId, Result<EntityName, String>>,
         context: &dyn TurnContext,
     ) -> Result<Stage, Failure> {
-        self.check_repeated_compensation(&commands)?;
         self.check_repeats(&commands)?;
         if matches!(commands.last(), Some(Command::End(_))) {
             self.turn.abort_losers(&commands);
@@ -311,22 +266,14 @@ impl TurnRun {
         self.history.note_commands(&commands);
         let routes = CallRoutes { seal: context.seal(), destinations };
         let Some(ending) = self.turn.apply(commands, &routes, &self.history) else {
-            self.dismiss_blocking_callees(context);
             let workflow = &self.turn.workflow;
             // A wait after a try ahead is left to the next wake, which sees the messages that have arrived meanwhile.
-            let is_local = || {
-                if workflow.has_scopes() {
-                    workflow.has_only_local_work()
-                } else {
-                    workflow.next_step_ahead().is_some()
-                }
-            };
-            let is_over = workflow.is_held() || (self.has_run_ahead && !is_local());
+            let is_over = workflow.is_held() || (self.has_run_ahead && !workflow.has_only_local_work());
             return Ok(if is_over { Stage::Close } else { Stage::Agenda });
         };
         match (ending, restart) {
             _ if self.turn.workflow.dismissed_error().is_some() => return Ok(self.end_interrupted(context)),
-            (_, Some(_)) if self.turn.workflow.has_scopes() && self.turn.workflow.is_cancelled() => {
+            (_, Some(_)) if self.turn.workflow.is_cancelled() => {
                 self.turn.end_as_cancelled();
             }
             (_, Some(message)) => self.turn.restart(message),

@@ -16,13 +16,36 @@ use crate::{
 
 const REMEDY: &str = "then run `sprag workflows retry`. A retry without restoring them accepts the change";
 
+const OTHER_ORDER: &str = "the build that followed the upgrade may iterate over sets in another order";
+
 fn checksum(digest: u64) -> String {
     format!("(checksum {:06x})", digest & 0xff_ffff)
 }
 
 impl TurnRun {
+    /// Precedes the first replay. Only a resubmission of the failure that has shown the hold's reason passes it.
+    pub(super) fn check_upgrade_hold(&self) -> Result<(), Failure> {
+        let Some(hold) = &self.turn.workflow.upgrade_hold else { return Ok(()) };
+        let is_confirmed = hold.is_reported && matches!(self.trigger, Trigger::Resubmission(_));
+        if is_confirmed { Ok(()) } else { Err(hold.failure()) }
+    }
+
+    /// Commits what an operator's resubmission confirms about a converted workflow, now that a version fits.
+    fn confirm_upgrade(&mut self) {
+        let is_order_confirmed = matches!(self.trigger, Trigger::Resubmission(_))
+            && self.earlier_failure.as_ref().is_some_and(|(error, _)| error.text.contains(OTHER_ORDER));
+        let workflow = &mut self.turn.workflow;
+        let was_held = workflow.upgrade_hold.take().is_some();
+        let was_reordered = workflow.reordered_until.take_if(|_| is_order_confirmed).is_some();
+        if was_held || was_reordered {
+            self.progress = self.progress.max(Progress::Repeatable);
+            self.turn.note("an operator has confirmed that the workflow continues after the upgrade".to_owned());
+        }
+    }
+
     /// Follows each replay.
     pub(super) fn check_changes(&mut self) -> Result<(), Failure> {
+        self.confirm_upgrade();
         self.check_arguments()?;
         let settings = self.history.settings;
         let is_accepted = self.accepts(kind::ENVIRONMENT_CHANGED, settings.written);
@@ -38,8 +61,18 @@ impl TurnRun {
         repeated.map_or(Ok(()), |name| Err(self.environment_changed(&name)))
     }
 
-    /// A value may have changed during the first round of a loop, whose second would then repeat the same work.
+    /// A value or the order of sets may have changed during the first round of a loop, whose second would then repeat
+    /// the same work.
     pub(super) fn check_repeats(&self, commands: &[Command]) -> Result<(), Failure> {
+        if let Some(last) = self.turn.workflow.reordered_until
+            && let Some(name) = self.history.arguments.find_repeat_of(commands, last)
+        {
+            let text = format!(
+                "`{name}` repeats after a use without `args`, and {OTHER_ORDER}. If its loop is not over a set, run \
+                 `sprag workflows retry`; otherwise first deploy a build that keeps the earlier order"
+            );
+            return Err(Failure::new(kind::NONDETERMINISTIC, text));
+        }
         let Some(log) = &self.turn.workflow.settings else { return Ok(()) };
         let repeated = self.history.arguments.find_repeat_in(commands, |first| log.has_written_changed_since(first));
         repeated.map_or(Ok(()), |name| Err(self.environment_changed(&name)))

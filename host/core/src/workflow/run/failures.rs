@@ -27,25 +27,17 @@ impl TurnRun {
     ) -> Result<Stage, Failure> {
         self.is_spent = true;
         let Some(failure) = error.failure() else { return Ok(self.stop(offer.as_ref(), error)) };
-        let workflow = &self.turn.workflow;
-        let resolution = offer.as_ref().map(|offer| &offer.resolution);
-        let has_scopes = workflow.has_scopes();
-        let is_pending = !has_scopes
-            && workflow.pending_cancellation().is_some()
-            && !matches!(resolution, Some(Resolution::Cancelled(_)));
-        if has_scopes && self.conclude_if_repeated(offer.as_ref(), &error) {
+        if self.conclude_if_repeated(offer.as_ref(), &error) {
             return Ok(self.conclude(context));
         }
-        if let Some(stage) = self.reject_cause(offer.as_ref(), &error, is_pending, context)? {
+        if let Some(stage) = self.reject_cause(offer.as_ref(), &error, context)? {
             return Ok(stage);
         }
-        if let Some(stage) = self.postpone_error(offer.as_ref()) {
-            return Ok(stage);
+        // The steps that have begun commit before the workflow fails.
+        if self.turn.workflow.has_running_steps() {
+            return Ok(self.drain());
         }
         if let Some(stage) = offer.as_ref().and_then(|offer| self.retry_call(offer, context)) {
-            return Ok(stage);
-        }
-        if !has_scopes && let Some(stage) = self.reopen_for_cancellation(&failure) {
             return Ok(stage);
         }
         // The record has no failure while the endpoint still retries the wake.
@@ -54,28 +46,12 @@ impl TurnRun {
             && offer.as_ref().is_none_or(|it| !it.due.is_step())
         {
             self.earlier_failure = Some((failure.clone(), TurnFailure::default()));
-            if let Some(stage) = self.begin_repair(context) {
+            if let Some(stage) = self.begin_repair() {
                 return Ok(stage);
             }
         }
-        if has_scopes {
-            if offer.as_ref().is_some_and(|offer| self.cancel_instead(offer, &error)) {
-                return Ok(Stage::Close);
-            }
-            return Ok(self.stop(offer.as_ref(), error));
-        }
-        if is_pending {
-            return Ok(self.substitute_cancellation(offer, error, context));
-        }
-        if self.turn.workflow.is_interrupted && self.quotes_protected_failure(&failure) {
-            return Ok(self.end_or_stop(offer.as_ref(), error, context));
-        }
-        // It turns its cancellation into an error of its own, and has nothing to compensate.
-        if self.turn.workflow.is_interrupted
-            && error.is_deliberate()
-            && matches!(resolution, Some(Resolution::Cancelled(_)))
-        {
-            return Ok(self.end_without_substitution(context));
+        if offer.as_ref().is_some_and(|offer| self.cancel_instead(offer, &error)) {
+            return Ok(Stage::Close);
         }
         Ok(self.stop(offer.as_ref(), error))
     }
@@ -90,7 +66,6 @@ impl TurnRun {
         &mut self,
         offer: Option<&Offer>,
         error: &FunctionError,
-        is_cancelling: bool,
         context: &dyn TurnContext,
     ) -> Result<Option<Stage>, Failure> {
         let End::DeadLetter { reason, text } = &error.end else { return Ok(None) };
@@ -106,9 +81,6 @@ impl TurnRun {
             self.turn.remove_signal(slot, signal);
             return Ok(Some(Stage::Close));
         }
-        if is_cancelling || self.fallback.is_some() {
-            return Ok(None);
-        }
         let signal = self.history.signals.iter().rfind(|signal| Some(signal.id) == named).cloned();
         Ok(signal.map(|signal| {
             let otherwise = self.stop(offer, error.clone());
@@ -118,7 +90,6 @@ impl TurnRun {
 
     /// Commits what preceded the error, which the next wake then meets first. Otherwise the delivery fails.
     pub(super) fn stop(&mut self, offer: Option<&Offer>, mut error: FunctionError) -> Stage {
-        self.fall_back();
         self.is_spent = true;
         let offered_signal = offer.and_then(|offer| match &offer.resolution {
             Resolution::Received(signal) => Some(&signal.event_id),

@@ -16,24 +16,14 @@ use crate::{
         history::RecordedFailure,
         journal::Entry,
         mailbox::SignalSlot,
-        protocol::{Command, Document, Resolution, StoredMessage, kind},
+        protocol::{Document, Resolution, StoredMessage, kind},
         record::{OpenOperation, Wait},
     },
 };
 
-const OTHER_ORDER: &str = "the new build may iterate over sets in another order";
-
-fn other_order(repeated: &str) -> Failure {
-    let text = format!(
-        "{repeated} repeats, and {OTHER_ORDER}. If its loop is not over a set, resubmit this event; otherwise roll \
-         back the deployment first"
-    );
-    Failure::new(kind::NONDETERMINISTIC, text)
-}
-
 impl TurnRun {
     /// `None` if the turn continues with the journal as it is.
-    pub(super) fn begin_repair(&mut self, context: &dyn TurnContext) -> Option<Stage> {
+    pub(super) fn begin_repair(&mut self) -> Option<Stage> {
         let Trigger::Resubmission(repair) = &self.trigger else { return None };
         if let Some(repair) = repair.clone() {
             self.is_spent = true;
@@ -42,52 +32,14 @@ impl TurnRun {
         self.turn.note_resubmission();
         self.turn.forget_unfinished_tries();
         self.turn.forget_last_tries();
-        let provisional = self.turn.workflow.provisional_failures();
-        for (id, _) in &provisional {
-            self.turn.await_repair(*id, context.seal());
-        }
         let is_quoted = |failure: &&RecordedFailure| {
             !failure.has_begun
                 && !failure.has_consequences
                 && self.earlier_failure.as_ref().is_some_and(|(error, _)| failure.error.is_quoted_by(error))
         };
         let failures = Vec::from_iter(self.history.failures.iter().filter(is_quoted).cloned());
-        let has_changes = !failures.is_empty() || !provisional.is_empty();
+        let has_changes = !failures.is_empty();
         has_changes.then_some(Stage::Bisect(Bisection { bounds: 0..failures.len(), failures, longest: None }))
-    }
-
-    /// Notes a move to a version with another order of sets, until an operator confirms that the order does not matter.
-    pub(super) fn note_hash_order(&mut self) -> Result<(), Failure> {
-        let is_confirmed = matches!(self.trigger, Trigger::Resubmission(_))
-            && self.earlier_failure.as_ref().is_some_and(|(error, _)| error.text.contains(OTHER_ORDER));
-        if !is_confirmed && self.history.reordered_until.is_some() && self.history.has_repeated_names() {
-            return Err(other_order("the name of a step or a call"));
-        }
-        let workflow = &mut self.turn.workflow;
-        workflow.reordered_until =
-            workflow.reordered_until.max(self.history.reordered_until.take()).filter(|_| !is_confirmed);
-        Ok(())
-    }
-
-    /// Such a move may have come in the first round of a loop over a set, whose second could repeat a member.
-    pub(super) fn check_hash_order(&self, commands: &[Command]) -> Result<(), Failure> {
-        let reordered_until = self.turn.workflow.reordered_until;
-        let Some(name) = reordered_until.and_then(|last| self.history.first_repeated(commands, last)) else {
-            return Ok(());
-        };
-        Err(other_order(&format!("`{name}`")))
-    }
-
-    /// A join that raises a recorded failure would hide the pending cancellation, unless that takes the failure's place.
-    pub(super) fn reopen_for_cancellation(&mut self, error: &Failure) -> Option<Stage> {
-        if self.has_reopened || self.fallback.is_some() || self.turn.workflow.pending_cancellation().is_none() {
-            return None;
-        }
-        let quoted = self.history.failures.iter().filter(|it| it.is_cancellable && it.error.is_quoted_by(error));
-        let failures = Vec::from_iter(quoted.cloned());
-        self.has_reopened = !failures.is_empty();
-        self.turn.workflow.is_interrupted |= self.has_reopened;
-        self.has_reopened.then_some(Stage::Bisect(Bisection { bounds: 0..failures.len(), failures, longest: None }))
     }
 
     /// A loop can repeat an error, and the function has then acted on the older ones. Bisection finds the others.
@@ -104,12 +56,10 @@ impl TurnRun {
             for &RecordedFailure { position, id, .. } in &bisection.failures[*first..] {
                 calls.extend(self.turn.retract(position, id, history.operation(id).cloned()).map(|call| (id, call)));
             }
-            if self.turn.workflow.has_scopes() {
-                // Whether a call is sent depends on its shield.
-                self.turn.adopt_scopes(history);
-            }
+            // Whether a call is sent depends on its shield.
+            self.turn.workflow.adopt_scopes(history);
         }
-        Next::Enter(if calls.is_empty() || self.has_reopened { Stage::Reload } else { Stage::RepeatCalls(calls) })
+        Next::Enter(if calls.is_empty() { Stage::Reload } else { Stage::RepeatCalls(calls) })
     }
 
     fn repair_signal(&self, Repair { event_id, payload }: Repair) -> Stage {

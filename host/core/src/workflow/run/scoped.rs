@@ -1,4 +1,4 @@
-//! How cancellations take effect in a workflow of edition 2027, and how they end one that has failed.
+//! How cancellations take effect in a workflow, and how they end one that has failed.
 
 use super::{
     actions::{Action, FunctionError, InputBacklog, TurnContext},
@@ -67,7 +67,7 @@ impl TurnRun {
 
     /// Whether a cancellation may have been queued during this turn's try.
     pub(super) fn may_have_missed_request(&self) -> bool {
-        self.has_waited_for_try && self.turn.workflow.has_scopes() && self.turn.workflow.cancellation.is_none()
+        self.has_waited_for_try && self.turn.workflow.cancellation.is_none()
     }
 
     /// With input ahead of it, the next wake gets the same response from the function.
@@ -121,5 +121,16 @@ impl TurnRun {
         self.turn.cancel_calls();
         self.turn.dismiss_obstacles(context.seal());
         if self.turn.workflow.has_cancelled_callee() { Stage::Close } else { self.end_interrupted(context) }
+    }
+
+    /// Ends a cancelled workflow without its function.
+    pub(super) fn end_interrupted(&mut self, context: &dyn TurnContext) -> Stage {
+        self.turn.dismiss_all(context.seal());
+        match self.turn.workflow.dismissed_error().cloned() {
+            Some(error) => self.turn.end_as_dismissed(error),
+            None => self.turn.end_as_cancelled(),
+        }
+        self.progress = self.progress.max(Progress::Repeatable);
+        Stage::Close
     }
 }

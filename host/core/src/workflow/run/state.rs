@@ -1,9 +1,6 @@
 //! The stages of a run, and the transitions between them.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    ops::Range,
-};
+use std::{collections::BTreeMap, ops::Range};
 
 use super::actions::{Action, Event, FunctionError, JournalPart, RunningSteps, Trigger, TurnContext};
 use crate::{
@@ -15,8 +12,8 @@ use crate::{
         agenda::Due,
         history::{History, ReceivedSignal, RecordedFailure},
         mailbox::{KeptSignal, SignalSlot},
-        protocol::{Call, Command, Document, Operation, OperationId, Preview, Resolution, kind},
-        record::{Phase, Workflow},
+        protocol::{Call, Command, Document, OperationId, Resolution, kind},
+        record::Phase,
         turn::Turn,
     },
 };
@@ -37,12 +34,8 @@ pub struct TurnRun {
     pub(super) has_waited_for_try: bool,
     /// It has waited for the running steps, and none has ended.
     pub(super) has_awaited_steps: bool,
-    /// It has reopened the failed operations that a pending cancellation can end.
-    pub(super) has_reopened: bool,
     /// The instance has seen something that the journal does not have.
     pub(super) is_spent: bool,
-    /// Set while the function is offered its cancellation in place of the outcome that it has failed on.
-    pub(super) fallback: Option<Box<Fallback>>,
     /// The signal of each type that was read last, with its number.
     pub(super) signals: BTreeMap<EventType, (u64, KeptSignal)>,
     /// The bytes of the signals and answers that it has read, plus a share for each outcome.
@@ -64,34 +57,6 @@ pub(super) enum Progress {
 pub(super) struct Offer {
     pub(super) due: Due,
     pub(super) resolution: Resolution,
-}
-
-#[derive(Clone)]
-pub(super) struct Fallback {
-    pub(super) turn: Turn,
-    pub(super) history: History,
-    pub(super) offer: Option<Offer>,
-    pub(super) error: FunctionError,
-    pub(super) operation: Operation,
-    /// The operation has succeeded, and its effects have committed.
-    pub(super) has_succeeded: bool,
-}
-
-/// Follows the response to a substituted cancellation with imagined outcomes, to see where it leads.
-#[derive(Clone)]
-pub(super) struct Rehearsal {
-    pub(super) offer: Offer,
-    pub(super) commands: Vec<Command>,
-    /// A failure of the operation would get the same commands.
-    pub(super) handles_failures: bool,
-    /// Its journal has the imagined outcomes.
-    pub(super) workflow: Workflow,
-    /// To the last of them.
-    pub(super) response: Result<Vec<Command>, FunctionError>,
-    pub(super) open: VecDeque<(OperationId, Resolution)>,
-    pub(super) rounds: usize,
-    pub(super) has_repeated_work: bool,
-    pub(super) has_new_work: bool,
 }
 
 /// A change to a signal that the journal has.
@@ -141,19 +106,9 @@ pub(super) enum Stage {
     AwaitSteps(RunningSteps),
     CheckInput(Timestamp),
     ReadAnswer(Due, String),
-    Preview(Offer, Preview),
     Offer(Offer),
     /// Passes a step's result, which is recorded already.
     Deliver(Offer),
-    /// Offers a step's failure while others run. It counts only if the function does not act without their results.
-    OfferEarly(Offer),
-    /// Offers repairable failures in order, to find out what the function would do.
-    Probe(VecDeque<Offer>),
-    /// Finds out whether these commands depend on provisional failures.
-    Verify(Vec<Command>),
-    /// Finds out whether the function would respond to a failure as it has to a substituted cancellation.
-    Compare(Offer, Vec<Command>),
-    Rehearse(Box<Rehearsal>),
     Unwind(Box<Unwinding>, UnwindingStep),
     Follow(Vec<Command>),
     RepeatCalls(Vec<(OperationId, Call)>),
@@ -208,9 +163,7 @@ impl TurnRun {
             has_run_ahead: false,
             has_waited_for_try: false,
             has_awaited_steps: false,
-            has_reopened: false,
             is_spent: false,
-            fallback: None,
             signals: BTreeMap::new(),
             work: 0,
             stage,
@@ -253,25 +206,18 @@ impl TurnRun {
     fn choose(&mut self, stage: &mut Stage, context: &dyn TurnContext) -> Result<Next, Failure> {
         let is_live = !self.is_spent && context.can_continue();
         Ok(match stage {
-            Stage::Load | Stage::Reload => Next::Act(Action::Replay),
+            Stage::Load | Stage::Reload => {
+                self.check_upgrade_hold()?;
+                Next::Act(Action::Replay)
+            }
             Stage::Agenda if self.turn.workflow.is_concluding() => self.take_from_agenda(context)?,
-            Stage::Agenda | Stage::Deliver(_) | Stage::OfferEarly(_) if !is_live => Next::Enter(Stage::Close),
+            Stage::Agenda | Stage::Deliver(_) if !is_live => Next::Enter(Stage::Close),
             Stage::Agenda => self.take_from_agenda(context)?,
             Stage::AwaitSteps(steps) => Next::Act(Action::AwaitSteps(steps.clone())),
             Stage::CheckInput(until) => Next::Act(Action::CheckInput { until: *until }),
             Stage::ReadAnswer(_, key) => Next::Act(Action::ReadAnswer { key: key.clone() }),
-            Stage::Preview(offer, preview) => Next::Act(self.preview(offer, *preview)),
             Stage::Offer(_) if !is_live => Next::Act(Action::Replay),
-            Stage::Offer(offer) | Stage::Deliver(offer) | Stage::OfferEarly(offer) => {
-                Next::Act(self.resume_with(offer))
-            }
-            Stage::Probe(offers) => match offers.front() {
-                Some(offer) => Next::Act(self.resume_with(offer)),
-                None => Next::Enter(self.postpone_failures()),
-            },
-            Stage::Verify(commands) => self.verify(commands, context),
-            Stage::Compare(offer, commands) => Next::Act(self.compare(offer, commands)),
-            Stage::Rehearse(rehearsal) => self.rehearse(rehearsal, context),
+            Stage::Offer(offer) | Stage::Deliver(offer) => Next::Act(self.resume_with(offer)),
             Stage::Unwind(unwinding, step) => Next::Act(unwinding.action(step)),
             Stage::Follow(commands) => self.route_or_follow(commands, context)?,
             Stage::RepeatCalls(calls) => Next::Act(Action::RouteCalls(calls.clone())),
@@ -309,18 +255,8 @@ impl TurnRun {
                 self.count_work(reply.as_ref().map_or(0, |reply| reply.body.0.len()));
                 Stage::Offer(Offer { due, resolution: Resolution::Returned(reply) })
             }
-            (Stage::Preview(offer, preview), Event::TrialEnded(trial)) => {
-                self.previewed(offer, preview, trial, context)?
-            }
             (Stage::Offer(offer), Event::Responded(response)) => self.responded(Some(offer), response, context)?,
             (Stage::Deliver(_), Event::Responded(response)) => self.responded(None, response, context)?,
-            (Stage::OfferEarly(offer), Event::Responded(response)) => self.offered_early(offer, response, context),
-            (Stage::Probe(offers), Event::Responded(response)) => self.probed(offers, response, context)?,
-            (Stage::Verify(commands), Event::TrialEnded(trial)) => self.verified(commands, &trial, context),
-            (Stage::Rehearse(rehearsal), Event::TrialEnded(trial)) => rehearsal.take_trial(trial),
-            (Stage::Compare(offer, commands), Event::TrialEnded(trial)) => {
-                self.compared(offer, commands, &trial, context)
-            }
             (Stage::Unwind(unwinding, UnwindingStep::ReadAnswer(due, _)), Event::AnswerRead(reply)) => {
                 unwinding.offer_answer(due, reply)
             }
@@ -342,18 +278,8 @@ impl TurnRun {
     /// The worker could not perform the last action. Returns whether the turn commits all the same, as it must once it
     /// has recorded a try. The next wake then meets the same error with nothing to lose.
     pub fn commits_despite_error(&mut self) -> bool {
-        self.fall_back();
         self.is_spent = true;
         self.has_tried()
-    }
-
-    /// Takes back a cancellation that was offered in place of an outcome. Returns that outcome and its error.
-    pub(super) fn fall_back(&mut self) -> Option<(Option<Offer>, FunctionError)> {
-        let fallback = self.fallback.take()?;
-        self.turn = fallback.turn;
-        self.history = fallback.history;
-        self.is_spent = true;
-        Some((fallback.offer, fallback.error))
     }
 
     pub(super) fn cached(&self, slot: &SignalSlot) -> Option<&KeptSignal> {

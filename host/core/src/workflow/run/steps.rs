@@ -3,7 +3,7 @@
 use std::{ops::Range, time::Duration};
 
 use super::{
-    actions::{Action, FunctionError, RunningSteps, StepTicket, TryResult, TurnContext},
+    actions::{Action, RunningSteps, StepTicket, TryResult, TurnContext},
     state::{Next, Offer, Progress, Stage, TurnRun},
 };
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     time::Timestamp,
     workflow::{
         agenda::Due,
-        protocol::{Command, Document, Operation, OperationId, Resolution},
+        protocol::{Document, Operation, OperationId, Resolution},
     },
 };
 
@@ -30,8 +30,8 @@ impl TurnRun {
             return Next::Enter(Stage::Close);
         }
         let has_others = workflow.operations.values().filter(|it| it.scope().is_none()).nth(1).is_some();
-        // With scopes, a try sees the variables as they were after the step's opening, which takes another instance.
-        let has_moved_on = workflow.has_scopes() && !self.history.has_just_opened(due.id);
+        // A try sees the variables as they were after the step's opening, which takes another instance.
+        let has_moved_on = !self.history.has_just_opened(due.id);
         // Every host begins the same steps in a wake, because a lost turn on another one may have sent their requests.
         let runs_in_turn = || is_ahead || (is_local && self.steps_to_begin(context).iter().all(|id| *id == due.id));
         if has_moved_on || (has_others && self.may_overlap(context) && !runs_in_turn()) {
@@ -63,10 +63,7 @@ impl TurnRun {
     }
 
     fn may_overlap(&self, context: &dyn TurnContext) -> bool {
-        let workflow = &self.turn.workflow;
-        let cancels_steps =
-            !workflow.has_scopes() && workflow.is_interrupted && workflow.pending_cancellation().is_some();
-        context.may_overlap() && !cancels_steps && !self.is_suspended()
+        context.may_overlap() && !self.is_suspended()
     }
 
     fn steps_to_begin(&self, context: &dyn TurnContext) -> Vec<OperationId> {
@@ -85,16 +82,14 @@ impl TurnRun {
         }
         let workflow = &self.turn.workflow;
         let tickets = workflow.running_tries().into_iter().map(|due| self.ticket(due)).collect();
-        let outcome = workflow.next_outcome(Timestamp(i64::MAX)).map(|due| workflow.after_begun_steps(due));
-        if self.is_suspended() || outcome == Some(None) || (first.is_some() && !context.may_overlap()) {
+        if self.is_suspended() || (first.is_some() && !context.may_overlap()) {
             return Stage::AwaitSteps(RunningSteps { tickets, until: None, awaits_messages: false });
         }
         let now = self.turn.now;
         let is_delayed = first.is_some() || workflow.awaits_input_since.is_some();
-        let waits =
-            |due: &Due| is_delayed && due.has_arrived(now) && !(workflow.has_scopes() && workflow.is_kept_result(due));
+        let waits = |due: &Due| is_delayed && due.has_arrived(now) && !workflow.is_kept_result(due);
         let time_of = |due: Due| if waits(&due) { now.after(HEAD_START) } else { due.at };
-        let outcome_at = outcome.flatten().map(time_of);
+        let outcome_at = workflow.next_outcome(Timestamp(i64::MAX)).map(time_of);
         let until = outcome_at.into_iter().chain(workflow.next_retry(self.horizon)).min();
         Stage::AwaitSteps(RunningSteps { tickets, until, awaits_messages: workflow.awaits_messages() })
     }
@@ -160,7 +155,7 @@ impl TurnRun {
         self.is_suspended() || self.turn.workflow.kept_results().next().is_some()
     }
 
-    /// In edition 2027: the steps that were opened together with one that has run ahead. They count as begun with it.
+    /// The steps that were opened together with one that has run ahead. They count as begun with it.
     fn steps_beside(&self, id: OperationId, context: &dyn TurnContext) -> Vec<OperationId> {
         let mut steps = self.steps_to_begin(context);
         steps.retain(|other| *other != id && self.history.has_just_opened(*other));
@@ -168,8 +163,7 @@ impl TurnRun {
     }
 
     fn step_returned(&mut self, due: Due, value: Option<Document>, context: &dyn TurnContext) -> Stage {
-        let has_scopes = self.turn.workflow.has_scopes();
-        let must_keep = self.must_keep_outcome() || (has_scopes && !self.steps_beside(due.id, context).is_empty());
+        let must_keep = self.must_keep_outcome() || !self.steps_beside(due.id, context).is_empty();
         if !must_keep && !self.turn.workflow.has_running_steps() {
             let offer = Offer { due, resolution: Resolution::Returned(value) };
             self.record(offer.clone());
@@ -181,7 +175,7 @@ impl TurnRun {
         let kept = self.turn.workflow.kept_results().next().filter(|_| !must_keep);
         let Some(due) = kept else {
             self.turn.note(format!("{}: committed", self.turn.workflow.operations[&due.id].name));
-            return if has_scopes && !self.is_suspended() { Stage::Agenda } else { Stage::Close };
+            return if self.is_suspended() { Stage::Close } else { Stage::Agenda };
         };
         Stage::Offer(Offer { due, resolution: Resolution::Returned(value) })
     }
@@ -196,53 +190,17 @@ impl TurnRun {
 
     fn step_failed(&mut self, due: Due, problem: Problem, context: &dyn TurnContext) -> Stage {
         // The steps beside it have not begun if it has run within the turn.
-        let has_scopes = self.turn.workflow.has_scopes();
-        let beside = if has_scopes { self.steps_beside(due.id, context) } else { self.steps_to_begin(context) };
-        for id in beside.into_iter().filter(|id| *id != due.id) {
+        for id in self.steps_beside(due.id, context) {
             self.turn.set_running(id, true);
         }
         let must_keep = self.must_keep_outcome() || self.turn.workflow.has_kept_failure();
-        let offer = Offer { due, resolution: Resolution::Failed(problem.clone()) };
         if !must_keep && !self.turn.workflow.has_running_steps() {
             // It is recorded only if the function handles it, so that a resubmission tries the step again.
-            return Stage::Offer(offer);
+            return Stage::Offer(Offer { due, resolution: Resolution::Failed(problem) });
         }
-        self.turn.keep_failure(offer.due.id, problem);
+        self.turn.keep_failure(due.id, problem);
         self.progress = Progress::Tried;
-        if must_keep || has_scopes { Stage::Close } else { Stage::OfferEarly(offer) }
-    }
-
-    /// A join that waits for all of its parts begins no compensation, and neither does a pool that takes its next job.
-    pub(super) fn offered_early(
-        &mut self,
-        offer: Offer,
-        response: Result<Vec<Command>, FunctionError>,
-        context: &dyn TurnContext,
-    ) -> Stage {
-        if let Ok(mut commands) = self.check(Some(&offer), response) {
-            Command::take_unawaited(&mut commands, offer.due.id);
-            if !commands.iter().any(Command::is_action)
-                || self.turn.workflow.keeps_awaiting_steps(offer.due.id, &commands)
-            {
-                return self.accept(Some(offer), commands, context);
-            }
-        }
-        self.is_spent = true;
         Stage::Close
-    }
-
-    /// Lets the steps that have begun commit before the workflow fails. `None` if there are none.
-    pub(super) fn postpone_error(&mut self, offer: Option<&Offer>) -> Option<Stage> {
-        let workflow = &self.turn.workflow;
-        let is_running = workflow.has_running_steps();
-        let kept = Vec::from_iter(workflow.kept_results().map(|due| due.id));
-        let result = offer.filter(|it| kept.contains(&it.due.id) && matches!(it.resolution, Resolution::Returned(_)));
-        // With scopes, the order of the outcomes never depends on the function's response.
-        if let Some(offer) = result.filter(|_| !workflow.has_scopes() && (is_running || kept.len() > 1)) {
-            self.turn.call_mut(offer.due.id)?.is_refused = true;
-            return Some(Stage::Close);
-        }
-        is_running.then(|| self.drain())
     }
 
     /// A later turn gets the same response from the function, once no step is running.

@@ -1,4 +1,4 @@
-//! Follows an error through the scopes of an edition 2027 function, before anything of that is recorded.
+//! Follows an error through the scopes of a function, before anything of that is recorded.
 //!
 //! If the error leaves the function and nothing has begun on its way, the workflow fails as it was before the
 //! error, so a repair can continue it with all of its branches. Otherwise the outcomes count. Those of calls that have
@@ -59,7 +59,14 @@ impl TurnRun {
         });
         match checked {
             Ok(commands) => Ok(self.unwind(unwinding, Some(offer), commands, context)),
-            Err(error) => self.function_failed(unwinding.cause, error, context),
+            Err(error) => {
+                let stage = self.function_failed(unwinding.cause, error, context)?;
+                // The function never runs again, so no later turn would find what it has opened on the way.
+                if self.turn.workflow.is_concluding() {
+                    self.turn.take_unshielded_from(unwinding.turn);
+                }
+                Ok(stage)
+            }
         }
     }
 
@@ -79,7 +86,7 @@ impl TurnRun {
                 return self.end_callees(&unwinding, context);
             }
             self.keep_unwinding(*unwinding);
-            return self.accept(offer, commands, context);
+            return self.accept(offer, commands);
         }
         unwinding.follow(offer, commands, context);
         if unwinding.has_function_failed && unwinding.turn.workflow.has_running_steps() {

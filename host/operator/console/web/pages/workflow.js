@@ -25,7 +25,14 @@ import {
 } from "../dom.js";
 import { suspectSignalNotice } from "../suspect-signal.js";
 import { CANCEL, RETRY, SIGNAL, actionButton, oneWorkflow } from "../workflow-actions.js";
-import { errorLine, operationNames, statusBadges, workflowAddress, workflowLink } from "../workflow-table.js";
+import {
+  errorLine,
+  operationNames,
+  statusBadges,
+  unshieldedLine,
+  workflowAddress,
+  workflowLink,
+} from "../workflow-table.js";
 import { cancellationTable, operationTimeline } from "../workflow-timeline.js";
 
 /** @import { Content } from "../content.js" */
@@ -73,6 +80,7 @@ function standing(workflow) {
       {},
       h("p", { class: "what" }, headline, operations.length > 0 && [": ", operationNames(operations)]),
       errorLine(workflow),
+      unshieldedLine(workflow),
       h("p", { class: "hint" }, !ENDED.includes(status) && "since ", timestampAndAge(since)),
     ),
     h("div", { class: "tools" }, event && link(`events/${segment(event)}`, { endpoint }, cause)),

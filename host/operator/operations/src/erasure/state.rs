@@ -68,7 +68,6 @@ impl Job<'_> {
 async fn visit_workflows(store: &dyn Store, endpoint: &EndpointName, session: &SessionId, erases: bool) -> Result<u64> {
     let records = visit_prefix(store, endpoint, &workflow::keys::records_of(session), erases).await?;
     if erases {
-        visit_prefix(store, endpoint, &workflow::keys::failing_of(session), true).await?;
         visit_prefix(store, endpoint, &workflow::keys::data_of(session), true).await?;
     }
     Ok(records.map_or(0, |found| found.keys))

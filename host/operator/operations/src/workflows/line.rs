@@ -41,6 +41,8 @@ pub(super) fn describe(endpoint: &EndpointConfig, workflow: &Workflow) -> Workfl
         error,
         event_id,
         suspect_signal: workflow.suspect_signal.clone().filter(|_| workflow.failure.is_some()),
+        unshielded: workflow.unshielded.names.clone(),
+        unshielded_count: workflow.unshielded.count,
     }
 }
 

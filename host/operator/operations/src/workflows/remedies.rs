@@ -20,7 +20,7 @@ pub(super) fn list(endpoint: &EndpointName, workflow: &Workflow) -> Vec<Remedy> 
     let selection =
         format!("--session {} --type {}", quote(workflow.session.as_str()), quote(workflow.event_type.as_str()));
     add("Retry after a fix", format!("workflows retry {selection}"));
-    if workflow.can_be_interrupted() {
+    if workflow.can_be_interrupted() && workflow.upgrade_hold().is_none() {
         add("Cancel with compensation", format!("workflows cancel {selection} --reason TEXT"));
     } else {
         add("End without compensation", format!("workflows cancel {selection} --force --reason TEXT"));

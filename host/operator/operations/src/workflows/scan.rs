@@ -127,13 +127,16 @@ impl<'a, 'f> WorkflowScan<'a, 'f> {
     async fn mask_names(&mut self, endpoint: &EndpointConfig, workflow: &mut Workflow) -> Result<()> {
         let has_open_step =
             workflow.operations.values().any(|it| matches!(it.wait, Wait::Step(_)) || it.is_committed_step());
-        if has_open_step || workflow.failed_step.is_some() {
+        if has_open_step || workflow.failed_step.is_some() || !workflow.unshielded.names.is_empty() {
             // Whether a filter selects a workflow must not depend on the journals that were read before it.
             let mut own_budget = MaskBudget::for_detail();
             let budget = if self.filter.waiting_for.is_some() { &mut own_budget } else { &mut self.budget };
             let mask = DataMask::of_workflow(self.masking, endpoint, workflow, budget).await?;
             let names = workflow.operations.values_mut().map(|operation| &mut operation.name);
-            names.chain(&mut workflow.failed_step).for_each(|name| mask.mask_name(name));
+            names
+                .chain(&mut workflow.failed_step)
+                .chain(&mut workflow.unshielded.names)
+                .for_each(|name| mask.mask_name(name));
         }
         Ok(())
     }

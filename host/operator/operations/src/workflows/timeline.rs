@@ -54,13 +54,7 @@ pub(super) async fn describe(
         scope_positions: BTreeMap::new(),
         cancellations: Vec::new(),
     };
-    let mut retracted = workflow.journal.retracted.clone();
-    // A provisional failure can still be repaired, so its call is shown as unfinished.
-    for operation in workflow.operations.values() {
-        if let Wait::Call(call) = &operation.wait {
-            retracted.extend(call.provisional);
-        }
-    }
+    let retracted = &workflow.journal.retracted;
     journal::visit(endpoint, workflow, |position, entry| builder.add(entry, retracted.contains(&position))).await?;
     let failed_runs = match line::failed_event(workflow) {
         Some(event) => endpoint.store.history(&endpoint.name, &event).await?,
@@ -71,7 +65,7 @@ pub(super) async fn describe(
     let mut line = line::describe(endpoint, workflow);
     if !viewer.sees_unmasked_errors {
         line::mask_error(&mut line, mask);
-        line.waiting_for.iter_mut().for_each(|name| mask.mask_name(name));
+        line.waiting_for.iter_mut().chain(&mut line.unshielded).for_each(|name| mask.mask_name(name));
     }
     let start = builder.start.take();
     let message = start.as_ref().map(|(_, stored)| journal::decode(stored)).transpose()?;
@@ -146,6 +140,7 @@ impl TimelineBuilder<'_> {
                 match details {
                     Some(Details::Tries(tries)) => add_tries(&mut operation, &tries),
                     Some(Details::Call(call)) => operation.call = Some(self.callee(call)),
+                    Some(Details::Unshielded) => operation.unshielded = true,
                     None => {}
                 }
                 if is_retracted {
@@ -350,6 +345,7 @@ fn new_operation(position: u32, name: String, opened_at: Timestamp) -> WorkflowO
         name,
         scope: None,
         state: OperationState::Open,
+        unshielded: false,
         opened_at: opened_at.into(),
         ended_at: None,
         duration_ms: 0,

@@ -54,5 +54,5 @@ async fn is_repaired_by_withdrawal(
         return Ok(false);
     }
     let Some((handler, _)) = serving_version(handlers, &config.name, workflow) else { return Ok(false) };
-    Ok(matches!(check_fit(config, handlers, workflow, &*handler).await?, Fit::Fits(_)))
+    Ok(matches!(check_fit(config, workflow, &*handler).await?, Fit::Fits(_)))
 }

@@ -194,10 +194,6 @@ mod tests {
             Digest::of(b"")
         }
 
-        fn reads_envelopes(&self) -> bool {
-            true
-        }
-
         async fn run(&self, input: RunInput) -> RunOutput {
             let action = input.event_type.as_str();
             let end = if action == "complete" { End::Done } else { End::transient(action) };

@@ -367,7 +367,7 @@ mod tests {
             let session = format!("{digest}-{number}");
             let record = json!({
                 "event_type": "Order", "session": session, "secret": "", "ids": 0, "phase": "running", "hops": 0,
-                "signals": {}, "operations": {}, "started_at": 0, "clock": 0, "status_since": 0,
+                "signals": {}, "operations": {}, "started_at": 0, "clock": 0, "status_since": 0, "format": 1,
                 "version": { "handler": "orders", "digest": digest, "receives": [] },
                 "journal": {
                     "parts": 0, "tail": [], "tail_bytes": 0, "entries": 0, "bytes": 0, "operations": 0,
@@ -381,8 +381,7 @@ mod tests {
 
     /// Returns the job that the switch has submitted.
     async fn switch_to(state: &SharedState, digest: &str, revision: u64) -> Option<Job> {
-        let workflows =
-            vec![Definition { event_type: "Order".into(), receives: Vec::new(), hash_order: None, edition: None }];
+        let workflows = vec![Definition { event_type: "Order".into(), receives: Vec::new() }];
         let mut release = Release::default();
         release.add(StoredVersion { digest: digest.to_owned(), workflows, ..StoredVersion::default() });
         let target = Some(digest.to_owned());

@@ -15,7 +15,6 @@ use sprag_store::{
 };
 use sprag_worker::{
     EndpointConfig,
-    handlers::Handlers,
     workflows::{Fit, WorkflowError, WorkflowRecords, check_fit, unsupported_reason},
 };
 use tokio::time::Instant;
@@ -28,7 +27,6 @@ const REPLAY_TIME: Duration = Duration::from_secs(10);
 pub(crate) struct FitReporter {
     pub(crate) registry: Arc<Registry>,
     pub(crate) directory: EndpointDirectory,
-    pub(crate) router: Arc<dyn Handlers>,
 }
 
 impl FitReporter {
@@ -96,7 +94,7 @@ impl FitReporter {
                     return Ok(Some(replayed));
                 }
                 if let Some(workflow) = WorkflowRecords(endpoint).decode(row.key, Some(row.stored))?.workflow {
-                    count(report, endpoint, &*self.router, &workflow, handler).await?;
+                    count(report, endpoint, &workflow, handler).await?;
                 }
                 replayed += 1;
             }
@@ -111,11 +109,10 @@ impl FitReporter {
 async fn count(
     report: &mut WorkflowFit,
     endpoint: &EndpointConfig,
-    handlers: &dyn Handlers,
     workflow: &Workflow,
     handler: &Handler,
 ) -> Result<()> {
-    let difference = match check_fit(endpoint, handlers, workflow, handler).await {
+    let difference = match check_fit(endpoint, workflow, handler).await {
         Ok(Fit::Fits(_)) => {
             report.fit += 1;
             return Ok(());

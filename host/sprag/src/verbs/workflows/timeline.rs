@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprag_api::{
-    view::{OperationState, Remedy, WorkflowCancellation, WorkflowDetail, WorkflowOperation},
+    view::{OperationState, Remedy, WorkflowCancellation, WorkflowDetail, WorkflowLine, WorkflowOperation},
     workflows::GetWorkflow,
 };
 use sprag_assembly::{
@@ -27,6 +27,16 @@ pub(super) fn status_cell(status: WorkflowStatus) -> Cell {
         WorkflowStatus::Cancelled | WorkflowStatus::Skipped => FAINT,
     };
     Cell(status.name().to_owned(), style)
+}
+
+/// Such as `step refund, step release (5 operations)`.
+pub(super) fn describe_unshielded(workflow: &WorkflowLine) -> Option<String> {
+    let names = workflow.unshielded.join(", ");
+    match workflow.unshielded_count {
+        0 => None,
+        count if count as usize == workflow.unshielded.len() => Some(names),
+        count => Some(format!("{names} ({count} operations)")),
+    }
 }
 
 pub(super) fn show(request: &GetWorkflow, plain: &PlainArgs) -> Outcome {
@@ -69,6 +79,7 @@ fn print_facts(detail: &WorkflowDetail) -> Result<(), Failure> {
         ("endpoint", Some(terminal::id(workflow.id.endpoint.as_str()))),
         ("status", Some(format!("{style}{status}{style:#}{cancelling}"))),
         ("error", workflow.error.as_ref().map(|error| text(format!("{}: {}", error.kind, error.text)))),
+        ("unshielded", describe_unshielded(workflow).map(text)),
         ("failed event", workflow.event_id.as_ref().map(|event| terminal::id(event.as_str()))),
         ("suspect", workflow.suspect_signal.as_ref().map(|event| format!("signal {}", terminal::id(event.as_str())))),
         ("started", Some(workflow.started_at.to_string())),
@@ -153,6 +164,9 @@ fn details_of(operation: &WorkflowOperation) -> Vec<(&'static str, String)> {
     details.extend(operation.error_data.as_ref().map(|data| ("error data", content_text(data))));
     if let Some(error) = operation.error.as_ref().filter(|_| operation.state == OperationState::Completed) {
         details.push(("then cancelled", error.summary()));
+    }
+    if operation.unshielded {
+        details.push(("unshielded", "opened after the cancellation, so it did not run".to_owned()));
     }
     details
 }

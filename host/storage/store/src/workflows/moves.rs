@@ -24,7 +24,7 @@ pub struct VersionMove {
 pub struct VersionMoves(pub Vec<VersionMove>);
 
 impl VersionMoves {
-    /// In the endpoint's state. Release 0.4.0 takes it for workflow data of no session, and ignores it.
+    /// In the endpoint's state.
     pub const KEY: &str = "$sprag/call/workflow-data/moves";
 
     pub async fn read(state: &dyn State, endpoint: &EndpointName) -> Result<(Self, Version), Error> {

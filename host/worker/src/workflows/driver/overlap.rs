@@ -91,10 +91,7 @@ impl Driver<'_> {
         }
         let workflow = Arc::new(run.turn().workflow().clone());
         let start = Arc::clone(&self.instance.as_ref().ok_or_else(not_loaded)?.input);
-        let history = run.history();
-        let can_try =
-            |id| if workflow.has_scopes() { history.has_just_opened(id) } else { history.operation(id).is_some() };
-        let is_only_step = matches!(tickets, [only] if can_try(only.due.id));
+        let is_only_step = matches!(tickets, [only] if run.history().has_just_opened(only.due.id));
         // A scenario has the same events whether or not a crash has emptied the cache.
         if is_only_step && self.idle.instances.is_empty() && !workflow.journal.is_behind && !self.is_scenario() {
             // The function is most likely to continue with this step's result, so one instance does for both.
@@ -135,7 +132,7 @@ impl Driver<'_> {
         if has_permit {
             self.summary.use_permit();
         }
-        let kept = self.idle.take_for_step(ticket.due.id, &workflow);
+        let kept = self.idle.take_for_step(ticket.due.id);
         input.detach_memo();
         let access = TurnAccess::attach(&mut input, Arc::clone(&self.tries.turn_requests));
         let input = Arc::new(input);
@@ -181,7 +178,7 @@ impl Driver<'_> {
             self.tries.adopted = Some(tried.ticket.due.id);
         }
         if let Some(instance) = instance.filter(|_| tried.origin == self.idle.origin) {
-            self.take_back(instance, run.turn().workflow(), ended.has_returned()).await;
+            self.take_back(instance, run.turn().workflow()).await;
         }
         let ticket = tried.ticket.clone();
         let input = Arc::clone(&tried.input);
@@ -194,17 +191,13 @@ impl Driver<'_> {
         self.report(run.turn(), ticket, ended)
     }
 
-    async fn take_back(&mut self, mut instance: Instance, workflow: &Workflow, has_returned: bool) {
-        let is_current = instance.seen == workflow.journal.entries
-            && instance.position.is_some()
-            && instance.position == JournalPosition::of(workflow);
+    async fn take_back(&mut self, mut instance: Instance, workflow: &Workflow) {
+        let is_current =
+            instance.seen == workflow.journal.entries && instance.position == Some(JournalPosition::of(workflow));
         if self.instance.is_none() && is_current {
             instance.input = Arc::new(inputs::for_delivery(&instance.input, self.delivery));
             self.instance = Some(instance);
-        } else if (has_returned || instance.tried.is_none())
-            && instance.position.is_some()
-            && instance.function.can_continue()
-        {
+        } else if instance.position.is_some() && instance.function.can_continue() {
             self.idle.instances.push(instance);
         } else {
             instance.function.close().await;

@@ -151,7 +151,6 @@ impl Driver<'_> {
 
     pub(super) fn report(&mut self, turn: &Turn, ticket: StepTicket, tried: EndedTry) -> Result<Event, WorkflowError> {
         let EndedTry { result, began, ended, .. } = tried;
-        self.services.late_steps.note_try(&self.delivery.endpoint, turn.workflow(), &ticket, began);
         self.summary.steps.push(TriedStep {
             workflow: turn.workflow().event_type.clone(),
             name: ticket.name.clone(),
