@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 /// The type of a case's main workflow.
 pub const SCRIPT: &str = "Script";
-/// The type of child workflows, and of a second workflow in the session. It receives only [`ITEM`].
+/// The type of child workflows.
 pub const OTHER: &str = "Other";
 pub const ITEM: &str = "Item";
 pub const SIGNAL_TYPES: [&str; 3] = ["Go", "Stop", ITEM];
@@ -17,7 +17,7 @@ pub const GROUP: &str = "group";
 pub const DECLINED: &str = "declined";
 /// The kind of a step's failure that nothing catches, and that an operator can repair.
 pub const BROKEN: &str = "broken";
-/// The kinds by which a `catch` of edition 2027 selects a cancellation and a scope's timeout.
+/// The kinds by which a `catch` selects a cancellation and a scope's timeout.
 pub const CANCELLED: &str = "cancelled";
 pub const TIMED_OUT: &str = "timed-out";
 
@@ -49,7 +49,8 @@ pub enum Remedy {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Message {
-    Start { workflow: &'static str, program: ProgramId },
+    /// Starts a [`SCRIPT`].
+    Start(ProgramId),
     Signal(Signal),
     Cancel,
 }
@@ -59,6 +60,7 @@ pub struct Signal {
     pub id: Id,
     pub event_type: &'static str,
     pub group: Option<u32>,
+    /// The function refuses any other signal, which must have the same result as never sending it.
     pub is_json: bool,
 }
 
@@ -72,31 +74,18 @@ pub struct Program {
 #[derive(Debug, Clone)]
 pub enum Node {
     Run(Operation),
-    Open(Operation),
     Await(Id),
     Seq(Vec<Node>),
     All(Vec<Node>),
     Settle(Vec<Node>),
-    Race {
-        parts: Vec<Node>,
-        is_wrapped: bool,
-    },
-    ParseLater(Vec<Receive>),
-    /// Catches a cancellation, and with `catches_failures` also an operation's failure.
-    Try {
-        body: Box<Node>,
-        catch: Box<Node>,
-        catches_failures: bool,
-        rethrows: bool,
-    },
+    /// Drops its losers.
+    Race(Vec<Node>),
     /// Code that a deployment changes.
     Edit {
         id: Id,
         old: Box<Node>,
         new: Box<Node>,
     },
-
-    // The following nodes need edition 2027.
     /// A sleep or a receive with `cancellable: false`.
     Shielded(Operation),
     Scope {
@@ -172,8 +161,6 @@ pub struct Receive {
     pub timeout: Option<Millis>,
     /// The group that it selects.
     pub key: Option<u32>,
-    /// A signal without a group causes an ordinary error.
-    pub needs_group: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -196,10 +183,6 @@ impl Case {
             Message::Signal(signal) => Some(*signal),
             _ => None,
         })
-    }
-
-    pub fn has_second_workflow(&self) -> bool {
-        self.messages.iter().any(|(_, message)| matches!(message, Message::Start { workflow: OTHER, .. }))
     }
 
     pub fn has_cancellation(&self) -> bool {

@@ -19,24 +19,11 @@ impl Case {
         let list = |nodes: &[Node]| Vec::from_iter(nodes.iter().map(|node| self.node_json(node)));
         match node {
             Node::Run(operation) => self.operation_json(operation),
-            Node::Open(operation) => {
-                json!({ "open": self.operation_json(operation), "as": operation.id().to_string() })
-            }
             Node::Await(id) => json!({ "await": id.to_string() }),
             Node::Seq(nodes) => json!({ "seq": list(nodes) }),
             Node::All(nodes) => json!({ "all": list(nodes) }),
             Node::Settle(nodes) => json!({ "settle": list(nodes) }),
-            Node::Race { parts, is_wrapped } => json!({ "race": list(parts), "wrapped": is_wrapped }),
-            Node::ParseLater(receives) => {
-                json!({ "parseLater": Vec::from_iter(receives.iter().flat_map(|receive| &receive.event_types)) })
-            }
-            Node::Try { body, catch, catches_failures, rethrows } => without_nulls(json!({
-                "try": self.node_json(body),
-                "catch": self.node_json(catch),
-                "only": (!catches_failures).then_some("cancelled"),
-                "inspect": catches_failures.then_some(true),
-                "rethrow": rethrows.then_some(true),
-            })),
+            Node::Race(parts) => json!({ "race": list(parts) }),
             Node::Edit { old, .. } => self.node_json(old),
             Node::Shielded(operation) => {
                 let mut node = self.operation_json(operation);
@@ -90,7 +77,6 @@ impl Case {
                 "receive": receive.event_types,
                 "timeout": receive.timeout,
                 "key": receive.key.map(|group| json!({ GROUP: group })),
-                "member": receive.needs_group.then_some(GROUP),
             }),
             Operation::Call(call) => json!({
                 "call": "work",

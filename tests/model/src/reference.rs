@@ -1,25 +1,25 @@
 //! Runs a case once, without a journal, a store or a queue. A child workflow is a nested function call.
 //!
-//! Where the timing leaves the order of two events open, a run makes a choice. [`runs`] tries all choices.
+//! Where the rules or the timing leave an order open, a run makes a choice. [`runs`] tries all choices.
+
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
-    future::poll_fn,
-    iter,
-    mem::take,
-    pin::pin,
-    task::{Context, Poll, Waker},
+    fmt, iter,
+    mem::{replace, take},
 };
 
-use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::{
-    case::{Call, Case, Id, Message, Millis, Node, Operation, ProgramId, Receive, Remedy, Step},
-    function::{self, Error, Reply, Runtime, Scope},
+    case::{BROKEN, Case, Id, Message, Millis, Operation, ProgramId, Remedy},
+    facts::Facts,
+    function::{Ending, Error, Function, Join},
+    protocol::{Reply, Request},
     timing::{Timing, Window},
+    workflow::{Member, Phase, Workflow},
 };
 
 /// The delay before a step's second try.
@@ -28,8 +28,8 @@ const BACKOFF: Millis = 1_000;
 /// What a user can observe.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// By the type of each workflow in the session: its result, or `None` if it was cancelled.
-    pub results: BTreeMap<String, Option<Value>>,
+    /// `None` if the workflow was cancelled or has failed.
+    pub result: Option<Value>,
     /// The signal that each receive has taken.
     pub received: BTreeMap<Id, Id>,
     /// The steps for which the provider has acted.
@@ -40,437 +40,546 @@ pub struct Outcome {
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { results, received, requests, commits } = self;
-        write!(f, "{}, received {received:?}, requests {requests:?}, commits {commits:?}", json!(results))
+        let Self { result, received, requests, commits } = self;
+        write!(f, "{}, received {received:?}, requests {requests:?}, commits {commits:?}", json!(result))
     }
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct Run {
     pub outcome: Outcome,
     pub ended_at: Millis,
-    /// When a workflow failed and began to wait for a later cancellation.
-    pub failed_at: Option<Millis>,
-    /// A workflow has failed, and nothing continues it. The outcome is then meaningless.
-    pub is_stuck: bool,
-    /// A child compensates for some time or only once a join has ended, so the run ends later than it assumes.
-    pub has_late_compensation: bool,
-    /// The outcome may differ in JavaScript and Python.
-    pub depends_on_language: bool,
+    /// The kind with which the workflow has failed.
+    pub failure: Option<String>,
+    /// The start and the step of each try, in no particular order.
+    pub tries: Vec<(Millis, Id)>,
 }
 
-/// All allowed runs. Several can have the same outcome.
-pub fn runs(case: &Case, timing: &Timing) -> impl Iterator<Item = Run> {
+/// A run that contradicts the facts, or cannot continue.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DeadEnd {
+    /// How many of the observed replies it had reproduced.
+    pub matched: usize,
+    pub reason: String,
+}
+
+/// Tries every sequence of choices. Without observed replies, only a wait without an end leads to a dead end.
+pub fn runs(case: &Case, join: Join, timing: &Timing, facts: &Facts) -> impl Iterator<Item = Result<Run, DeadEnd>> {
     let mut untried = vec![Vec::new()];
     iter::from_fn(move || {
-        let choices = untried.pop()?;
-        let mut world = World { case, timing, run: Run::default(), choices, made: 0, untried: Vec::new() };
-        world.run_session();
-        untried.append(&mut world.untried);
-        Some(world.run)
+        let choices = Choices { planned: untried.pop()?, made: 0, untried: Vec::new() };
+        let mut world = World { case, join, timing, facts, run: Run::default(), choices, matched: 0 };
+        let result = world.run_session();
+        untried.append(&mut world.choices.untried);
+        Some(result.map(|()| world.run))
     })
 }
 
-struct World<'a> {
-    case: &'a Case,
-    timing: &'a Timing,
-    run: Run,
-    /// The run repeats these choices, and then takes each first option.
-    choices: Vec<usize>,
+struct Choices {
+    /// The run repeats these, and then takes each first option.
+    planned: Vec<usize>,
     made: usize,
     untried: Vec<Vec<usize>>,
 }
 
-#[derive(Default)]
-struct Workflow {
-    clock: Millis,
-    /// The messages that it has not taken, including future ones, in order.
-    mailbox: Vec<(Window, Message)>,
-    /// The function has got a cancellation, so it ignores further ones.
-    is_cancelled: bool,
-    /// A `catch` in one of its callers would handle its failure.
-    is_caught: bool,
-    /// The error that its caller gets after it has compensated.
-    failure: Option<Error>,
-    /// When that error was raised, which gives the answer its place among the caller's messages.
-    failed_at: Option<Millis>,
-    /// In the order of opening.
-    waits: Vec<Wait>,
-    replies: BTreeMap<Id, Reply>,
-}
-
-struct Wait {
-    id: Id,
-    scope: Scope,
-    kind: WaitKind,
-    /// When it ends unless a message ends it first.
-    due: Option<Window>,
-    is_awaited: bool,
-    was_idle: bool,
-}
-
-enum WaitKind {
-    FirstTry(Step),
-    SecondTry(Step),
-    Sleep,
-    Receive(Receive),
-    /// With the callee's answer.
-    Call(Call, Reply),
-    UnsentCall,
-}
-
-/// Ends the wait with this index, by the message with that index or else because it is due.
-#[derive(Clone, Copy)]
-struct Event {
-    time: Window,
-    wait: usize,
-    message: Option<usize>,
-}
-
-impl World<'_> {
-    fn choose(&mut self, options: usize) -> usize {
-        if self.made == self.choices.len() {
-            self.untried.extend((1..options).map(|option| [&self.choices[..], &[option]].concat()));
-            self.choices.push(0);
+impl Choices {
+    fn index(&mut self, options: usize) -> usize {
+        if self.made == self.planned.len() {
+            self.untried.extend((1..options).map(|option| [&self.planned[..], &[option]].concat()));
+            self.planned.push(0);
         }
         self.made += 1;
-        self.choices[self.made - 1]
+        self.planned[self.made - 1]
     }
 
-    /// Whether the host has a message when the function's clock shows `clock`, which is no later than `real_time`.
-    fn has_arrived(&mut self, message: Window, clock: Millis, real_time: Option<&Millis>) -> bool {
-        let now = real_time.copied().unwrap_or(self.timing.after(clock).latest);
-        let arrival = self.timing.after(message.earliest);
-        arrival.earliest <= now && (arrival.latest < clock || self.choose(2) == 1)
+    fn either(&mut self) -> bool {
+        self.index(2) == 0
+    }
+}
+
+struct World<'a> {
+    case: &'a Case,
+    join: Join,
+    timing: &'a Timing,
+    facts: &'a Facts,
+    run: Run,
+    choices: Choices,
+    matched: usize,
+}
+
+/// The messages that a workflow has not taken, including future ones, in order.
+type Mailbox = Vec<(Window, Message)>;
+
+struct Execution<'a> {
+    program: ProgramId,
+    is_callee: bool,
+    function: Function<'a>,
+    workflow: Workflow,
+    mailbox: Mailbox,
+    /// With exact times, callees run in advance, so that the times of their answers are known.
+    answers: BTreeMap<Id, Answer>,
+    /// A failure that has suspended the workflow, and that nothing will repair.
+    final_failure: Option<Error>,
+}
+
+struct Answer {
+    reply: Reply,
+    run: Run,
+}
+
+/// An index is that of a member, or of a message in the mailbox.
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    Cancel,
+    Timeout(Id),
+    Signal { member: usize, message: usize },
+    Timer(usize),
+    EndOfTry(usize),
+    Answer(usize),
+    Raise(usize),
+    Retry(usize),
+    FinishScope(Id),
+}
+
+impl Execution<'_> {
+    fn next_cancellation(&self) -> Option<Window> {
+        self.mailbox.iter().find(|(_, message)| *message == Message::Cancel).map(|(time, _)| *time)
+    }
+}
+
+impl<'a> World<'a> {
+    fn dead_end(&self, reason: String) -> DeadEnd {
+        DeadEnd { matched: self.matched, reason }
     }
 
-    fn run_session(&mut self) {
+    fn run_session(&mut self) -> Result<(), DeadEnd> {
         let messages = self.case.messages.iter().map(|(_, message)| *message);
-        let mut mailbox = Vec::from_iter(self.timing.messages.iter().copied().zip(messages));
-        let mut earlier_end = None;
-        for (time, message) in mailbox.clone() {
-            let Message::Start { workflow: event_type, program } = message else { continue };
-            // The end of a workflow drops the copies of its signals that were kept for one that has not started.
-            if earlier_end.is_some_and(|clock| !self.has_arrived(time, clock, None)) {
-                let is_used = |id: Id| self.run.outcome.received.values().any(|used| *used == id);
-                mailbox.retain(|(_, message)| !matches!(message, Message::Signal(signal) if is_used(signal.id)));
-            }
-            let mut workflow = Workflow { clock: time.earliest, mailbox: mailbox.clone(), ..Workflow::default() };
-            let result = self.run_program(&mut workflow, program);
-            assert!(matches!(result, Ok(_) | Err(Error::Cancelled)), "nothing has handled {result:?}");
-            self.run.outcome.results.insert(event_type.to_owned(), result.ok());
-            self.run.ended_at = self.run.ended_at.max(workflow.clock);
-            earlier_end = Some(workflow.clock);
-        }
-    }
-
-    fn run_program(&mut self, workflow: &mut Workflow, id: ProgramId) -> Result<Value, Error> {
-        let program = &self.case.programs[id];
-        let value = self.run_function(workflow, &program.body)?;
-        let Some(next) = program.restart else { return Ok(value) };
-        if take(&mut workflow.is_cancelled) {
-            let real_time = self.timing.restarted_by.get(&id);
-            let clock = workflow.clock;
-            workflow.mailbox.retain(|(time, it)| *it != Message::Cancel || !self.has_arrived(*time, clock, real_time));
-        }
-        self.run_program(workflow, next)
-    }
-
-    fn run_function(&mut self, workflow: &mut Workflow, body: &Node) -> Result<Value, Error> {
-        let runtime = ModelRuntime { edits: &self.timing.edits, exchange: Mutex::default() };
-        let mut function = pin!(function::run(&runtime, body));
-        let mut context = Context::from_waker(Waker::noop());
-        loop {
-            runtime.exchange.lock().replies.append(&mut workflow.replies);
-            let polled = function.as_mut().poll(&mut context);
-            self.run.depends_on_language |= runtime.exchange.lock().depends_on_language;
-            for (operation, scope) in take(&mut runtime.exchange.lock().opened) {
-                self.open(workflow, operation, scope);
-            }
-            if let Poll::Ready(result) = polled {
-                take(&mut workflow.waits).iter().for_each(|wait| self.finish_loser(wait));
-                return result;
-            }
-            // The poll that decides a race can also reach its losers. A second one reaches only the awaited operations.
-            runtime.exchange.lock().polled.clear();
-            assert!(function.as_mut().poll(&mut context).is_pending(), "a function continues only with a reply");
-            for wait in &mut workflow.waits {
-                wait.is_awaited = runtime.exchange.lock().polled.contains(&wait.id);
-                wait.was_idle |= !wait.is_awaited;
-            }
-            let event = self.next_event(workflow);
-            self.apply(workflow, event);
-        }
-    }
-
-    /// A step that has lost a race may have begun. Its try then commits, unless the function's end aborts it.
-    fn finish_loser(&mut self, wait: &Wait) {
-        let (WaitKind::FirstTry(step) | WaitKind::SecondTry(step)) = &wait.kind else { return };
-        if !wait.scope.may_idle || self.choose(2) == 0 {
-            return;
-        }
-        self.run.outcome.requests.extend(step.has_request.then_some(step.id));
-        let fails = step.is_flaky && matches!(wait.kind, WaitKind::FirstTry(_));
-        if !fails && (!step.is_cancellable || self.choose(2) == 0) {
-            self.run.outcome.commits.insert(step.id);
-        }
-    }
-
-    fn open(&mut self, workflow: &mut Workflow, operation: Operation, scope: Scope) {
-        let id = operation.id();
-        workflow.clock = self.timing.clocks.get(&id).copied().unwrap_or(workflow.clock);
-        let now = workflow.clock;
-        let (kind, due) = match operation {
-            // A step has no place in the session's order, so it may also precede older messages.
-            Operation::Step(step) => (WaitKind::FirstTry(step), Some(Window { earliest: 0, ..self.timing.after(now) })),
-            Operation::Sleep { delay, .. } => (WaitKind::Sleep, Some(Window::at(now + delay))),
-            Operation::Receive(receive) => {
-                let due = receive.timeout.map(|timeout| Window::at(now + timeout));
-                (WaitKind::Receive(receive), due)
-            }
-            Operation::Call(call) => self.call(workflow, call, scope),
-        };
-        workflow.waits.push(Wait { id, scope, kind, due, is_awaited: true, was_idle: false });
-    }
-
-    /// The caller's future messages are known, so the callee can run to its end at once.
-    fn call(&mut self, caller: &Workflow, call: Call, scope: Scope) -> (WaitKind, Option<Window>) {
-        let mut cancellation = caller.next_cancellation().filter(|_| call.is_cancellable);
-        if cancellation.is_some_and(|time| self.has_arrived(time, caller.clock, self.timing.opened_by.get(&call.id))) {
-            return (WaitKind::UnsentCall, None);
-        }
-        // The call may still be open when another operation fails and the operator cancels the caller.
-        if self.case.remedy == Remedy::Cancel && call.is_cancellable && (scope.may_idle || scope.is_joined) {
-            cancellation = Some(Window::at(caller.clock));
-        }
-        let is_caught = scope.is_caught || caller.is_caught;
-        let mut callee = Workflow { clock: caller.clock, is_caught, ..Workflow::default() };
-        // An idle call may outlive its caller, or miss the cancellation.
-        if let Some(time) = cancellation.filter(|_| !scope.may_idle || self.choose(2) == 0) {
-            callee.mailbox.push((self.timing.after(time.earliest), Message::Cancel));
-        }
-        let result = self.run_program(&mut callee, call.program);
-        self.run.has_late_compensation |= callee.failed_at.is_some_and(|at| scope.is_settled || at < callee.clock);
-        let answer = callee.failure.map_or(result, Err).map(|value| value.to_string());
-        (WaitKind::Call(call, answer), Some(self.timing.after(callee.failed_at.unwrap_or(callee.clock))))
-    }
-
-    /// An event can be next unless another one certainly precedes it. Only the first message that fits is a candidate.
-    fn next_event(&mut self, workflow: &Workflow) -> Event {
-        let message = workflow.mailbox.iter().enumerate().find_map(|(index, (time, message))| {
-            let is_ignored = *message == Message::Cancel && workflow.is_cancelled;
-            let wait = workflow.waits.iter().position(|wait| !is_ignored && wait.takes(*message))?;
-            Some(Event { time: *time, wait, message: Some(index) })
+        let mailbox = Vec::from_iter(self.timing.messages.iter().copied().zip(messages));
+        let start = mailbox.iter().find_map(|(time, message)| match message {
+            Message::Start(program) => Some((time.earliest, *program)),
+            _ => None,
         });
-        let mut events = Vec::from_iter(message);
-        for (index, wait) in workflow.waits.iter().enumerate().filter(|(_, wait)| wait.is_awaited) {
-            events.extend(wait.due.map(|time| Event { time, wait: index, message: None }));
+        let (clock, program) = start.expect("a case has a start message");
+        let ending = self.run_program(program, false, clock, mailbox)?;
+        if let Err(error @ (Error::Failed(_) | Error::TimedOut)) = &ending {
+            self.run.failure = Some(error.kind().to_owned());
         }
-        let limit = events.iter().map(|event| event.time.latest).min().expect("every generated wait can end");
-        // A timer that has ended while it was idle is no longer a wait that a cancellation could interrupt.
-        let is_cancelling =
-            message.and_then(|it| it.message).is_some_and(|it| workflow.mailbox[it].1 == Message::Cancel);
-        let may_have_ended = |event: &Event| {
-            let wait = &workflow.waits[event.wait];
-            wait.was_idle && event.message.is_none() && event.time.earliest <= self.timing.after(workflow.clock).latest
-        };
-        events.retain(|event| event.time.earliest <= limit || is_cancelling && may_have_ended(event));
-        events.sort_by_key(|event| event.time.earliest);
-        let event = events[self.choose(events.len())];
-        self.success_before(workflow, event).unwrap_or(event)
+        self.run.outcome.result = ending.ok();
+        Ok(())
     }
 
-    /// A cancellation waits for the awaited callees, and the function first gets the results of those that succeed.
-    /// A timer ends that wait.
-    fn success_before(&mut self, workflow: &Workflow, event: Event) -> Option<Event> {
-        let is_message = event.message.is_some_and(|index| workflow.mailbox[index].1 == Message::Cancel);
-        let kind = &workflow.waits[event.wait].kind;
-        let is_call = matches!(kind, WaitKind::UnsentCall | WaitKind::Call(_, Err(Error::Cancelled)));
-        if workflow.is_cancelled || !(is_message || is_call) {
-            return None;
+    fn start_function(&self, program: ProgramId) -> Function<'a> {
+        let edits = &self.timing.edits;
+        Function::start(&self.case.programs[program].body, self.join, move |id| edits.contains(&id))
+    }
+
+    fn run_program(
+        &mut self,
+        program: ProgramId,
+        is_callee: bool,
+        clock: Millis,
+        mailbox: Mailbox,
+    ) -> Result<Ending, DeadEnd> {
+        let mut execution = Execution {
+            program,
+            is_callee,
+            function: self.start_function(program),
+            workflow: Workflow::new(clock),
+            mailbox,
+            answers: BTreeMap::new(),
+            final_failure: None,
+        };
+        let ending = loop {
+            self.accept_requests(&mut execution);
+            if let Some(ending) = execution.final_failure.take().map(Err).or(execution.function.ending()) {
+                break ending;
+            }
+            self.update_phases(&mut execution)?;
+            let event = self.next_event(&execution)?;
+            self.apply(&mut execution, event)?;
+        };
+        let Execution { workflow, mailbox, .. } = execution;
+        if let Some(reply) = self.observed_reply(program, &workflow) {
+            return Err(self.dead_end(format!("program {program} ends before {reply:?}")));
         }
-        let mut successes = Vec::new();
-        for (index, wait) in workflow.waits.iter().enumerate().filter(|(_, wait)| wait.is_awaited) {
-            match &wait.kind {
-                WaitKind::Call(call, Ok(_)) if call.is_cancellable => {
-                    successes.extend(wait.due.map(|time| Event { time, wait: index, message: None }));
-                }
-                WaitKind::Call(..) if index != event.wait => self.run.has_late_compensation = true,
-                _ => {}
+        self.run.ended_at = workflow.clock;
+        match self.case.programs[program].restart.filter(|_| ending.is_ok()) {
+            Some(_) if workflow.is_cancelled() => Ok(Err(Error::Cancelled)),
+            Some(next) => self.run_program(next, is_callee, workflow.clock, mailbox),
+            None => Ok(ending),
+        }
+    }
+
+    fn observed_reply(&self, program: ProgramId, workflow: &Workflow) -> Option<&'a (Id, Reply)> {
+        self.facts.replies.get(&program)?.get(workflow.history.len())
+    }
+
+    fn accept_requests(&mut self, execution: &mut Execution<'a>) {
+        let cancellation = execution.next_cancellation();
+        let workflow = &mut execution.workflow;
+        for request in execution.function.take_requests() {
+            let (id, is_operation) = match &request {
+                Request::Open(operation, _) => (Some(operation.id()), true),
+                Request::OpenScope { id, .. } => (Some(*id), false),
+                Request::Close { .. } | Request::Cancel(_) | Request::Drop(_) => (None, false),
+            };
+            workflow.clock = id.and_then(|id| self.timing.clocks.get(&id).copied()).unwrap_or(workflow.clock);
+            workflow.apply(request);
+            if let Some(time) = cancellation.filter(|_| is_operation && !workflow.is_cancelled()) {
+                let index = workflow.members.len() - 1;
+                let member = &workflow.members[index];
+                workflow.members[index].is_too_late |= !workflow.is_shielded(member) && self.follows(member, time);
             }
         }
-        let latest = successes.iter().map(|success| success.time.latest).max()?;
-        let is_timer = |wait: &&Wait| wait.is_awaited && matches!(wait.kind, WaitKind::Sleep | WaitKind::Receive(_));
-        if workflow.waits.iter().filter(is_timer).any(|wait| wait.due.is_some_and(|due| due.earliest <= latest)) {
-            self.run.has_late_compensation = true;
-            successes.push(event);
+    }
+
+    /// Whether a cancellation that has yet to take effect precedes an operation's opening.
+    fn follows(&mut self, member: &Member, cancellation: Window) -> bool {
+        match &member.operation {
+            // Only a step without outside effects may run while a cancellation is still in the session's queue.
+            Operation::Step(step) => {
+                step.has_request && self.timing.opened_by.get(&step.id).is_some_and(|time| cancellation.latest < *time)
+            }
+            // A step has no place in the session's order, so its end may follow the cancellation.
+            Operation::Receive(_) => {
+                !self.run.tries.is_empty() && cancellation.earliest < member.opened_at && self.choices.either()
+            }
+            Operation::Sleep { .. } | Operation::Call(_) => false,
         }
-        Some(successes[self.choose(successes.len())])
     }
 
-    /// A failed workflow gets its cancellation at the step on which it has failed, also if crashes were the cause.
-    fn is_interrupted(&mut self, workflow: &Workflow, wait: &Wait) -> bool {
-        self.timing.is_cancelled_after_crashes
-            && matches!(&wait.kind, WaitKind::FirstTry(step) if step.is_cancellable)
-            && workflow.next_cancellation().is_some()
-            && self.choose(2) == 1
+    /// Applies the cancellations to steps and calls, and lets the others begin unless an error is pending.
+    fn update_phases(&mut self, execution: &mut Execution<'a>) -> Result<(), DeadEnd> {
+        let workflow = &mut execution.workflow;
+        let now = workflow.clock;
+        for index in 0..workflow.members.len() {
+            if workflow.is_doomed(&workflow.members[index]) {
+                let member = &mut workflow.members[index];
+                self.decide_start(member, now);
+                if member.is_call() && member.forwarded_at.is_none() {
+                    member.forwarded_at = Some(now);
+                    execution.answers.remove(&member.id());
+                }
+            }
+        }
+        while let Some(index) = workflow.members.iter().position(|it| it.is_dropped && workflow.error(it).is_some()) {
+            workflow.members.remove(index);
+        }
+        let is_paused = workflow.is_paused();
+        for index in 0..workflow.members.len() {
+            let is_doomed = workflow.is_doomed(&workflow.members[index]);
+            let member = &mut workflow.members[index];
+            let is_startable = member.phase == Phase::Idle && !is_doomed && !member.is_too_late;
+            if member.is_step() && is_paused {
+                self.decide_start(member, now);
+            } else if is_startable && (member.is_step() || member.is_call()) {
+                member.phase = Phase::Ready(now.max(member.not_before));
+            }
+            let is_sent = member.is_call() && matches!(member.phase, Phase::Ready(_) | Phase::Running(_));
+            if is_sent && self.timing.is_instant && !execution.answers.contains_key(&member.id()) {
+                execution.answers.insert(member.id(), self.run_callee(member)?);
+            }
+        }
+        Ok(())
     }
 
-    fn apply(&mut self, workflow: &mut Workflow, event: Event) {
-        workflow.clock = workflow.clock.max(event.time.earliest);
-        let wait = workflow.waits.remove(event.wait);
-        let is_interrupted = self.is_interrupted(workflow, &wait);
-        // The crashes may all have preceded the request.
-        if let WaitKind::FirstTry(step) = &wait.kind
-            && (!is_interrupted || self.choose(2) == 0)
+    /// Decides whether a try had begun, or a call been sent, before the event that would now prevent it.
+    fn decide_start(&mut self, member: &mut Member, now: Millis) {
+        let Phase::Ready(since) = member.phase else { return };
+        let has_begun = if self.timing.is_instant && since != now { since < now } else { self.choices.either() };
+        member.phase = if has_begun { Phase::Running(since) } else { Phase::Idle };
+        // Crashes have ended each try after its request, and have failed the workflow.
+        if let Operation::Step(step) = &member.operation
+            && !has_begun
+            && self.timing.is_cancelled_after_crashes
+            && self.choices.either()
         {
             self.run.outcome.requests.extend(step.has_request.then_some(step.id));
         }
-        let reply = match (wait.kind, event.message) {
-            _ if is_interrupted => Err(Error::Cancelled),
-            (WaitKind::Receive(receive), Some(index)) => self.receive(workflow, &receive, index),
-            (_, Some(_)) | (WaitKind::UnsentCall, None) => Err(Error::Cancelled),
-            (WaitKind::Sleep | WaitKind::Receive(_), None) => Ok(Value::Null.to_string()),
-            (WaitKind::FirstTry(step), None) if step.is_flaky => {
-                // An operator's retry can end the delay early.
-                let delay = if self.case.remedy == Remedy::None { BACKOFF } else { 0 };
-                let due = Some(self.timing.after(workflow.clock + delay));
-                workflow.waits.push(Wait { kind: WaitKind::SecondTry(step), due, ..wait });
-                return;
-            }
-            (WaitKind::FirstTry(step) | WaitKind::SecondTry(step), None) => self.end_step(workflow, &step, wait.scope),
-            (WaitKind::Call(call, answer), None) => self.end_call(workflow, call, answer, wait.scope),
+    }
+
+    fn run_callee(&mut self, member: &Member) -> Result<Answer, DeadEnd> {
+        let Operation::Call(call) = member.operation else { panic!("{} is not a call", member.id()) };
+        let mailbox = Vec::from_iter(member.forwarded_at.map(|time| (self.timing.after(time), Message::Cancel)));
+        let callers_run = take(&mut self.run);
+        let reply = match self.run_program(call.program, true, member.opened_at, mailbox)? {
+            Ok(value) => Reply::Value(value),
+            Err(Error::Cancelled) => Reply::Cancelled,
+            Err(error) => Reply::Failed(error.kind().to_owned()),
         };
-        if reply == Err(Error::Cancelled) {
-            workflow.raise_cancellation();
-            // The operator cancels the main workflow, whose other waits do not outlast this one's compensation.
-            if self.case.remedy == Remedy::Cancel {
-                workflow.failed_at.get_or_insert(workflow.clock);
+        Ok(Answer { reply, run: replace(&mut self.run, callers_run) })
+    }
+
+    /// An event can be next unless another one certainly precedes it.
+    fn next_event(&mut self, execution: &Execution<'a>) -> Result<(Window, Event), DeadEnd> {
+        let mut events = self.message_events(execution);
+        events.extend(self.operation_events(execution));
+        events.extend(self.error_events(execution));
+        let workflow = &execution.workflow;
+        for (id, scope) in workflow.scopes.iter().filter(|(_, scope)| !scope.is_closed && !scope.is_interrupted) {
+            events.extend(scope.deadline.map(|deadline| (Window::at(deadline), Event::Timeout(*id))));
+        }
+        events.extend(workflow.empty_scopes().map(|id| (self.soon(workflow), Event::FinishScope(id))));
+        let Some(limit) = events.iter().map(|(time, _)| time.latest).min() else {
+            return Err(self.dead_end(format!("program {} cannot continue", execution.program)));
+        };
+        events.retain(|(time, _)| time.earliest <= limit);
+        Ok(events[self.choices.index(events.len())])
+    }
+
+    /// The time of work that is due now. It has no place in the session's order, so it may precede older messages.
+    fn soon(&self, workflow: &Workflow) -> Window {
+        Window { earliest: 0, ..self.timing.after(workflow.clock) }
+    }
+
+    /// Only the first message that has an effect is a candidate. The oldest receive that matches takes a signal.
+    fn message_events(&self, execution: &Execution<'a>) -> Vec<(Window, Event)> {
+        let workflow = &execution.workflow;
+        for (index, (time, message)) in execution.mailbox.iter().enumerate() {
+            match *message {
+                Message::Cancel if !workflow.is_cancelled() => return vec![(*time, Event::Cancel)],
+                Message::Signal(signal) => {
+                    let takes = |member: &Member| {
+                        member.matches(signal)
+                            && member.phase == Phase::Idle
+                            && !member.is_too_late
+                            && !workflow.is_doomed(member)
+                    };
+                    let Some(oldest) = workflow.members.iter().find(|member| takes(member)) else { continue };
+                    // Exact times serve the real SDKs, whose locks differ in the order of one response's requests.
+                    let is_candidate = |member: &Member| {
+                        member.id() == oldest.id()
+                            || self.timing.is_instant && takes(member) && member.response == oldest.response
+                    };
+                    let members = workflow.members.iter().enumerate().filter(|(_, member)| is_candidate(member));
+                    return members.map(|(member, _)| (*time, Event::Signal { member, message: index })).collect();
+                }
+                Message::Cancel | Message::Start(_) => {}
             }
         }
-        workflow.replies.insert(wait.id, reply);
+        Vec::new()
     }
 
-    fn receive(&mut self, workflow: &mut Workflow, receive: &Receive, index: usize) -> Reply {
-        let Message::Signal(signal) = workflow.mailbox[index].1 else { return Err(Error::Cancelled) };
-        if receive.needs_group && signal.group.is_none() {
-            self.fail(workflow, Error::MissingMember, Scope::default())?;
+    fn operation_events(&self, execution: &Execution<'a>) -> Vec<(Window, Event)> {
+        let workflow = &execution.workflow;
+        let mut events = Vec::new();
+        for (index, member) in workflow.members.iter().enumerate() {
+            match member.phase {
+                Phase::Idle if !member.is_too_late && !workflow.is_doomed(member) => {
+                    events.extend(member.timer().map(|time| (Window::at(time), Event::Timer(index))));
+                }
+                Phase::Ready(since) | Phase::Running(since) if member.is_step() => {
+                    let end = since + self.facts.durations.get(&member.id()).unwrap_or(&0);
+                    let is_later = self.timing.is_instant && end > workflow.clock;
+                    events.push((if is_later { Window::at(end) } else { self.soon(workflow) }, Event::EndOfTry(index)));
+                }
+                Phase::Ready(since) | Phase::Running(since) => {
+                    let end = execution.answers.get(&member.id()).map_or(since, |answer| answer.run.ended_at);
+                    events.push((self.timing.after(end), Event::Answer(index)));
+                }
+                _ => {}
+            }
         }
-        workflow.mailbox.remove(index);
-        self.run.outcome.received.insert(receive.id, signal.id);
-        Ok(signal.body())
+        events
     }
 
-    fn end_step(&mut self, workflow: &mut Workflow, step: &Step, scope: Scope) -> Reply {
-        if let Some(failure) = step.error() {
-            self.fail(workflow, Error::Failed(failure), scope)?;
+    /// Errors reach the function only while no try is running.
+    fn error_events(&self, execution: &Execution<'a>) -> Vec<(Window, Event)> {
+        let workflow = &execution.workflow;
+        let mut events = Vec::new();
+        let mut has_cancellation = false;
+        for (index, member) in workflow.members.iter().enumerate() {
+            let is_suspended = member.phase == Phase::Suspended;
+            if is_suspended && member.is_step() && self.facts.is_repaired {
+                events.push(Event::Retry(index));
+            }
+            // A failed workflow takes its cancellation first. A callee that gets it too has no failure to show here.
+            let may_have_failed = is_suspended || member.is_call() && self.case.failure == Some(BROKEN);
+            if may_have_failed && self.can_be_cancelled(execution) && !workflow.is_cancelled() {
+                events.push(Event::Cancel);
+            }
+            let is_raisable = match workflow.error(member) {
+                // With exact times, cancellations keep the order of opening.
+                Some(Reply::Cancelled) => !replace(&mut has_cancellation, true) || !self.timing.is_instant,
+                Some(_) => true,
+                None => is_suspended && workflow.is_doomed(member),
+            };
+            if is_raisable && !workflow.has_running_try() {
+                events.push(Event::Raise(index));
+            }
+        }
+        events.into_iter().map(|event| (self.soon(workflow), event)).collect()
+    }
+
+    fn can_be_cancelled(&self, execution: &Execution<'a>) -> bool {
+        execution.next_cancellation().is_some() || self.case.remedy == Remedy::Cancel && !execution.is_callee
+    }
+
+    fn apply(&mut self, execution: &mut Execution<'a>, (time, event): (Window, Event)) -> Result<(), DeadEnd> {
+        if let Event::Signal { member: index, .. } | Event::Timer(index) = event
+            && self.fails_before_cancellation(execution, index)
+        {
+            execution.workflow.members[index].phase = Phase::Suspended;
+            return Ok(());
+        }
+        let workflow = &mut execution.workflow;
+        workflow.clock = workflow.clock.max(time.earliest);
+        match event {
+            Event::Cancel => workflow.cancel(),
+            Event::Timeout(id) => workflow.scope_mut(id).is_interrupted = true,
+            Event::Retry(index) => workflow.members[index].phase = Phase::Idle,
+            Event::Signal { member, message } => {
+                let Message::Signal(signal) = execution.mailbox.remove(message).1 else { panic!("not a signal") };
+                self.run.outcome.received.insert(workflow.members[member].id(), signal.id);
+                let body = signal.body().parse().expect("only a valid signal matches");
+                return self.finish(execution, member, Reply::Value(body));
+            }
+            Event::Timer(index) => return self.finish(execution, index, Reply::Elapsed),
+            Event::EndOfTry(index) => return self.end_try(execution, index),
+            Event::Answer(index) => return self.end_call(execution, index),
+            Event::Raise(index) => return self.raise(execution, index),
+            Event::FinishScope(id) => {
+                let reply = workflow.finish_scope(id);
+                return self.deliver(execution, id, reply);
+            }
+        }
+        Ok(())
+    }
+
+    /// A join that waits for all of its branches raises an earlier failure when its last wait ends. The workflow then
+    /// fails without that outcome, and a later cancellation takes its place.
+    fn fails_before_cancellation(&mut self, execution: &Execution<'a>, index: usize) -> bool {
+        let workflow = &execution.workflow;
+        workflow.history.iter().any(|(_, reply)| matches!(reply, Reply::Failed(_)))
+            && self.can_be_cancelled(execution)
+            && !workflow.is_shielded(&workflow.members[index])
+            && self.leaves_function(execution, index, &Reply::Elapsed)
+            && self.choices.either()
+    }
+
+    fn end_try(&mut self, execution: &mut Execution<'a>, index: usize) -> Result<(), DeadEnd> {
+        let member = &mut execution.workflow.members[index];
+        let (Operation::Step(step), Phase::Ready(since) | Phase::Running(since)) = (&member.operation, &member.phase)
+        else {
+            panic!("{} has no try", member.id())
+        };
+        self.run.tries.push((*since, step.id));
+        self.run.outcome.requests.extend(step.has_request.then_some(step.id));
+        let is_first = member.failed_tries == 0;
+        member.failed_tries += 1;
+        if step.is_flaky && is_first {
+            member.not_before = execution.workflow.clock + if self.timing.is_instant { BACKOFF } else { 0 };
+            member.phase = Phase::Idle;
+            return Ok(());
+        }
+        // After a restore, even a first try can find the provider repaired.
+        let is_repaired =
+            step.failure.as_deref() == Some(BROKEN) && self.facts.is_repaired && (!is_first || self.choices.either());
+        if let Some(kind) = step.failure.clone().filter(|_| !is_repaired) {
+            member.phase = Phase::Held(Reply::Failed(kind));
+            return Ok(());
         }
         self.run.outcome.commits.insert(step.id);
-        Ok(step.id.to_string())
+        let result = json!(step.id);
+        self.finish(execution, index, Reply::Value(result))
     }
 
-    fn end_call(&mut self, workflow: &mut Workflow, call: Call, answer: Reply, scope: Scope) -> Reply {
-        if let Err(error @ Error::Failed(_)) = &answer {
-            let cancellation = workflow.next_cancellation().filter(|_| call.is_cancellable);
-            if cancellation.is_some_and(|time| self.has_arrived(time, workflow.clock, None)) {
-                return Err(Error::Cancelled);
+    fn end_call(&mut self, execution: &mut Execution<'a>, index: usize) -> Result<(), DeadEnd> {
+        let member = &mut execution.workflow.members[index];
+        let Answer { reply, mut run } = match execution.answers.remove(&member.id()) {
+            Some(answer) => answer,
+            None => self.run_callee(member)?,
+        };
+        self.run.tries.append(&mut run.tries);
+        self.run.outcome.requests.append(&mut run.outcome.requests);
+        self.run.outcome.commits.append(&mut run.outcome.commits);
+        if reply.is_error() {
+            member.phase = Phase::Held(reply);
+            return Ok(());
+        }
+        self.finish(execution, index, reply)
+    }
+
+    fn raise(&mut self, execution: &mut Execution<'a>, index: usize) -> Result<(), DeadEnd> {
+        let workflow = &execution.workflow;
+        let error = workflow.error(&workflow.members[index]).unwrap_or(Reply::Cancelled);
+        if let Reply::Failed(kind) = &error
+            && self.leaves_function(execution, index, &error)
+            && !(workflow.has_cancelled_callee() && self.choices.either())
+        {
+            self.suspend(execution, index, kind);
+            return Ok(());
+        }
+        let id = workflow.members[index].id();
+        let raised_at = self.facts.raised_at.get(&id);
+        let has_begun = |member: &&Member| {
+            let requested_at = self.facts.requested_at.get(&member.id()).filter(|_| member.failed_tries == 0);
+            requested_at.zip(raised_at).is_some_and(|(requested_at, raised_at)| requested_at < raised_at)
+        };
+        if let Some(step) = workflow.members.iter().find(has_begun).filter(|_| !self.timing.is_cancelled_after_crashes)
+        {
+            return Err(self.dead_end(format!("the error of {id} has to wait for the try of {}", step.id())));
+        }
+        self.finish(execution, index, error)
+    }
+
+    /// Whether the function would fail on this reply without a compensation. An operation that is cancelled from its
+    /// opening, such as a pool's next job, is none.
+    fn leaves_function(&self, execution: &Execution<'a>, index: usize, reply: &Reply) -> bool {
+        let mut workflow = execution.workflow.clone();
+        let mut function = self.start_function(execution.program);
+        for (id, reply) in &workflow.history {
+            function.resume(*id, reply.clone());
+        }
+        function.take_requests();
+        function.resume(workflow.members.remove(index).id(), reply.clone());
+        loop {
+            let earlier = workflow.members.len();
+            function.take_requests().into_iter().for_each(|request| workflow.apply(request));
+            if workflow.members[earlier..].iter().any(|member| !workflow.is_doomed(member)) {
+                return false;
             }
-            self.fail(workflow, error.clone(), scope)?;
-        }
-        answer
-    }
-
-    /// Returns what an operation raises after an error, or `Ok` after a repair, which is as if it had never failed.
-    fn fail(&mut self, workflow: &mut Workflow, error: Error, scope: Scope) -> Result<(), Error> {
-        if scope.is_caught {
-            return Err(error);
-        }
-        if workflow.is_caught {
-            workflow.failure = Some(error);
-            workflow.failed_at.get_or_insert(workflow.clock);
-            return Err(Error::Cancelled);
-        }
-        match (self.case.remedy, workflow.next_cancellation()) {
-            (Remedy::Retry, cancellation) if cancellation.is_none() || self.choose(2) == 0 => return Ok(()),
-            (Remedy::None, None) => self.run.is_stuck = true,
-            (_, Some(time)) if time.earliest > workflow.clock => {
-                self.run.failed_at = Some(workflow.clock);
-                workflow.clock = time.earliest;
+            if let Some(ending) = function.ending() {
+                return matches!(ending, Err(Error::Failed(_)));
             }
-            _ => {}
-        }
-        Err(Error::Cancelled)
-    }
-}
-
-impl Workflow {
-    fn next_cancellation(&self) -> Option<Window> {
-        let (time, _) = self.mailbox.iter().find(|(_, message)| *message == Message::Cancel)?;
-        (!self.is_cancelled).then_some(*time)
-    }
-
-    fn raise_cancellation(&mut self) {
-        if self.is_cancelled {
-            return;
-        }
-        self.is_cancelled = true;
-        if let Some(index) = self.mailbox.iter().position(|(_, message)| *message == Message::Cancel) {
-            self.mailbox.remove(index);
-        }
-        let is_untried =
-            |wait: &Wait| wait.is_awaited && matches!(&wait.kind, WaitKind::FirstTry(step) if step.is_cancellable);
-        for wait in self.waits.extract_if(.., |wait| wait.takes(Message::Cancel) || is_untried(wait)) {
-            self.replies.insert(wait.id, Err(Error::Cancelled));
-        }
-    }
-}
-
-impl Wait {
-    /// A signal that is not JSON counts as if it had never been sent.
-    fn takes(&self, message: Message) -> bool {
-        match (&self.kind, message) {
-            _ if !self.is_awaited => false,
-            (WaitKind::Receive(receive), Message::Signal(signal)) => {
-                let has_key = receive.key.is_none() || receive.key == signal.group;
-                signal.is_json && has_key && receive.event_types.contains(&signal.event_type)
+            let empty_scope = workflow.empty_scopes().next();
+            if let Some(index) = workflow.members.iter().position(|member| workflow.is_doomed(member)) {
+                function.resume(workflow.members.remove(index).id(), Reply::Cancelled);
+            } else if let Some(id) = empty_scope {
+                function.resume(id, workflow.finish_scope(id));
+            } else {
+                return false;
             }
-            (WaitKind::Sleep | WaitKind::Receive(_) | WaitKind::UnsentCall, Message::Cancel) => true,
-            (WaitKind::SecondTry(step), Message::Cancel) => step.is_cancellable,
-            _ => false,
         }
     }
-}
 
-struct ModelRuntime<'a> {
-    edits: &'a BTreeSet<Id>,
-    exchange: Mutex<Exchange>,
-}
-
-#[derive(Default)]
-struct Exchange {
-    opened: Vec<(Operation, Scope)>,
-    polled: BTreeSet<Id>,
-    replies: BTreeMap<Id, Reply>,
-    depends_on_language: bool,
-}
-
-impl Runtime for ModelRuntime<'_> {
-    fn open(&self, operation: &Operation, scope: Scope) -> BoxFuture<'_, Reply> {
-        let id = operation.id();
-        self.exchange.lock().opened.push((operation.clone(), scope));
-        Box::pin(poll_fn(move |_| {
-            let mut exchange = self.exchange.lock();
-            exchange.polled.insert(id);
-            exchange.replies.remove(&id).map_or(Poll::Pending, Poll::Ready)
-        }))
+    /// The function does not get the failure. A caller that survives it ends its callee.
+    fn suspend(&mut self, execution: &mut Execution<'a>, index: usize, kind: &str) {
+        let is_retried = kind == BROKEN && self.case.remedy == Remedy::Retry;
+        let is_cancelled =
+            !execution.workflow.is_shielded(&execution.workflow.members[index]) && self.can_be_cancelled(execution);
+        if !is_retried && !is_cancelled || execution.is_callee && self.choices.either() {
+            execution.final_failure = Some(Error::Failed(kind.to_owned()));
+        }
+        execution.workflow.members[index].phase = Phase::Suspended;
     }
 
-    fn has_edit(&self, id: Id) -> bool {
-        self.edits.contains(&id)
+    fn finish(&mut self, execution: &mut Execution<'a>, index: usize, reply: Reply) -> Result<(), DeadEnd> {
+        let member = execution.workflow.members.remove(index);
+        if member.is_dropped { Ok(()) } else { self.deliver(execution, member.id(), reply) }
     }
 
-    fn note_failed_join(&self, parts: &[Node]) {
-        let can_continue = |part: &Node| matches!(part, Node::Run(Operation::Step(_))) || !matches!(part, Node::Run(_));
-        self.exchange.lock().depends_on_language |= parts.iter().any(can_continue);
+    fn deliver(&mut self, execution: &mut Execution<'a>, id: Id, reply: Reply) -> Result<(), DeadEnd> {
+        let delivery = (id, reply.clone());
+        match self.observed_reply(execution.program, &execution.workflow) {
+            Some(observed) if *observed != delivery => {
+                return Err(self.dead_end(format!("program {} gets {delivery:?}, not {observed:?}", execution.program)));
+            }
+            Some(_) => self.matched += 1,
+            None => {}
+        }
+        execution.workflow.history.push(delivery);
+        execution.function.resume(id, reply);
+        Ok(())
     }
 }

@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 
 use crate::{
-    case::{Case, ITEM, Message, Millis},
-    edition2027::{self, function::Join},
+    case::{Case, ITEM, Message, Millis, SCRIPT},
+    facts::Facts,
+    function::Join,
     generate::{self, Options},
     reference::{self, Run},
     timing::Timing,
@@ -16,34 +17,21 @@ const LAST_ADVANCE: Millis = 60_000;
 /// A case with more allowed orders than this does not become a scenario, because comparing them takes too long.
 const MAX_RUNS: usize = 500;
 
-/// `None` if a scenario cannot express the seed's case, for example because the model allows several outcomes.
+/// `None` if a scenario cannot express the seed's case, for example because the model allows several outcomes. The
+/// outcome must be the same for each way in which a failed join treats its other branches.
 pub fn generate(seed: u64) -> Option<String> {
-    let mut case = generate::case(seed, Options { shares_session: seed.is_multiple_of(3), ..Options::default() });
+    let mut case = generate::case(seed, Options::default());
     spread_messages(&mut case);
     let timing = Timing::instant(&case);
-    let mut runs = reference::runs(&case, &timing);
-    let run = runs.next().expect("a case has a run");
-    if run.is_stuck || run.has_late_compensation || run.depends_on_language || runs.any(|other| other != run) {
-        return None;
-    }
-    write(&case, &run)
-}
-
-/// Like [`generate`]. The outcome must be the same for each way in which a failed join treats its other branches.
-pub fn generate_2027(seed: u64) -> Option<String> {
-    let mut case = generate::edition2027::case(seed, Options::default());
-    spread_messages(&mut case);
-    let timing = Timing::instant(&case);
-    let facts = edition2027::facts::Facts::default();
-    let runs = [Join::Continues, Join::Drops, Join::Cancels]
-        .map(|join| edition2027::reference::runs(&case, join, &timing, &facts));
+    let facts = Facts::default();
+    let runs = [Join::Continues, Join::Drops, Join::Cancels].map(|join| reference::runs(&case, join, &timing, &facts));
     let mut runs = runs.into_iter().flatten().map(|run| run.expect("every generated wait can end"));
     let run = runs.next().expect("a case has a run");
-    let is_same = |other: edition2027::reference::Run| other.outcome == run.outcome && other.ended_at == run.ended_at;
+    let is_same = |other: Run| other.outcome == run.outcome && other.ended_at == run.ended_at;
     if !runs.by_ref().take(MAX_RUNS).all(is_same) || runs.next().is_some() {
         return None;
     }
-    write(&case, &Run { outcome: run.outcome, ended_at: run.ended_at, ..Run::default() })
+    write(&case, &run)
 }
 
 /// A timer counts from some message, so with these offsets it never ends just as a later one arrives.
@@ -67,28 +55,23 @@ fn write(case: &Case, run: &Run) -> Option<String> {
 
 fn send(case: &Case, message: Message) -> Value {
     let (event_type, body) = match message {
-        Message::Start { workflow, program } => (workflow, case.program_json(program).to_string()),
+        Message::Start(program) => (SCRIPT, case.program_json(program).to_string()),
         Message::Signal(signal) => (signal.event_type, signal.body()),
         Message::Cancel => ("sprag.CancelWorkflow", "{}".to_owned()),
     };
     json!({ "type": event_type, "session": SESSION, "body": body })
 }
 
-/// A scenario must list each failure and dead letter in the step in which it occurs. `None` if a time is unknown.
+/// A scenario must list each dead letter in the step in which it occurs. `None` if a time is unknown.
 fn expected_events(case: &Case, run: &Run) -> Option<Vec<(Millis, Value)>> {
     let mut events = Vec::new();
-    if let Some(failed_at) = run.failed_at {
-        events.push((failed_at, json!({ "outcome": "failed" })));
-    }
     for (time, message) in &case.messages {
         let Message::Signal(signal) = message else { continue };
-        let recipients = if signal.event_type == ITEM && case.has_second_workflow() { 2 } else { 1 };
-        if run.outcome.received.values().filter(|id| **id == signal.id).count() == recipients {
+        if run.outcome.received.values().any(|id| *id == signal.id) {
             continue;
         }
         // The suite's second workflow could still start and receive a late item.
-        let is_kept = signal.event_type == ITEM && *time > run.ended_at;
-        if !signal.is_json || case.has_second_workflow() || is_kept {
+        if signal.event_type == ITEM && *time > run.ended_at {
             return None;
         }
         let event = json!({ "type": signal.event_type, "outcome": "dead-lettered", "error": "not-received" });
@@ -98,16 +81,16 @@ fn expected_events(case: &Case, run: &Run) -> Option<Vec<(Millis, Value)>> {
 }
 
 fn expected_end(case: &Case, run: &Run) -> String {
-    let workflows = run.outcome.results.iter().map(|(event_type, result)| match result {
-        Some(result) => json!({ "type": event_type, "session": SESSION, "phase": "completed", "result": result }),
-        None => json!({ "type": event_type, "session": SESSION, "phase": "cancelled" }),
-    });
+    let workflow = match &run.outcome.result {
+        Some(result) => json!({ "type": SCRIPT, "session": SESSION, "phase": "completed", "result": result }),
+        None => json!({ "type": SCRIPT, "session": SESSION, "phase": "cancelled" }),
+    };
     let commits = &run.outcome.commits;
     let counts = commits.iter().map(|id| (format!("effect{id}"), 1));
     let absent = (1..=case.last_id).filter(|id| !commits.contains(id)).map(|id| format!("effect{id}"));
     format!(
         "expect.workflows = {}\nexpect.state.work = {}\nexpect.absent.work = {}\n",
-        toml(&workflows.collect()),
+        toml(&json!([workflow])),
         toml(&counts.collect()),
         toml(&absent.collect()),
     )

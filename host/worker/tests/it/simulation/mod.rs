@@ -26,7 +26,7 @@ mod trace;
 mod workflows;
 
 use self::{
-    canaries::Canaries, cluster::Topology, conflicts::Conflicts, erasure::Erasure, model::Edition, ordering::Ordering,
+    canaries::Canaries, cluster::Topology, conflicts::Conflicts, erasure::Erasure, model::Model, ordering::Ordering,
     repairs::Repairs, requests::Requests, retention::Retention, runner::Suite, schedules::Schedules,
     workflows::Workflows,
 };
@@ -60,10 +60,8 @@ suites! {
     workflows_shared: Workflows, Shared, 6, 400;
     conflicts_embedded: Conflicts, Embedded, 3, 150;
     conflicts_shared: Conflicts, Shared, 3, 150;
-    model_2026_embedded: Edition<2026>, Embedded, 7, 10_000;
-    model_2026_shared: Edition<2026>, Shared, 7, 10_000;
-    model_2027_embedded: Edition<2027>, Embedded, 8, 10_000;
-    model_2027_shared: Edition<2027>, Shared, 8, 10_000;
+    model_embedded: Model, Embedded, 15, 10_000;
+    model_shared: Model, Shared, 15, 10_000;
     repairs_embedded: Repairs, Embedded, 3, 150;
     repairs_shared: Repairs, Shared, 3, 150;
     ordering_connector: Ordering, Connector, 4, 300;

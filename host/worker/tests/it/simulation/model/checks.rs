@@ -8,11 +8,7 @@ use sprag_core::{
     outcome,
     workflow::{Phase, Workflow},
 };
-use sprag_model::{
-    case::ITEM,
-    edition2027::{self, function::Join},
-    reference::{self, Outcome},
-};
+use sprag_model::reference::{self, Outcome};
 use sprag_transport::{Part, Peeked};
 
 use super::{
@@ -29,9 +25,7 @@ use crate::{
     world::{OUT, SOURCE},
 };
 
-pub(super) const OCCURRENCES: [&str; 5] =
-    ["cancelled workflow", "restarted workflow", "edited code", "dead letter", SECOND_WORKFLOW];
-pub(super) const SECOND_WORKFLOW: &str = "second workflow";
+pub(super) const OCCURRENCES: [&str; 4] = ["cancelled workflow", "restarted workflow", "edited code", "dead letter"];
 
 /// A search that reaches this many runs fails the seed, instead of continuing for hours.
 const MAX_RUNS: usize = 200_000;
@@ -84,7 +78,7 @@ async fn find_cancelled_after_crashes(storage: &Storage) -> Vec<SessionId> {
     sessions
 }
 
-fn check_session(scenario: &Model, session: &Session, evidence: &Evidence) -> [Check; 2] {
+fn check_session(scenario: &Model, session: &Session, evidence: &Evidence) -> [Check; 3] {
     let is_own = |peeked: &&Peeked| peeked.message.session_id.as_ref().is_none_or(|id| session.includes(id.as_str()));
     let dead_letters = Vec::from_iter(evidence.dead_letters.iter().filter(is_own).map(|it| body_text(&it.message)));
     let commits = (1..=session.case.last_id).filter(|step| evidence.written.contains(&session.label(*step))).collect();
@@ -92,33 +86,25 @@ fn check_session(scenario: &Model, session: &Session, evidence: &Evidence) -> [C
     let mut actual = Outcome { requests: record.provider.effects(), commits, ..Outcome::default() };
     record.timing.is_cancelled_after_crashes =
         evidence.cancelled_after_crashes.iter().any(|id| session.includes(id.as_str()));
-    let mut kept = 0;
     for workflow in evidence.workflows.iter().filter(|workflow| session.includes(workflow.session.as_str())) {
         read_end(workflow, &mut actual, &mut record);
-        if workflow.phase == Phase::NotStarted {
-            kept += workflow.kept_signals().values().sum::<u64>();
-        }
     }
     let occurred = [
-        actual.results.values().any(Option::is_none),
+        actual.result.is_none(),
         !record.timing.restarted_by.is_empty(),
         !record.timing.edits.is_empty(),
         !dead_letters.is_empty(),
-        actual.results.len() > 1,
     ];
     for (name, _) in OCCURRENCES.iter().zip(occurred).filter(|(_, has_occurred)| *has_occurred) {
         scenario.trace.count(name);
     }
     record.facts.is_repaired = record.provider.is_repaired;
-    let outcome = match session.join {
-        Some(join) => check_scoped_outcome(session, join, &record, &actual).or_else(|_| {
-            // The last failure is the workflow's end, unless a repair has followed it.
-            record.timing.edits.extend(record.edits_at_failure.values().flatten());
-            check_scoped_outcome(session, join, &record, &actual)
-        }),
-        None => check_outcome(session, &record, &actual),
-    };
-    [outcome, check_signals(session, &actual, &dead_letters, kept)]
+    let outcome = check_outcome(session, &record, &actual).or_else(|_| {
+        // The last failure is the workflow's end, unless a repair has followed it.
+        record.timing.edits.extend(record.edits_at_failure.values().flatten());
+        check_outcome(session, &record, &actual)
+    });
+    [check_end(session, &record, evidence), outcome, check_signals(session, &actual, &dead_letters)]
 }
 
 fn read_end(workflow: &Workflow, outcome: &mut Outcome, record: &mut Record) {
@@ -127,34 +113,27 @@ fn read_end(workflow: &Workflow, outcome: &mut Outcome, record: &mut Record) {
     record.timing.edits.extend(observations.edits);
     record.facts.replies.extend(observations.replies);
     outcome.received.extend(observations.received);
-    let result = match &workflow.phase {
-        Phase::Completed(Some(result)) => Some(text_of(result).parse().expect("a result is JSON")),
-        Phase::Cancelled(_) => None,
-        Phase::Failed(_) if record.is_forced => None,
-        _ => return,
-    };
-    if !is_child(workflow.session.as_str()) {
-        outcome.results.insert(workflow.event_type.to_string(), result);
+    if let Phase::Completed(Some(result)) = &workflow.phase
+        && !is_child(workflow.session.as_str())
+    {
+        outcome.result = Some(text_of(result).parse().expect("a result is JSON"));
     }
 }
 
-fn check_outcome(Session { id, case, .. }: &Session, record: &Record, actual: &Outcome) -> Check {
-    let mut allowed = BTreeSet::new();
-    for mut run in reference::runs(case, &record.timing) {
-        run.outcome.requests.extend(&record.effects_before_restore);
-        if run.outcome == *actual {
-            return Ok(());
-        }
-        allowed.insert(format!("\n  allowed: {}", run.outcome));
+/// Only an operator's `force` may end the main workflow as failed.
+fn check_end(Session { id, .. }: &Session, record: &Record, evidence: &Evidence) -> Check {
+    match evidence.workflows.iter().find(|workflow| workflow.session.as_str() == id).map(|workflow| &workflow.phase) {
+        Some(Phase::Completed(Some(_)) | Phase::Cancelled(_)) => Ok(()),
+        Some(Phase::Failed(_)) if record.is_forced => Ok(()),
+        phase => Err(format!("model: {id} has ended as {phase:?}")),
     }
-    Err(format!("model: the outcome of {id} is not allowed\n  actual:  {actual}{}", String::from_iter(allowed)))
 }
 
 /// Searches for a run in which each function gets the same replies in the same order, and which ends alike.
-fn check_scoped_outcome(Session { id, case, .. }: &Session, join: Join, record: &Record, actual: &Outcome) -> Check {
+fn check_outcome(Session { id, case, join, .. }: &Session, record: &Record, actual: &Outcome) -> Check {
     let mut allowed = BTreeSet::new();
     let mut dead_ends = BTreeSet::new();
-    for (count, run) in edition2027::reference::runs(case, join, &record.timing, &record.facts).enumerate() {
+    for (count, run) in reference::runs(case, *join, &record.timing, &record.facts).enumerate() {
         match run {
             _ if count == MAX_RUNS => return Err(format!("model: none of the first {count} runs of {id} fits")),
             Ok(mut run) => {
@@ -207,20 +186,11 @@ fn check_commits(written: &BTreeSet<String>, published: &[Peeked]) -> Check {
     Ok(())
 }
 
-/// `kept` signals still wait for the start of the session's second workflow.
-fn check_signals(
-    Session { id, case, .. }: &Session,
-    actual: &Outcome,
-    dead_letters: &[String],
-    mut kept: u64,
-) -> Check {
+fn check_signals(Session { id, case, .. }: &Session, actual: &Outcome, dead_letters: &[String]) -> Check {
     for signal in case.signals() {
-        let recipients = if signal.event_type == ITEM && case.has_second_workflow() { 2 } else { 1 };
         let received = actual.received.values().filter(|id| **id == signal.id).count();
         let dead = dead_letters.iter().filter(|body| **body == signal.body()).count();
-        if received + dead == 0 && signal.event_type == ITEM && kept > 0 {
-            kept -= 1;
-        } else if !(1..=recipients).contains(&(received + dead)) {
+        if received + dead != 1 {
             return Err(format!("signals: {id} has received {} {received} times, with {dead} dead letters", signal.id));
         }
     }

@@ -1,29 +1,31 @@
-//! Connects the model's function to the host, as an SDK would.
+//! Connects the model's function to the host, as the runtime would.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sprag_core::{
     outcome::Failure,
-    workflow::{self, Ending, ErrorDetails, OperationId, Workflow},
+    workflow::{self, Command, Ending, Membership, OperationId, Resolution, WORKFLOW_SCOPE, Workflow},
 };
 use sprag_model::{
-    case::{self, BROKEN, GROUP, Id, Millis, OTHER, Operation, ProgramId},
-    edition2027::protocol,
-    function::{self, Error, Reply, Runtime, Scope},
+    case::{GROUP, Id, Millis, OTHER, Operation, ProgramId},
+    function::{Error, Function},
+    protocol::{self, Reply, Request, WORKFLOW},
 };
 
 use super::{Model, session::Session};
 use crate::{
-    fake_workflow::{Context, Pending, Raised, document, returned, text_of},
+    fake_workflow::{Context, Raised, document, returned, text_of},
     world::SOURCE,
 };
+
+/// An occurrence.
+pub(super) const TIMED_OUT_SCOPE: &str = "timed-out scope";
 
 /// The body of a start message, a call or a restart.
 #[derive(Serialize, Deserialize)]
@@ -38,8 +40,7 @@ pub(super) struct Observations {
     pub(super) clocks: BTreeMap<Id, Millis>,
     pub(super) edits: BTreeSet<Id>,
     pub(super) received: BTreeMap<Id, Id>,
-    /// Only in edition 2027.
-    pub(super) replies: BTreeMap<ProgramId, Vec<(Id, protocol::Reply)>>,
+    pub(super) replies: BTreeMap<ProgramId, Vec<(Id, Reply)>>,
 }
 
 impl Observations {
@@ -55,99 +56,132 @@ impl Input {
     }
 }
 
-struct HostRuntime<'a> {
+struct Bridge<'a> {
     scenario: &'a Model,
     session: &'a Session,
     context: &'a Context,
-    observations: Mutex<Observations>,
-    operation_ids: Mutex<BTreeMap<Id, OperationId>>,
+    observations: &'a Mutex<Observations>,
+    /// The host's id for each of the model's.
+    ids: BTreeMap<Id, OperationId>,
+    scopes: Vec<Id>,
 }
 
+/// Every response sets the status, so the checks also see the committed replies of a function that fails.
 pub(super) async fn run(scenario: &Model, context: &Context) -> Result<Ending, Raised> {
     let input: Input = serde_json::from_str(&context.body).expect("the body is an input");
     let session = scenario.plan.session(&context.session);
     let program = &session.case.programs[input.program];
-    let observations = Mutex::new(input.observations);
-    let runtime = HostRuntime { scenario, session, context, observations, operation_ids: Mutex::default() };
-    let result = function::run(&runtime, &program.body).await;
-    context.set_status(&json!(*runtime.observations.lock()).to_string());
-    let value = result.map_err(|error| runtime.raise(error))?;
-    let Some(next) = program.restart else { return Ok(returned(&value.to_string())) };
-    session.record.lock().timing.restarted_by.insert(input.program, scenario.elapsed());
-    let input = Input { program: next, observations: runtime.observations.into_inner() };
-    Ok(Ending::Restarted(Some(document(&json!(input).to_string()))))
+    let observations = &Mutex::new(input.observations);
+    let ids = [(WORKFLOW, WORKFLOW_SCOPE)].into();
+    let mut bridge = Bridge { scenario, session, context, observations, ids, scopes: Vec::new() };
+    let mut function = Function::start(&program.body, session.join, |id| {
+        let is_new = context.version == 2;
+        observations.lock().edits.extend(is_new.then_some(id));
+        is_new
+    });
+    let ending = loop {
+        function.take_requests().into_iter().for_each(|request| bridge.submit(request));
+        context.set_status(&json!(*observations.lock()).to_string());
+        if let Some(ending) = function.ending() {
+            break ending;
+        }
+        let (id, reply) = bridge.next_reply().await?;
+        if function.resume(id, reply.clone()) {
+            observations.lock().replies.entry(input.program).or_default().push((id, reply));
+        }
+    };
+    match (ending, program.restart) {
+        (Ok(value), None) => Ok(returned(&value.to_string())),
+        (Ok(_), Some(next)) => {
+            session.record.lock().timing.restarted_by.insert(input.program, scenario.elapsed());
+            let input = json!({ "program": next, "observations": *observations.lock() });
+            Ok(Ending::Restarted(Some(document(&input.to_string()))))
+        }
+        (Err(Error::Cancelled), _) => Err(Raised::Cancelled),
+        (Err(error), _) => {
+            session.record.lock().edits_at_failure.insert(input.program, observations.lock().edits.clone());
+            Err(Raised::Failed(Failure::new(error.kind(), "the function has not caught it")))
+        }
+    }
 }
 
-impl HostRuntime<'_> {
-    fn raise(&self, error: Error) -> Raised {
-        match error {
-            Error::Cancelled => Raised::Cancelled,
-            Error::MissingMember => Raised::Failed(Failure::new(BROKEN, "the signal has no group")),
-            Error::Failed(failure) => {
-                self.context.describe_error(ErrorDetails { data: Some(failure.details.to_string()), signal: None });
-                Raised::Failed(Failure::new(failure.kind.as_str(), failure.text))
-            }
-            Error::InvalidSignal(receive) => {
-                let signal = Some(self.operation_ids.lock()[&receive]);
-                self.context.describe_error(ErrorDetails { data: None, signal });
-                Raised::DeadLetter("the signal is not JSON".to_owned())
-            }
+impl Bridge<'_> {
+    fn submit(&mut self, request: Request) {
+        if !self.context.is_replay() {
+            self.scenario.trace.log("function", format_args!("{}: {}", self.context.session, describe(&request)));
         }
-    }
-
-    fn open_on_host(&self, operation: &Operation) -> Pending {
-        let converted = convert(self.session, operation);
-        match operation {
-            Operation::Step(step) => self.context.open_capturing(converted, json!(step).to_string()),
-            _ => self.context.open(converted),
-        }
-    }
-
-    async fn reply(&self, id: Id, is_receive: bool, pending: Pending) -> Reply {
-        match pending.await {
-            Ok(None) => Ok(Value::Null.to_string()),
-            Ok(Some(text)) => {
-                if is_receive {
-                    let signal = self.session.case.signals().find(|signal| signal.body() == text);
-                    self.observations.lock().received.insert(id, signal.expect("the signal was sent").id);
+        match request {
+            Request::Open(operation, membership) => {
+                let id = self.open(operation.id(), convert(self.session, &operation), membership);
+                if let Operation::Step(step) = operation {
+                    self.context.set_captured(id, json!(step).to_string());
                 }
-                Ok(text)
             }
-            Err(Raised::Cancelled) => Err(Error::Cancelled),
-            Err(Raised::Failed(failure)) => {
-                let data = self.context.error_data();
-                let details = data.map_or(Value::Null, |data| data.parse().expect("an error's data is JSON"));
-                Err(Error::Failed(case::Failure { kind: failure.kind, text: failure.text, details }))
+            Request::OpenScope { id, membership, timeout } => {
+                self.open(id, workflow::Operation::Scope { timeout: timeout.map(duration) }, membership);
+                self.scopes.push(id);
             }
-            Err(other) => panic!("an operation cannot raise {other:?}"),
+            Request::Close { id, has_failed } => self.context.submit(Command::Close { id: self.ids[&id], has_failed }),
+            Request::Cancel(id) => self.context.submit(Command::Cancel(self.ids[&id])),
+            Request::Drop(id) => self.context.submit(Command::Abandon(self.ids[&id])),
         }
     }
-}
 
-impl Runtime for HostRuntime<'_> {
-    fn open(&self, operation: &Operation, _scope: Scope) -> BoxFuture<'_, Reply> {
-        let id = operation.id();
+    fn open(&mut self, id: Id, operation: workflow::Operation, membership: protocol::Membership) -> OperationId {
         self.observations.lock().clocks.insert(id, self.context.now().0 - self.scenario.began.0);
         if !self.context.is_replay() {
             self.session.record.lock().timing.opened_by.insert(id, self.scenario.elapsed());
         }
-        let pending = self.open_on_host(operation);
-        self.operation_ids.lock().insert(id, pending.id);
-        Box::pin(self.reply(id, matches!(operation, Operation::Receive(_)), pending))
+        let membership = Membership { scope: self.ids[&membership.scope], is_shielded: !membership.is_cancellable };
+        let host_id = self.context.open_member(operation, membership);
+        self.ids.insert(id, host_id);
+        host_id
     }
 
-    fn has_edit(&self, id: Id) -> bool {
-        let is_new = self.context.version == 2;
-        self.observations.lock().edits.extend(is_new.then_some(id));
-        is_new
+    async fn next_reply(&self) -> Result<(Id, Reply), Raised> {
+        let (host_id, resolution) = self.context.next_outcome().await;
+        let (&id, _) = self.ids.iter().find(|(_, other)| **other == host_id).expect("the function has opened it");
+        let parse = |text: &str| text.parse::<Value>().expect("results and valid signals are JSON");
+        let reply = match resolution {
+            Resolution::Returned(value) => Reply::Value(value.map_or(Value::Null, |value| parse(&text_of(&value)))),
+            Resolution::Received(body) => {
+                let signal = self.session.case.signals().find(|signal| signal.body() == body);
+                let signal = signal.expect("the signal was sent");
+                if !signal.is_json {
+                    return Err(Raised::InvalidSignal(host_id));
+                }
+                self.observations.lock().received.insert(id, signal.id);
+                Reply::Value(parse(&body))
+            }
+            Resolution::Elapsed => Reply::Elapsed,
+            Resolution::Failed(problem) => Reply::Failed(problem.kind),
+            Resolution::Cancelled(_) => Reply::Cancelled,
+        };
+        if reply == Reply::Elapsed && self.scopes.contains(&id) {
+            self.scenario.trace.count(TIMED_OUT_SCOPE);
+        }
+        if reply.is_error() && !self.context.is_replay() {
+            self.session.record.lock().facts.raised_at.insert(id, self.scenario.elapsed());
+        }
+        Ok((id, reply))
     }
 }
 
-pub(super) fn duration(millis: Millis) -> Duration {
+fn describe(request: &Request) -> String {
+    match request {
+        Request::Open(Operation::Step(step), membership) => {
+            format!("opens {} {:?} in {membership:?}", step.id, step.name)
+        }
+        Request::Open(operation, membership) => format!("opens {operation:?} in {membership:?}"),
+        other => format!("{other:?}"),
+    }
+}
+
+fn duration(millis: Millis) -> Duration {
     Duration::from_millis(millis.unsigned_abs())
 }
 
-pub(super) fn convert(session: &Session, operation: &Operation) -> workflow::Operation {
+fn convert(session: &Session, operation: &Operation) -> workflow::Operation {
     match operation {
         Operation::Step(step) => workflow::Operation::Step {
             limits: Default::default(),

@@ -4,7 +4,6 @@ mod checks;
 mod function;
 mod operator;
 mod plan;
-mod scoped_function;
 mod session;
 mod steps;
 mod workload;
@@ -14,7 +13,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use sprag_core::{outcome::Outcome, time::Timestamp};
 use sprag_macros::async_trait;
-use sprag_model::case::{ITEM, OTHER, SCRIPT, SIGNAL_TYPES};
+use sprag_model::case::{OTHER, SCRIPT, SIGNAL_TYPES};
 use sprag_transport::{EntityMonitor as _, Part, Peeked};
 
 use self::{
@@ -33,9 +32,7 @@ use crate::{
     world::{SOURCE, Script},
 };
 
-const SCOPES_EDITION: u32 = 2027;
-
-struct Model {
+pub(super) struct Model {
     plan: Plan,
     deployment: Mutex<Deployment>,
     published_before_restore: Mutex<Vec<Peeked>>,
@@ -50,60 +47,47 @@ impl Model {
     }
 }
 
-/// The scenarios of one edition.
-pub(super) struct Edition<const YEAR: u32>(Arc<Model>);
-
 #[async_trait]
-impl<const YEAR: u32> Application for Edition<YEAR> {
+impl Application for Model {
     async fn start(self: Arc<Self>, parts: &HostParts) -> Services {
-        let model = &self.0;
         let script = Script::new(&parts.setup, |_, _| async { panic!("a case has no plain handler") });
-        let program = Arc::new(Generated { scenario: Arc::clone(model), process: Arc::clone(&parts.process) });
-        let other_signals: &[&str] = if model.plan.has_second_workflows { &[ITEM] } else { &[] };
-        let mut definitions = vec![definition(SCRIPT, &SIGNAL_TYPES), definition(OTHER, other_signals)];
-        for definition in &mut definitions {
-            definition.edition = model.plan.has_scopes.then_some(YEAR);
-        }
-        let scenario = Arc::clone(model);
+        let program = Arc::new(Generated { scenario: Arc::clone(&self), process: Arc::clone(&parts.process) });
+        let definitions = vec![definition(SCRIPT, &SIGNAL_TYPES), definition(OTHER, &[])];
+        let scenario = Arc::clone(&self);
         let machine = parts.process.machine;
         let route = move |session: &str| scenario.deployment.lock().version(machine, session);
         let handlers = Arc::new(FakeHandlers::with_definitions(program, Arc::clone(&script), definitions, route));
         let operations = parts.operations(&script);
         let mut services = Services { handlers: handlers.clone(), ..Services::new(script, operations) };
-        if model.plan.moves_waiting {
-            services.background =
-                Box::pin(mover::run(parts.endpoint.clone(), handlers, None, Arc::clone(&model.trace)));
+        if self.plan.moves_waiting {
+            services.background = Box::pin(mover::run(parts.endpoint.clone(), handlers, None, Arc::clone(&self.trace)));
         }
         services
     }
 }
 
-impl<const YEAR: u32> Scenario for Edition<YEAR> {
+impl Scenario for Model {
     fn draw(topology: Topology, trace: Arc<Trace>) -> (Environment, Self) {
-        let (environment, plan) = Plan::draw(topology, YEAR >= SCOPES_EDITION);
+        let (environment, plan) = Plan::draw(topology);
         plan.log(&trace);
         let deployment = Mutex::new(Deployment::Old);
         let published_before_restore = Mutex::default();
-        let model = Model { plan, deployment, published_before_restore, trace, began: sprag_clock::now() };
-        (environment, Self(Arc::new(model)))
+        (environment, Self { plan, deployment, published_before_restore, trace, began: sprag_clock::now() })
     }
 
     fn expected_occurrences(topology: Topology) -> Vec<&'static str> {
         let mut all = [&checks::OCCURRENCES[..], &operator::OCCURRENCES, &mover::OCCURRENCES].concat();
-        if YEAR >= SCOPES_EDITION {
-            all.retain(|name| *name != checks::SECOND_WORKFLOW);
-            all.extend([scoped_function::TIMED_OUT_SCOPE, operator::FORCE]);
-        }
+        all.push(function::TIMED_OUT_SCOPE);
         all.extend((topology == Topology::Embedded).then_some(workload::RESTORE));
         all
     }
 
     async fn workload(&self, cluster: &Cluster) {
-        workload::run(&self.0, cluster).await;
+        workload::run(self, cluster).await;
     }
 
     async fn background(&self, cluster: &Cluster) {
-        operator::resolve(&self.0, cluster).await;
+        operator::resolve(self, cluster).await;
     }
 
     async fn backlog(&self, storage: &Storage) -> Option<String> {
@@ -121,6 +105,6 @@ impl<const YEAR: u32> Scenario for Edition<YEAR> {
     }
 
     async fn violations(&self, cluster: &Cluster) -> Vec<String> {
-        cluster.read(async |storage| checks::violations(&self.0, storage).await).await
+        cluster.read(async |storage| checks::violations(self, storage).await).await
     }
 }

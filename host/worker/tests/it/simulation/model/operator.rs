@@ -11,7 +11,7 @@ use sprag_core::{
 };
 use sprag_model::{
     case::{BROKEN, Message, Remedy},
-    edition2027::protocol::Reply,
+    protocol::Reply,
 };
 use tokio::time::sleep;
 
@@ -25,11 +25,11 @@ use crate::{
     world::{operator, wish_for},
 };
 
-pub(super) const OCCURRENCES: [&str; 3] = [RETRY, CANCELLATION, RESUBMISSION];
+pub(super) const OCCURRENCES: [&str; 4] = [RETRY, CANCELLATION, RESUBMISSION, FORCE];
 const RETRY: &str = "retry of a failed workflow";
 const CANCELLATION: &str = "cancellation of a failed workflow";
 const RESUBMISSION: &str = "resubmission after crashes";
-pub(super) const FORCE: &str = "forced end of a failed workflow";
+const FORCE: &str = "forced end of a failed workflow";
 
 pub(super) async fn resolve(scenario: &Model, cluster: &Cluster) {
     loop {
@@ -38,8 +38,7 @@ pub(super) async fn resolve(scenario: &Model, cluster: &Cluster) {
         let failed = cluster.read(async |storage| evidence::events(storage, vec![Outcome::Failed]).await).await;
         for row in failed.iter().filter(|row| row.open_action.is_none()) {
             let is_broken = row.outcome.error.as_ref().is_some_and(|error| error.kind == BROKEN);
-            let may_be_final = is_broken && scenario.plan.has_scopes;
-            let workflow = if may_be_final { find_final_failure(cluster, &row.outcome).await } else { None };
+            let workflow = if is_broken { find_final_failure(cluster, &row.outcome).await } else { None };
             if workflow.as_ref().is_some_and(|workflow| awaits_cancellation(scenario, workflow)) {
                 continue;
             }

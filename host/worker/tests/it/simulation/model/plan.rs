@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sprag_model::{
-    case::{Case, Message, Millis},
-    edition2027::function::Join,
+    case::{Case, Message, Millis, SCRIPT},
+    function::Join,
     generate::{self, Options},
 };
 
@@ -26,13 +26,9 @@ const CROWD: u32 = 6;
 const COMMITS_PER_CASE: u32 = 12;
 
 pub(super) struct Plan {
-    /// The programs have edition 2027.
-    pub(super) has_scopes: bool,
     pub(super) sessions: Vec<Session>,
     /// Sorted by time. An action that has to wait for a host delays the later ones.
     pub(super) actions: Vec<(Millis, Action)>,
-    /// Two workflow types receive one type of signal.
-    pub(super) has_second_workflows: bool,
     pub(super) moves_waiting: bool,
 }
 
@@ -75,17 +71,20 @@ impl Deployment {
 }
 
 impl Plan {
-    pub(super) fn draw(topology: Topology, has_scopes: bool) -> (Environment, Self) {
+    pub(super) fn draw(topology: Topology) -> (Environment, Self) {
         let restores = topology == Topology::Embedded && one_in(4);
         let deploys = one_in(2);
         // After a restore, nothing can tell the host that a step has already run under another name.
         let changes_steps = deploys && !restores;
-        let shares_session = !has_scopes && one_in(3);
-        let options =
-            Options { has_operator: true, shares_session, inserts_steps: deploys, changes_steps, ..Options::default() };
+        let options = Options {
+            has_operator: true,
+            has_invalid_signals: true,
+            inserts_steps: deploys,
+            changes_steps,
+            ..Options::default()
+        };
         let cases = if one_in(20) { CROWD } else { 1 };
-        let sessions =
-            Vec::from_iter((0..cases as usize).map(|index| draw_session(index, topology, options, has_scopes)));
+        let sessions = Vec::from_iter((0..cases as usize).map(|index| draw_session(index, topology, options)));
         let mut actions =
             Vec::from_iter(sessions.iter().enumerate().flat_map(|(index, session)| sends(index, session)));
         if deploys {
@@ -100,7 +99,7 @@ impl Plan {
         }
         actions.sort_by_key(|(time, _)| *time);
         let moves_waiting = deploys && one_in(2);
-        let plan = Self { has_scopes, sessions, actions, has_second_workflows: options.shares_session, moves_waiting };
+        let plan = Self { sessions, actions, moves_waiting };
         let setup = Setup { deliveries: 30, concurrency: *pick(&[3, 16, 16]), ..Setup::default() };
         let faults = (0..between(0, 4)).map(|_| Fault::draw(topology, COMMITS_PER_CASE * cases)).collect();
         (Environment { topology, setup, faults }, plan)
@@ -113,9 +112,7 @@ impl Plan {
 
     pub(super) fn log(&self, trace: &Trace) {
         for Session { id, case, join, .. } in &self.sessions {
-            if let Some(join) = join {
-                trace.log("plan", format_args!("{id} has the join {join:?} and the remedy {:?}", case.remedy));
-            }
+            trace.log("plan", format_args!("{id} has the join {join:?} and the remedy {:?}", case.remedy));
             for (time, message) in &case.messages {
                 trace.log("plan", format_args!("{id} at {time} ms: {}", describe(case, *message)));
             }
@@ -125,20 +122,17 @@ impl Plan {
 
 fn describe(case: &Case, message: Message) -> String {
     match message {
-        Message::Start { workflow, program } => format!("{workflow} {}", case.program_json(program)),
+        Message::Start(program) => format!("{SCRIPT} {}", case.program_json(program)),
         Message::Signal(signal) => format!("{} {}", signal.event_type, signal.body()),
         Message::Cancel => "cancellation".to_owned(),
     }
 }
 
-fn draw_session(index: usize, topology: Topology, options: Options, has_scopes: bool) -> Session {
-    let join = has_scopes.then(|| *pick(&[Join::Continues, Join::Continues, Join::Drops, Join::Cancels]));
+fn draw_session(index: usize, topology: Topology, options: Options) -> Session {
+    let join = *pick(&[Join::Continues, Join::Continues, Join::Drops, Join::Cancels]);
     // The topologies get different cases from one seed.
     let seed = u64::from(between(0, u32::MAX - 1)) << 2 | topology as u64;
-    let case = match join {
-        Some(join) => generate::edition2027::case(seed, Options { drops_futures: join == Join::Drops, ..options }),
-        None => generate::case(seed, options),
-    };
+    let case = generate::case(seed, Options { drops_futures: join == Join::Drops, ..options });
     Session {
         id: format!("s{index}"),
         schedules_messages: one_in(4),

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::Mutex;
 use sprag_model::{
     case::{Call, Case, Id, ProgramId},
-    edition2027::{facts::Facts, function::Join},
+    facts::Facts,
+    function::Join,
     timing::Timing,
 };
 
 pub(super) struct Session {
     pub(super) id: String,
     pub(super) case: Case,
-    /// `None` in edition 2026.
-    pub(super) join: Option<Join>,
+    pub(super) join: Join,
     /// All messages are scheduled at the start, so that some become due while no host runs.
     pub(super) schedules_messages: bool,
     pub(super) replays_after_steps: bool,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sprag_core::workflow::{Ending, OperationId, Problem};
+use sprag_core::workflow::{Ending, Problem};
 use sprag_macros::async_trait;
 use sprag_model::case::{BROKEN, LOCAL_STEP, Step};
 use sprag_runtime::workflow::StepResult;
@@ -11,7 +11,6 @@ use tokio::time::sleep;
 use super::{
     Model, function,
     plan::Deployment,
-    scoped_function,
     session::{Session, is_child},
 };
 use crate::{
@@ -55,10 +54,7 @@ impl Generated {
 #[async_trait]
 impl Program for Generated {
     async fn function(&self, context: Context) -> Result<Ending, Raised> {
-        match self.scenario.plan.session(&context.session).join {
-            Some(join) => scoped_function::run(&self.scenario, &context, join).await,
-            None => function::run(&self.scenario, &context).await,
-        }
+        function::run(&self.scenario, &context).await
     }
 
     async fn step(&self, tried: StepTry) -> StepResult {
@@ -93,18 +89,6 @@ impl Program for Generated {
 
     fn is_local(&self, _context: &Context, name: &str) -> bool {
         name.contains(LOCAL_STEP)
-    }
-
-    fn reports_attention(&self) -> bool {
-        !self.has_scopes()
-    }
-
-    fn has_scopes(&self) -> bool {
-        self.scenario.plan.has_scopes
-    }
-
-    fn is_contingent(&self, id: OperationId) -> bool {
-        id.is_multiple_of(2)
     }
 
     fn observe(&self, context: &Context, seen: &[Seen], is_replay: bool) {

@@ -81,7 +81,7 @@ fn scheduled_time(session: &Session, index: usize) -> Option<Millis> {
 
 fn build_message(scenario: &Model, session: &Session, index: usize) -> Message {
     let (event_type, body) = match session.case.messages[index].1 {
-        case::Message::Start { workflow, program } => (workflow, Input::start(program)),
+        case::Message::Start(program) => (case::SCRIPT, Input::start(program)),
         case::Message::Signal(signal) => (signal.event_type, signal.body()),
         case::Message::Cancel => (CANCEL_TYPE, "{}".to_owned()),
     };

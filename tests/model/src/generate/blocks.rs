@@ -1,12 +1,9 @@
-//! Draws a case of edition 2027 from a seed. Every wait in it can end, and at most one operation fails.
+//! The parts of a generated program: scopes, joins, pools, calls and compensations.
 
 use std::mem::take;
 
-use super::{DELAYS, Generator, Options, START, TIMES, run};
-use crate::case::{
-    BROKEN, CANCELLED, Call, Case, DECLINED, Lock, Message, Millis, Node, Operation, Remedy, SCRIPT, SIGNAL_TYPES,
-    Step, TIMED_OUT,
-};
+use super::{Generator, run};
+use crate::case::{BROKEN, CANCELLED, Call, DECLINED, Lock, Millis, Node, Operation, Remedy, Step, TIMED_OUT};
 
 const TIMEOUTS: [Millis; 5] = [50, 250, 450, 850, 1_550];
 /// Only a lock of size 1 can have the first style.
@@ -15,72 +12,20 @@ const MAX_DEPTH: u32 = 2;
 
 /// The code around a node.
 #[derive(Clone, Copy, Default)]
-struct Place {
-    depth: u32,
+pub(super) struct Place {
+    pub(super) depth: u32,
     /// A timeout or a cancellation is certain to end its waits.
-    is_bounded: bool,
+    pub(super) is_bounded: bool,
 }
 
 impl Place {
-    fn nested(self) -> Self {
+    pub(super) fn nested(self) -> Self {
         Self { depth: self.depth + 1, ..self }
     }
 }
 
-pub fn case(seed: u64, options: Options) -> Case {
-    Generator { random: seed, options, signal_types: &SIGNAL_TYPES, ..Generator::default() }.scoped_case()
-}
-
 impl Generator {
-    fn scoped_case(mut self) -> Case {
-        let failure = self.pick(&[None, None, None, Some(DECLINED), Some(BROKEN)]);
-        let failure = failure.filter(|kind| self.options.has_operator || *kind != BROKEN);
-        let remedy = match failure {
-            _ if !self.options.has_operator => Remedy::None,
-            Some(BROKEN) if self.one_in(3) => Remedy::Cancel,
-            _ => Remedy::Retry,
-        };
-        let sends_cancellation = remedy != Remedy::Cancel && self.one_in(2);
-        let restart = (remedy != Remedy::Cancel && self.one_in(8)).then(|| self.short_program());
-        let place = Place { depth: 0, is_bounded: sends_cancellation };
-        let mut blocks = vec![self.scoped_block(place)];
-        match failure {
-            Some(kind) => {
-                blocks.truncate(self.below(2));
-                blocks.insert(self.below(blocks.len() + 1), self.scoped_failure(kind, remedy, place));
-            }
-            None => blocks.extend(self.one_in(3).then(|| self.scoped_block(place.nested()))),
-        }
-        let mut body = Node::Seq(blocks);
-        if self.one_in(2) {
-            let rethrows = self.one_in(2);
-            body = catch(body, self.shielded_work(), Some(CANCELLED), rethrows);
-        }
-        let program = self.add_program(body, restart);
-        self.messages.push((START, Message::Start { workflow: SCRIPT, program }));
-        for _ in 0..self.below(5) {
-            let event_type = self.pick(&SIGNAL_TYPES);
-            self.add_signal(event_type, true);
-        }
-        if sends_cancellation {
-            self.add_cancellation();
-        }
-        self.messages.sort_by_key(|(time, _)| *time);
-        Case { failure, programs: self.programs, messages: self.messages, remedy, last_id: self.last_id }
-    }
-
-    /// Among messages of one time it takes any place, but it follows the start.
-    fn add_cancellation(&mut self) {
-        let time = self.pick(&TIMES).max(START);
-        let position = 1 + self.below(self.messages.len());
-        self.messages.insert(position, (time, Message::Cancel));
-        if self.one_in(5) {
-            let delay = self.pick(&DELAYS);
-            self.messages.push((time + delay, Message::Cancel));
-        }
-    }
-
-    fn scoped_block(&mut self, place: Place) -> Node {
+    pub(super) fn block(&mut self, place: Place) -> Node {
         if place.depth >= MAX_DEPTH {
             return self.job(place);
         }
@@ -88,7 +33,7 @@ impl Generator {
         match self.below(14) {
             0 => self.job(place),
             1..=3 => {
-                let body = self.scoped_block(Place { is_bounded: true, ..inner });
+                let body = self.block(Place { is_bounded: true, ..inner });
                 self.with_deadline(body, true)
             }
             4 | 5 => {
@@ -100,12 +45,12 @@ impl Generator {
             9 => self.undo_list(None, inner),
             10 => self.shielded_block(inner),
             11 => {
-                let parts = vec![self.scoped_block(inner), self.scoped_block(inner)];
+                let parts = vec![self.block(inner), self.block(inner)];
                 self.any_join(parts)
             }
             12 if self.options.drops_futures => {
-                let parts = vec![self.scoped_block(inner), self.scoped_wait(inner)];
-                Node::Seq(vec![Node::Race { parts, is_wrapped: false }, self.edited_step()])
+                let parts = vec![self.block(inner), self.any_wait(inner)];
+                Node::Seq(vec![Node::Race(parts), self.edited_step()])
             }
             _ => {
                 let outer = Node::Outer(self.job(inner).into());
@@ -116,20 +61,33 @@ impl Generator {
     }
 
     fn job(&mut self, place: Place) -> Node {
-        match self.below(9) {
+        match self.below(10) {
             0 => self.edited_step(),
-            1 => self.scoped_wait(place),
+            1 => self.any_wait(place),
             2 => Node::Seq(vec![self.edited_step(), self.edited_step()]),
-            3 => Node::Seq(vec![self.edited_step(), self.scoped_wait(place)]),
-            4 => self.scoped_call(None),
+            3 => Node::Seq(vec![self.edited_step(), self.any_wait(place)]),
+            4 => self.call(None),
             5 => self.saga(place),
-            6 => Node::Seq(vec![self.scoped_wait(place), self.scoped_wait(place)]),
-            _ => Node::Seq(vec![self.scoped_wait(place), self.edited_step()]),
+            6 => Node::Seq(vec![self.any_wait(place), self.any_wait(place)]),
+            7 => self.payment_loop(),
+            _ => Node::Seq(vec![self.any_wait(place), self.edited_step()]),
         }
     }
 
+    /// Steps of one name, as in a loop over a set whose order another build changes.
+    fn payment_loop(&mut self) -> Node {
+        let first = Step { has_arguments: true, ..self.step() };
+        let second = Step { id: self.id(), ..first.clone() };
+        let nodes = vec![run(first), Node::Run(self.sleep()), run(second)];
+        if !self.options.changes_steps {
+            return Node::Seq(nodes);
+        }
+        let reversed = Node::Seq(nodes.iter().rev().cloned().collect());
+        Node::Edit { id: self.id(), old: Node::Seq(nodes).into(), new: reversed.into() }
+    }
+
     /// A child gets no signals, so it only sleeps.
-    fn scoped_wait(&mut self, place: Place) -> Node {
+    fn any_wait(&mut self, place: Place) -> Node {
         if self.signal_types.is_empty() {
             return Node::Run(self.sleep());
         }
@@ -156,7 +114,7 @@ impl Generator {
 
     fn shielded_block(&mut self, place: Place) -> Node {
         let has_deadline = self.one_in(2);
-        let body = self.scoped_block(Place { is_bounded: has_deadline, ..place });
+        let body = self.block(Place { is_bounded: has_deadline, ..place });
         if has_deadline { self.with_deadline(body, false) } else { self.scope(body, None, false) }
     }
 
@@ -166,7 +124,7 @@ impl Generator {
     }
 
     /// A compensation. Sometimes its author has forgotten the shield.
-    fn shielded_work(&mut self) -> Node {
+    pub(super) fn shielded_work(&mut self) -> Node {
         match self.below(8) {
             0 => self.edited_step(),
             1 => Node::Seq(vec![Node::Shielded(self.sleep()), self.shielded_step()]),
@@ -188,7 +146,7 @@ impl Generator {
     /// A step, and a wait whose cancellation undoes it.
     fn saga(&mut self, place: Place) -> Node {
         let step = self.edited_step();
-        let wait = self.scoped_wait(place);
+        let wait = self.any_wait(place);
         Node::Seq(vec![step, self.with_cleanup(wait)])
     }
 
@@ -218,16 +176,16 @@ impl Generator {
     fn undo_list(&mut self, failing: Option<Node>, place: Place) -> Node {
         let mut parts = Vec::new();
         for _ in 0..2 {
-            let mut booking = Vec::from_iter(self.one_in(2).then(|| self.scoped_wait(place)));
+            let mut booking = Vec::from_iter(self.one_in(2).then(|| self.any_wait(place)));
             booking.extend([self.edited_step(), Node::Push(self.shielded_step().into())]);
             parts.push(Node::Seq(booking));
         }
         let rethrows = failing.is_none();
-        parts.push(failing.unwrap_or_else(|| self.scoped_wait(place)));
+        parts.push(failing.unwrap_or_else(|| self.any_wait(place)));
         catch(self.scope(Node::All(parts), None, true), Node::Undo, None, rethrows)
     }
 
-    fn scoped_call(&mut self, failure: Option<&str>) -> Node {
+    fn call(&mut self, failure: Option<&str>) -> Node {
         let step_names = take(&mut self.step_names);
         let signal_types = take(&mut self.signal_types);
         let second = match failure {
@@ -254,11 +212,11 @@ impl Generator {
     }
 
     /// A `catch` handles [`DECLINED`]. [`BROKEN`] suspends the workflow, or fails it after a compensation.
-    fn scoped_failure(&mut self, kind: &str, remedy: Remedy, place: Place) -> Node {
+    pub(super) fn failing_block(&mut self, kind: &str, remedy: Remedy, place: Place) -> Node {
         let inner = place.nested();
-        let mut failing = if self.one_in(4) { self.scoped_call(Some(kind)) } else { self.failing_step(kind, true) };
+        let mut failing = if self.one_in(4) { self.call(Some(kind)) } else { self.failing_step(kind, true) };
         if self.one_in(3) {
-            failing = Node::Seq(vec![self.scoped_wait(inner), failing]);
+            failing = Node::Seq(vec![self.any_wait(inner), failing]);
         }
         let body = match self.below(8) {
             0 => failing,
@@ -280,11 +238,11 @@ impl Generator {
     /// After a timeout or a cancellation, it fails when the join has already raised the other branch's error.
     fn failing_compensation(&mut self, kind: &str, place: Place) -> Node {
         let cleanup = self.failing_step(kind, false).into();
-        let parts = vec![self.scoped_wait(place), Node::Finally { body: self.scoped_wait(place).into(), cleanup }];
+        let parts = vec![self.any_wait(place), Node::Finally { body: self.any_wait(place).into(), cleanup }];
         if kind == BROKEN && self.one_in(2) { Node::All(parts) } else { self.with_deadline(Node::All(parts), true) }
     }
 }
 
-fn catch(body: Node, catch: Node, only: Option<&'static str>, rethrows: bool) -> Node {
+pub(super) fn catch(body: Node, catch: Node, only: Option<&'static str>, rethrows: bool) -> Node {
     Node::Catch { body: body.into(), catch: catch.into(), only, rethrows }
 }

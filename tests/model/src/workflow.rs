@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, iter};
 
 use serde_json::Value;
 
-use super::protocol::{Membership, Reply, Request, WORKFLOW};
-use crate::case::{Id, Millis, Operation, Signal};
+use crate::{
+    case::{Id, Millis, Operation, Signal},
+    protocol::{Membership, Reply, Request, WORKFLOW},
+};
 
 #[derive(Clone)]
 pub(super) struct Workflow {
@@ -85,7 +87,9 @@ impl Member {
 
     pub(super) fn matches(&self, signal: Signal) -> bool {
         let Operation::Receive(receive) = &self.operation else { return false };
-        receive.event_types.contains(&signal.event_type) && (receive.key.is_none() || receive.key == signal.group)
+        signal.is_json
+            && receive.event_types.contains(&signal.event_type)
+            && (receive.key.is_none() || receive.key == signal.group)
     }
 }
 

@@ -4,17 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use super::{
+use crate::{
+    case::{
+        CANCELLED, Case, Id, Lock, Message, Millis, Node, Operation, Program, Receive, Remedy, Signal, Step, TIMED_OUT,
+    },
     facts::Facts,
     function::Join,
     protocol::Reply,
     reference::{self, Run},
-};
-use crate::{
-    case::{
-        CANCELLED, Case, Id, Lock, Message, Millis, Node, Operation, Program, Receive, Remedy, SCRIPT, Signal, Step,
-        TIMED_OUT,
-    },
     timing::Timing,
 };
 
@@ -76,7 +73,7 @@ impl Builder {
     }
 
     fn case(&self, body: Node, inputs: &[(Millis, &'static str)]) -> Case {
-        let mut messages = vec![(0, Message::Start { workflow: SCRIPT, program: 0 })];
+        let mut messages = vec![(0, Message::Start(0))];
         for (id, &(time, event_type)) in (100..).zip(inputs) {
             let signal = Message::Signal(Signal { id, event_type, group: None, is_json: true });
             messages.push((time, if event_type == CANCEL { Message::Cancel } else { signal }));
@@ -88,7 +85,7 @@ impl Builder {
     fn summarise(&self, run: &Run) -> String {
         let tries = BTreeSet::from_iter(&run.tries);
         let mut parts = Vec::from_iter(tries.iter().map(|(_, id)| self.names[*id as usize - 1].to_owned()));
-        parts.push(match (&run.failure, &run.outcome.results[SCRIPT]) {
+        parts.push(match (&run.failure, &run.outcome.result) {
             (Some(kind), _) => format!("failed: {kind}"),
             (None, Some(_)) => "completed".to_owned(),
             (None, None) => "cancelled".to_owned(),
@@ -161,7 +158,7 @@ fn a_result_after_the_deadline_is_not_lost() {
     let mut w = Builder::default();
     let charge = w.step("charge", 9);
     let body = w.scope(charge, Some(3), true);
-    assert_eq!(w.check(body, &[], "charge, completed").outcome.results[SCRIPT], Some(json!(1)));
+    assert_eq!(w.check(body, &[], "charge, completed").outcome.result, Some(json!(1)));
 }
 
 #[test]
@@ -179,7 +176,7 @@ fn a_wait_that_has_timed_out_takes_no_signal() {
     let [first, second] = [(); 2].map(|()| seq([w.receive("Approved", Some(10)), w.step("remind", 1)]));
     let body = seq([first, second, w.receive("Approved", Some(10))]);
     let run = w.check(body, &[(25, "Approved")], "remind, remind, completed");
-    assert_eq!(run.outcome.results[SCRIPT], Some(json!([[null, 2], [null, 4], { "id": 100 }])));
+    assert_eq!(run.outcome.result, Some(json!([[null, 2], [null, 4], { "id": 100 }])));
 }
 
 #[test]

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::protocol::Reply;
-use crate::case::{Id, Millis, ProgramId};
+use crate::{
+    case::{Id, Millis, ProgramId},
+    protocol::Reply,
+};
 
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
