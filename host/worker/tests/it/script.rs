@@ -68,10 +68,6 @@ impl Handler for Scripted {
         Digest([7; 32])
     }
 
-    fn reads_envelopes(&self) -> bool {
-        true
-    }
-
     fn can_run_ahead(&self) -> bool {
         self.0.runs_ahead
     }

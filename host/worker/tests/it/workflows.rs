@@ -8,7 +8,6 @@ mod fixture;
 mod interruptions;
 mod joins;
 mod late_input;
-mod late_steps;
 mod moves;
 mod overlap;
 mod repeated_steps;
@@ -18,6 +17,7 @@ mod shared_commits;
 mod shared_sessions;
 mod signal_copies;
 mod unapplied;
+mod unshielded;
 
 use std::{
     sync::{

@@ -26,14 +26,14 @@ pub fn key(session: &str) -> String {
     keys::record(&session.into(), &keys::slot(&"Order".into()))
 }
 
-/// A record as release 0.4.0 writes it, on version `v1`. Without waits it has completed. It got its status 10 ms after
+/// A record with only the required fields, on version `v1`. Without waits it has completed. It got its status 10 ms after
 /// its start, opened its waits after 20 ms, and wakes after 1 s. `call S` is a call to the session `S`.
 pub fn record(session: &str, started_at: i64, waits: &[&str]) -> StateWrite {
     let status_since = started_at + 10;
     let opened_at = started_at + 20;
     let wake_at = started_at + 1_000;
     let mut operations = Vec::new();
-    for (id, name) in waits.iter().enumerate() {
+    for (id, name) in (1..).zip(waits) {
         let wait = match name.split_once(' ') {
             Some(("receive", types)) => {
                 format!(r#""receive":{{"event_types":{:?}}}"#, Vec::from_iter(types.split(" or ")))
@@ -52,7 +52,7 @@ pub fn record(session: &str, started_at: i64, waits: &[&str]) -> StateWrite {
     let value = format!(
         r#"{{"event_type":"Order","session":"{session}","secret":"","ids":0,"phase":{phase},"hops":0,"signals":{{}},
         "version":{{"handler":"h","digest":"v1","receives":[]}},"started_at":{started_at},"clock":{opened_at},
-        "status_since":{status_since},"operations":{{{operations}}},"wake":{{"id":"w","at":{wake_at}}},
+        "format":1,"status_since":{status_since},"operations":{{{operations}}},"wake":{{"id":"w","at":{wake_at}}},
         "journal":{{"parts":0,"tail":[],"tail_bytes":0,"entries":0,"bytes":0,"operations":0,"is_behind":false}}}}"#
     );
     put(&key(session), &value)

@@ -92,8 +92,9 @@ impl Program for Actions {
     }
 
     async fn step(&self, step: StepTry) -> StepResult {
-        let actions = step.context.body.split('|').nth(step.id as usize).expect("each step has actions");
-        match self.run(&step.input, &format!("{}/{}", step.context.session, step.id), actions).await {
+        let index = step.id as usize - 1;
+        let actions = step.context.body.split('|').nth(index).expect("each step has actions");
+        match self.run(&step.input, &format!("{}/{index}", step.context.session), actions).await {
             Ok(unit) => StepResult::Returned { value: None, unit },
             Err(text) => StepResult::Interrupted { text: text.to_owned(), store_failed: text == STORE_FAILED },
         }
@@ -101,9 +102,5 @@ impl Program for Actions {
 
     fn is_local(&self, _: &Context, name: &str) -> bool {
         name == LOCAL_STEP
-    }
-
-    fn reports_attention(&self) -> bool {
-        true
     }
 }

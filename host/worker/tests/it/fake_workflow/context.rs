@@ -1,4 +1,4 @@
-//! The operations of a fake function. Each opens when it is created, and is abandoned if it is dropped unfinished.
+//! The operations of a fake function. Each opens when it is created, and is cancelled if it is dropped unfinished.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use sprag_core::{
     outcome::Failure,
     time::Timestamp,
-    workflow::{Call, Command, ErrorDetails, Membership, Operation, OperationId, Resolution, Settings},
+    workflow::{Call, Command, Membership, Operation, OperationId, Resolution, Settings, StepLimits, WORKFLOW_SCOPE},
 };
 
 use super::{DECISION, document, text_of};
@@ -25,8 +25,10 @@ use crate::world::SOURCE;
 pub(crate) enum Raised {
     Failed(Failure),
     Cancelled,
-    /// The function refuses a signal.
+    /// The function refuses a signal without naming it.
     DeadLetter(String),
+    /// The function refuses the signal that this receive has taken.
+    InvalidSignal(OperationId),
 }
 
 /// `None` after a sleep, a timeout, or a call without a reply.
@@ -37,18 +39,22 @@ type Finished = Result<Option<String>, Raised>;
 pub(super) struct Exchange {
     /// Since the function last got an outcome.
     pub(super) commands: Vec<Command>,
-    /// An operation's id is its index.
-    pub(super) operations: Vec<Operation>,
+    /// Includes the scopes. The ids begin with 1.
+    pub(super) operations: BTreeMap<OperationId, Operation>,
     pub(super) resolutions: BTreeMap<OperationId, Resolution<String>>,
-    /// Neither finished nor abandoned.
+    /// The operations whose [`Pending`] has neither got an outcome nor been dropped.
     pub(super) open: BTreeSet<OperationId>,
-    /// The operations that the last poll has reached.
-    pub(super) awaited: BTreeSet<OperationId>,
+    /// The host may still be waiting for a step or a call that the function has dropped.
+    has_dropped_work: bool,
     pub(super) clock: Timestamp,
     pub(super) is_replay: bool,
-    pub(super) error_details: ErrorDetails,
-    error_data: Option<String>,
     captures: BTreeMap<OperationId, String>,
+}
+
+impl Exchange {
+    pub(super) fn last_id(&self) -> OperationId {
+        self.operations.last_key_value().map_or(WORKFLOW_SCOPE, |(id, _)| *id)
+    }
 }
 
 #[derive(Clone, Default)]
@@ -60,51 +66,33 @@ pub(crate) struct Context {
     /// 1 or 2.
     pub(crate) version: u8,
     pub(crate) setting: Option<u8>,
+    /// The scope in which it opens operations.
+    pub(super) scope: OperationId,
     pub(super) exchange: Arc<Mutex<Exchange>>,
 }
 
 impl Context {
-    /// A step that is retried until it ends, even during a cancellation.
     pub(crate) fn step(&self, name: &str) -> Pending {
-        self.open(Operation::Step {
-            limits: Default::default(),
-            name: name.to_owned(),
-            give_up_after: None,
-            is_cancellable: false,
-            arguments: None,
-        })
+        self.open(step(name, None, None, StepLimits::default()))
+    }
+
+    /// A step that a cancellation does not reach.
+    pub(crate) fn shielded_step(&self, name: &str) -> Pending {
+        self.open_with_shield(step(name, None, None, StepLimits::default()), true)
     }
 
     pub(crate) fn step_with(&self, name: &str, arguments: &str) -> Pending {
-        self.open(Operation::Step {
-            limits: Default::default(),
-            name: name.to_owned(),
-            give_up_after: None,
-            is_cancellable: true,
-            arguments: Some(Operation::digest_arguments(arguments.as_bytes())),
-        })
+        self.open(step(name, Some(arguments), None, StepLimits::default()))
     }
 
-    /// Makes the operation that `open` opens a member of the workflow's scope, as edition 2027 requires.
-    pub(crate) fn in_workflow_scope(&self, open: impl FnOnce(&Self) -> Pending) -> Pending {
-        if self.exchange.lock().operations.is_empty() {
-            // That scope has the first id.
-            self.exchange.lock().operations.push(Operation::Scope { timeout: None });
-        }
-        let pending = open(self);
-        self.exchange.lock().commands.push(Command::Join(pending.id, Default::default()));
-        pending
-    }
-
-    /// A step whose retries end with the limit or with a cancellation.
-    pub(crate) fn limited_step(&self, name: &str, limit: Duration) -> Pending {
-        self.open(Operation::Step {
-            limits: Default::default(),
-            name: name.to_owned(),
-            give_up_after: Some(limit),
-            is_cancellable: true,
-            arguments: None,
-        })
+    /// A step whose retries end after a time or a number of tries.
+    pub(crate) fn limited_step(
+        &self,
+        name: &str,
+        give_up_after: Option<Duration>,
+        max_attempts: Option<u32>,
+    ) -> Pending {
+        self.open(step(name, None, give_up_after, StepLimits { timeout: None, max_attempts }))
     }
 
     pub(crate) fn sleep(&self, delay: Duration) -> Pending {
@@ -118,32 +106,53 @@ impl Context {
 
     /// Calls the workflow's own endpoint.
     pub(crate) fn call(&self, event_type: &str, session: &str, body: &str) -> Pending {
-        self.open_call(event_type, session, body, true)
+        self.open_call(event_type, session, body, false)
     }
 
     /// A call that a cancellation does not reach.
-    pub(crate) fn protected_call(&self, event_type: &str, session: &str) -> Pending {
-        self.open_call(event_type, session, "", false)
+    pub(crate) fn shielded_call(&self, event_type: &str, session: &str) -> Pending {
+        self.open_call(event_type, session, "", true)
     }
 
-    pub(crate) fn open_call(&self, event_type: &str, session: &str, body: &str, is_cancellable: bool) -> Pending {
-        self.open(Operation::Call(Call {
+    pub(crate) fn open_call(&self, event_type: &str, session: &str, body: &str, is_shielded: bool) -> Pending {
+        let call = Call {
             entity: SOURCE.to_owned(),
             event_type: event_type.into(),
             session: Some(session.into()),
             input: Some(document(body)),
-            is_cancellable,
+            is_cancellable: true,
             arguments: None,
-        }))
+        };
+        self.open_with_shield(Operation::Call(call), is_shielded)
     }
 
-    /// Opens a step whose tries can read `value`, as a closure would. The host does not see the value.
-    pub(crate) fn open_capturing(&self, step: Operation, value: String) -> Pending {
-        let pending = self.open(step);
-        self.set_captured(pending.id, value);
-        pending
+    /// Runs `body` in a new scope, and returns once nothing in that scope is open.
+    pub(crate) async fn scope<T, F>(&self, body: impl FnOnce(Self) -> F) -> Result<T, Raised>
+    where
+        F: Future<Output = Result<T, Raised>>,
+    {
+        let membership = Membership { scope: self.scope, is_shielded: false };
+        let scope = self.open_member(Operation::Scope { timeout: None }, membership);
+        let result = body(Self { scope, ..self.clone() }).await;
+        self.close(scope, result).await
     }
 
+    /// Follows the function's body. Like the SDKs, it closes the workflow's scope only if something may be open.
+    pub(super) async fn finish<T>(&self, result: Result<T, Raised>) -> Result<T, Raised> {
+        let has_open_work = {
+            let exchange = self.exchange.lock();
+            exchange.has_dropped_work || !exchange.open.is_empty()
+        };
+        if has_open_work { self.close(WORKFLOW_SCOPE, result).await } else { result }
+    }
+
+    async fn close<T>(&self, id: OperationId, result: Result<T, Raised>) -> Result<T, Raised> {
+        self.submit(Command::Close { id, has_failed: !matches!(result, Ok(_) | Err(Raised::Cancelled)) });
+        poll_fn(|_| self.exchange.lock().resolutions.remove(&id).map_or(Poll::Pending, Poll::Ready)).await;
+        result
+    }
+
+    /// Lets the step's tries read `value`, as a closure would. The host does not see the value.
     pub(crate) fn set_captured(&self, step: OperationId, value: String) {
         self.exchange.lock().captures.insert(step, value);
     }
@@ -176,24 +185,25 @@ impl Context {
         self.exchange.lock().commands.push(Command::SetStatus(Some(document(status))));
     }
 
-    /// The data of the failure that an operation has raised last.
-    pub(crate) fn error_data(&self) -> Option<String> {
-        self.exchange.lock().error_data.clone()
-    }
-
-    /// Adds to the error that the function is about to return.
-    pub(crate) fn describe_error(&self, details: ErrorDetails) {
-        self.exchange.lock().error_details = details;
-    }
-
     pub(crate) fn open(&self, operation: Operation) -> Pending {
-        Pending { id: self.add_operation(operation), exchange: Arc::clone(&self.exchange) }
+        self.open_with_shield(operation, false)
     }
 
-    /// Opens an operation or a scope of edition 2027. Its outcome comes from [`Self::next_outcome`].
+    fn open_with_shield(&self, mut operation: Operation, is_shielded: bool) -> Pending {
+        if let Operation::Step { is_cancellable, .. } | Operation::Call(Call { is_cancellable, .. }) = &mut operation {
+            *is_cancellable = !is_shielded;
+        }
+        let id = self.open_member(operation, Membership { scope: self.scope, is_shielded });
+        self.exchange.lock().open.insert(id);
+        Pending { id, exchange: Arc::clone(&self.exchange) }
+    }
+
+    /// Opens an operation or a scope without a future. Its outcome comes from [`Self::next_outcome`].
     pub(crate) fn open_member(&self, operation: Operation, membership: Membership) -> OperationId {
-        let id = self.add_operation(operation);
-        self.submit(Command::Join(id, membership));
+        let mut exchange = self.exchange.lock();
+        let id = exchange.last_id() + 1;
+        exchange.operations.insert(id, operation.clone());
+        exchange.commands.extend([Command::Open(id, operation), Command::Join(id, membership)]);
         id
     }
 
@@ -204,20 +214,16 @@ impl Context {
     pub(crate) async fn next_outcome(&self) -> (OperationId, Resolution<String>) {
         poll_fn(|_| self.exchange.lock().resolutions.pop_first().map_or(Poll::Pending, Poll::Ready)).await
     }
+}
 
-    fn add_operation(&self, operation: Operation) -> OperationId {
-        let mut exchange = self.exchange.lock();
-        let id = OperationId::try_from(exchange.operations.len()).expect("a test has few operations");
-        exchange.operations.push(operation.clone());
-        exchange.open.insert(id);
-        exchange.commands.push(Command::Open(id, operation));
-        id
-    }
+fn step(name: &str, arguments: Option<&str>, give_up_after: Option<Duration>, limits: StepLimits) -> Operation {
+    let arguments = arguments.map(|arguments| Operation::digest_arguments(arguments.as_bytes()));
+    Operation::Step { name: name.to_owned(), give_up_after, is_cancellable: true, arguments, limits }
 }
 
 /// An open operation. It never uses its waker, so it works with `join` but not with `FuturesUnordered`.
 pub(crate) struct Pending {
-    pub(crate) id: OperationId,
+    id: OperationId,
     exchange: Arc<Mutex<Exchange>>,
 }
 
@@ -226,16 +232,12 @@ impl Future for Pending {
 
     fn poll(self: Pin<&mut Self>, _: &mut task::Context<'_>) -> Poll<Finished> {
         let mut exchange = self.exchange.lock();
-        exchange.awaited.insert(self.id);
         let Some(resolution) = exchange.resolutions.remove(&self.id) else { return Poll::Pending };
         Poll::Ready(match resolution {
             Resolution::Returned(value) => Ok(value.as_ref().map(text_of)),
             Resolution::Received(body) => Ok(Some(body)),
             Resolution::Elapsed => Ok(None),
-            Resolution::Failed(problem) => {
-                exchange.error_data.clone_from(&problem.data);
-                Err(Raised::Failed(problem.into()))
-            }
+            Resolution::Failed(problem) => Err(Raised::Failed(problem.into())),
             Resolution::Cancelled(_) => Err(Raised::Cancelled),
         })
     }
@@ -245,12 +247,14 @@ impl Drop for Pending {
     fn drop(&mut self) {
         let mut exchange = self.exchange.lock();
         if exchange.open.remove(&self.id) {
+            exchange.has_dropped_work |=
+                matches!(exchange.operations[&self.id], Operation::Step { .. } | Operation::Call(_));
             exchange.commands.push(Command::Abandon(self.id));
         }
     }
 }
 
-/// Ends as the first of two operations does, and abandons the other.
+/// Ends as the first of two operations does, and drops the other.
 pub(crate) async fn race(one: Pending, other: Pending) -> Finished {
     let (finished, loser) = select(one, other).await.factor_first();
     drop(loser);

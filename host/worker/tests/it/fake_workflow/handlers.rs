@@ -34,10 +34,6 @@ impl Handler for Version {
         Digest([self.number; 32])
     }
 
-    fn reads_envelopes(&self) -> bool {
-        true
-    }
-
     async fn run(&self, input: RunInput) -> RunOutput {
         panic!("the workflow's message {} was passed to `run`", input.event_id)
     }
@@ -60,7 +56,7 @@ pub(crate) struct FakeHandlers {
 
 pub(crate) fn definition(event_type: &str, receives: &[&str]) -> Definition {
     let receives = receives.iter().map(|name| (*name).into()).collect();
-    Definition { event_type: event_type.into(), receives, hash_order: None, edition: None }
+    Definition { event_type: event_type.into(), receives }
 }
 
 impl FakeHandlers {

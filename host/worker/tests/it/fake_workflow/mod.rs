@@ -16,7 +16,7 @@ use sprag_macros::async_trait;
 use sprag_runtime::{RunInput, workflow::StepResult};
 
 pub(crate) use self::{
-    context::{Context, Pending, Raised, race},
+    context::{Context, Raised, race},
     handlers::{FakeHandlers, definition},
     moves::share_moves,
 };
@@ -42,16 +42,6 @@ pub(crate) trait Program: Send + Sync + 'static {
     /// Whether the step sends no request. Any other is ended if it is speculative, as in the runtime.
     fn is_local(&self, context: &Context, name: &str) -> bool;
 
-    /// Whether the function reports its idle operations, as the SDKs do from contract 0.1.5 on.
-    fn reports_attention(&self) -> bool {
-        false
-    }
-
-    /// Whether the function uses the protocol of edition 2027. Its definitions must name that edition.
-    fn has_scopes(&self) -> bool {
-        false
-    }
-
     /// The handler's only environment variable.
     fn setting(&self) -> Option<u8> {
         None
@@ -63,12 +53,7 @@ pub(crate) trait Program: Send + Sync + 'static {
     /// Called before an instance continues with the last of `seen`.
     fn observe(&self, _context: &Context, _seen: &[Seen], _is_replay: bool) {}
 
-    /// Whether this receive is reported as contingent while nothing awaits it. Its previews decline every signal.
-    fn is_contingent(&self, _id: OperationId) -> bool {
-        false
-    }
-
-    /// Whether an instance ends when a step has returned, as one that has seeded a random generator does.
+    /// Whether an instance ends when a step has returned, as it does if the runtime cannot undo the try.
     fn replays_after_steps(&self, _context: &Context) -> bool {
         false
     }

@@ -338,10 +338,6 @@ impl Handler for SimulatedVersion {
         self.selected.digest()
     }
 
-    fn reads_envelopes(&self) -> bool {
-        self.selected.reads_envelopes()
-    }
-
     fn can_run_ahead(&self) -> bool {
         self.script.can_run_ahead()
     }

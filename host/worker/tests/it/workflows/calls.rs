@@ -42,7 +42,7 @@ on_atomic_engines! {
     a_callee_is_repaired_after_its_caller_is_resubmitted
     a_handled_failure_dismisses_the_callee
     a_repair_overtakes_a_dismissal
-    a_cancellation_passes_over_a_protected_call
+    a_cancellation_passes_over_a_shielded_call
     a_cancelled_plain_callee_is_dismissed_when_it_fails
 }
 
@@ -61,7 +61,7 @@ async fn order_with_shipment(context: Context) -> Result<Ending, Raised> {
     let shipment = context.call(SHIPMENT, "shipment", "");
     context.step("pay").await?;
     if shipment.await.is_err() {
-        context.step("refund").await?;
+        context.shielded_step("refund").await?;
     }
     Ok(returned("done"))
 }
@@ -187,12 +187,11 @@ async fn a_repair_overtakes_a_dismissal(bench: Bench) {
     fixture.world.end().await;
 }
 
-async fn a_cancellation_passes_over_a_protected_call(bench: Bench) {
+async fn a_cancellation_passes_over_a_shielded_call(bench: Bench) {
     let fixture = Fixture::start(bench, |context| async move {
-        context.protected_call(INVOICE, "invoice").await?;
-        context.step("after").await?;
-        context.sleep(HOUR).await?;
-        Ok(returned("slept"))
+        context.shielded_call(INVOICE, "invoice").await?;
+        context.shielded_step("after").await?;
+        context.step("cancelled").await.map(|_| returned("done"))
     })
     .await;
     fixture.hold_step(PLAIN);

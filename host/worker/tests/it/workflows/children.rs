@@ -1,75 +1,80 @@
 //! A called workflow that fails while its caller waits for other things too.
 
-use futures_util::future::join;
+use futures_util::future::{try_join, try_join3};
 use sprag_core::{
     action::ActionKind,
     outcome::Outcome,
-    workflow::{CANCEL_TYPE, Ending, Phase},
+    workflow::{CANCEL_TYPE, Ending, Phase, Workflow},
 };
 
 use super::{
-    fixture::{BROKEN, Fixture, completed, error_kind},
+    fixture::{BROKEN, Fixture, PLAIN, completed, error_kind},
     on_atomic_engines,
 };
 use crate::{
-    fake_workflow::{Context, DECISION, ORDER, Raised, SHIPMENT, race, returned},
-    world::{Bench, HOUR, until},
+    fake_workflow::{Context, DECISION, INVOICE, ORDER, Raised, SHIPMENT, race, returned},
+    world::{Bench, until},
 };
 
 on_atomic_engines! { a_retry_continues_a_child_although_another_branch_has_advanced }
 
 crate::bench::on_bench! { virtual_time Embedded:
     a_repair_during_a_join_replaces_the_failure
+    a_repaired_child_withdraws_its_failure
     a_child_compensates_before_its_caller_acts_on_its_failure
     a_cancellation_reaches_a_child_that_has_failed_in_a_join
-    the_cancellation_of_a_failed_join_does_not_overtake_a_signal
     a_skipped_child_is_not_started_again
     a_later_signal_does_not_overtake_a_failure
     a_failed_compensation_stays_for_an_operator
 }
 
+/// Releases its goods after a cancellation. With the body `careful`, it does so after any error.
 async fn shipment(context: Context) -> Result<Ending, Raised> {
     context.step("charge").await?;
-    let shipped = context.limited_step("ship", HOUR).await;
-    if matches!(shipped, Err(Raised::Cancelled)) {
-        context.step("release").await?;
+    let shipped = context.step("ship").await;
+    if shipped.as_ref().is_err_and(|error| matches!(error, Raised::Cancelled) || context.body == "careful") {
+        context.shielded_step("release").await?;
     }
     shipped.map(|_| returned("shipped"))
 }
 
-/// The body says what it does with its shipment: `race`, `catch` or `raise`.
+/// Refunds after a cancellation. Unless the body is `raise`, it also does so after the shipment's failure.
 async fn order(context: Context) -> Result<Ending, Raised> {
     if context.event_type == SHIPMENT {
         return shipment(context).await;
     }
-    let call = context.call(SHIPMENT, "shipment", "");
     let branch = async {
         context.receive(None).await?;
         context.step("log").await
     };
-    let shipped =
-        if context.body == "race" { race(call, context.receive(None)).await } else { join(call, branch).await.0 };
-    match shipped {
+    match try_join(context.call(SHIPMENT, "shipment", &context.body), branch).await {
+        Ok((reply, _)) => Ok(returned(&reply.unwrap_or_default())),
         Err(Raised::Failed(error)) if context.body != "raise" => {
-            context.step("refund").await?;
-            Ok(returned(&error.kind))
+            context.step("refund").await.map(|_| returned(&error.kind))
         }
-        other => Ok(returned(&other?.unwrap_or_default())),
+        Err(Raised::Cancelled) => context.shielded_step("refund").await.and(Err(Raised::Cancelled)),
+        Err(error) => Err(error),
     }
 }
 
-/// Returns once the join has taken the shipment's failure.
+/// Returns once the order has the shipment's failure, which waits for the held step `log`.
 async fn start(bench: Bench, body: &str) -> Fixture {
     let fixture = Fixture::start(bench, order).await;
     fixture.break_step("ship");
+    fixture.hold_step("ship");
+    fixture.hold_step("log");
     fixture.send("o", "start", ORDER, body).await;
-    fixture.until_workflow("o", |order| order.waiting_for() == ["receive Decision"]).await;
+    until("the shipment runs", async || fixture.tries() == ["charge", "ship"]).await;
+    fixture.send("o", "decision", DECISION, "yes").await;
+    until("the other branch runs", async || fixture.held_tries() == 2).await;
+    fixture.release_step("ship");
+    fixture.until_workflow("o", Workflow::has_failed_call).await;
     fixture
 }
 
 async fn a_retry_continues_a_child_although_another_branch_has_advanced(bench: Bench) {
     let fixture = start(bench, "raise").await;
-    fixture.send("o", "decision", DECISION, "yes").await;
+    fixture.release_step("log");
     let wake = fixture.until_event("o", Outcome::Failed).await;
     fixture.repair_step("ship");
     fixture.resubmit(&wake).await;
@@ -83,15 +88,42 @@ async fn a_repair_during_a_join_replaces_the_failure(bench: Bench) {
     let fixture = start(bench, "catch").await;
     fixture.repair_step("ship");
     fixture.resubmit(&fixture.until_event("shipment", Outcome::Failed).await).await;
-    fixture.send("o", "decision", DECISION, "yes").await;
+    fixture.release_step("log");
     assert_eq!(fixture.until_ended("o").await, completed("shipped"));
     assert_eq!(fixture.published().await, ["charge", "ship", "log"]);
     fixture.world.end().await;
 }
 
-async fn a_child_compensates_before_its_caller_acts_on_its_failure(bench: Bench) {
-    let fixture = start(bench, "catch").await;
+async fn a_repaired_child_withdraws_its_failure(bench: Bench) {
+    let fixture = Fixture::start(bench, |context| async move {
+        if context.event_type == SHIPMENT {
+            context.step("pack").await?;
+            return context.step("hand over").await.map(|_| returned("delivered"));
+        }
+        let shipment = context.call(SHIPMENT, "shipment", "");
+        try_join3(shipment, context.step("log"), context.receive(None)).await.map(|_| returned("shipped"))
+    })
+    .await;
+    fixture.break_step("pack");
+    fixture.hold_step("log");
+    fixture.hold_step("hand over");
+    fixture.send("o", "start", ORDER, "").await;
+    fixture.until_workflow("o", Workflow::has_failed_call).await;
+
+    fixture.repair_step("pack");
+    fixture.resubmit(&fixture.until_event("shipment", Outcome::Failed).await).await;
+    fixture.until_workflow("o", |order| !order.has_failed_call()).await;
+    fixture.release_step("log");
     fixture.send("o", "decision", DECISION, "yes").await;
+    fixture.until_workflow("o", |order| order.waiting_for() == ["call Shipment at orders"]).await;
+    fixture.release_step("hand over");
+    assert_eq!(fixture.until_ended("o").await, completed("shipped"));
+    fixture.world.end().await;
+}
+
+async fn a_child_compensates_before_its_caller_acts_on_its_failure(bench: Bench) {
+    let fixture = start(bench, "careful").await;
+    fixture.release_step("log");
     assert_eq!(fixture.until_ended("o").await, completed(BROKEN));
     assert_eq!(fixture.tries(), ["charge", "ship", "log", "release", "refund"]);
     fixture.world.end().await;
@@ -99,32 +131,11 @@ async fn a_child_compensates_before_its_caller_acts_on_its_failure(bench: Bench)
 
 async fn a_cancellation_reaches_a_child_that_has_failed_in_a_join(bench: Bench) {
     let fixture = start(bench, "raise").await;
-    fixture.send("o", "decision", DECISION, "yes").await;
+    fixture.release_step("log");
     fixture.until_event("o", Outcome::Failed).await;
     fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
     assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
-    assert_eq!(fixture.tries(), ["charge", "ship", "log", "release"]);
-    fixture.world.end().await;
-}
-
-async fn the_cancellation_of_a_failed_join_does_not_overtake_a_signal(bench: Bench) {
-    let fixture = Fixture::start(bench, |context| async move {
-        if context.event_type == SHIPMENT {
-            return shipment(context).await;
-        }
-        match join(context.call(SHIPMENT, "shipment", ""), context.receive(None)).await {
-            (Err(Raised::Cancelled), decision) => Ok(returned(&decision?.unwrap_or_default())),
-            (shipped, _) => shipped.map(|_| returned("shipped")),
-        }
-    })
-    .await;
-    fixture.break_step("ship");
-    fixture.send("o", "start", ORDER, "").await;
-    fixture.until_workflow("o", |order| order.waiting_for() == ["receive Decision"]).await;
-    fixture.send("o", "decision", DECISION, "yes").await;
-    fixture.until_event("o", Outcome::Failed).await;
-    fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
-    assert_eq!(fixture.until_ended("o").await, completed("yes"));
+    assert_eq!(fixture.tries(), ["charge", "ship", "log", "release", "refund"]);
     fixture.world.end().await;
 }
 
@@ -132,7 +143,8 @@ async fn a_skipped_child_is_not_started_again(bench: Bench) {
     let fixture = start(bench, "raise").await;
     let child = fixture.until_event("shipment", Outcome::Failed).await;
     fixture.world.act_and_wait(ActionKind::Skip, child.event_id.as_str()).await;
-    fixture.send("o", "decision", DECISION, "yes").await;
+    fixture.until_ended("shipment").await;
+    fixture.release_step("log");
     fixture.resubmit(&fixture.until_event("o", Outcome::Failed).await).await;
     let error = fixture.until_event("o", Outcome::Failed).await.error.expect("it has failed");
     assert!(error.text.contains("a second call would repeat its steps"), "{error:?}");
@@ -141,22 +153,34 @@ async fn a_skipped_child_is_not_started_again(bench: Bench) {
 }
 
 async fn a_later_signal_does_not_overtake_a_failure(bench: Bench) {
-    let fixture = Fixture::start(bench, order).await;
+    let fixture = Fixture::start(bench, |context| async move {
+        if context.event_type == SHIPMENT {
+            // Once it is dismissed, it waits for its own callee.
+            return try_join(context.call(INVOICE, "invoice", ""), context.step("ship")).await.map(|_| returned(""));
+        }
+        match race(context.call(SHIPMENT, "shipment", ""), context.receive(None)).await {
+            Err(Raised::Failed(error)) => Ok(returned(&error.kind)),
+            other => other.map(|_| returned("decided")),
+        }
+    })
+    .await;
     fixture.break_step("ship");
-    fixture.hold_step("release");
-    fixture.send("o", "start", ORDER, "race").await;
-    until("the child compensates", async || fixture.tries().len() == 3).await;
+    fixture.hold_step(PLAIN);
+    fixture.send("o", "start", ORDER, "").await;
+    fixture.until_workflow("shipment", |shipment| shipment.cancellation.is_some()).await;
     fixture.send("o", "decision", DECISION, "yes").await;
     fixture.world.until_outcome("decision", Outcome::Completed).await;
-    fixture.release_step("release");
+    fixture.release_step(PLAIN);
     assert_eq!(fixture.until_ended("o").await, completed(BROKEN));
     fixture.world.end().await;
 }
 
 async fn a_failed_compensation_stays_for_an_operator(bench: Bench) {
-    let fixture = start(bench, "catch").await;
+    let fixture = start(bench, "raise").await;
     fixture.break_step("release");
-    fixture.send("o", "decision", DECISION, "yes").await;
+    fixture.release_step("log");
+    fixture.until_event("o", Outcome::Failed).await;
+    fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
     fixture.until_workflow("shipment", |it| it.failed_step.as_deref() == Some("step release")).await;
     fixture.world.until_idle().await;
     let child = fixture.until_event("shipment", Outcome::Failed).await;
@@ -165,7 +189,7 @@ async fn a_failed_compensation_stays_for_an_operator(bench: Bench) {
 
     fixture.repair_step("release");
     fixture.resubmit(&child).await;
-    assert_eq!(fixture.until_ended("o").await, completed(BROKEN));
+    assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
     assert_eq!(fixture.published().await, ["charge", "log", "release", "refund"]);
     fixture.world.end().await;
 }

@@ -1,9 +1,10 @@
-//! A cancellation or a dismissal leads to the compensation once, and to no further forward work.
+//! A cancellation leads to the compensation once. Neither it nor a dismissal leads to further forward work.
 
 use std::time::Duration;
 
 use futures_util::future::{join, try_join};
 use sprag_core::{
+    action::ActionKind,
     outcome::Outcome,
     workflow::{CANCEL_TYPE, Ending, Phase, kind},
 };
@@ -13,27 +14,23 @@ use super::{
     interruptions::{cancel_after_failure, fail},
 };
 use crate::{
-    fake_workflow::{BATCH, Context, DECISION, INVOICE, ORDER, Raised, SHIPMENT, message, race, returned},
+    fake_workflow::{BATCH, Context, DECISION, INVOICE, ORDER, Raised, SHIPMENT, message, returned},
     world::{Bench, HOUR, simulated, until},
 };
 
 simulated! {
     an_untried_step_does_not_run_during_the_compensation
-    a_wait_beside_a_call_is_not_cancelled_before_the_callee_has_ended
-    a_timeout_ends_the_wait_for_a_cancelled_callee
-    a_bad_signal_beside_a_call_is_not_replaced_before_the_callee_has_ended
-    an_untried_compensation_precedes_the_cancellation
+    a_scope_ends_only_after_its_cancelled_callee
+    a_cancelled_call_waits_for_its_blocked_callee_and_returns_its_result
+    a_cancellation_replaces_a_bad_signal_and_waits_for_the_callee_beside_it
+    a_running_step_reports_its_failure_during_a_cancellation
     a_cancellation_does_not_resume_a_retry_loop
-    a_dismissal_reaches_a_catch_that_rethrows
-    a_dismissal_repeats_a_compensation_only_once_an_operator_confirms
-    a_doubtful_compensation_stays_for_an_operator
+    a_dismissed_child_gets_no_cancellation
     a_second_cancellation_spares_a_compensating_child
     a_cancelled_child_may_wrap_its_cancellation
-    a_cancellation_does_not_repeat_or_replace_a_successful_step
-    a_catch_that_rethrows_compensates_after_a_successful_step
     a_dismissal_does_not_resume_a_retry_loop
     a_dismissal_does_not_repeat_a_refund
-    a_dismissal_does_not_retry_a_protected_step
+    a_dismissal_does_not_retry_a_shielded_step
     a_dismissal_ends_a_child_that_has_compensated_by_a_call
     two_failed_children_in_one_session_both_settle
     a_start_behind_a_possible_end_is_a_dead_letter
@@ -48,6 +45,7 @@ async fn cancel_during(fixture: &Fixture, step: &str) {
     fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
     // Virtual time advances only once the host has done all that it can.
     tokio::time::sleep(SECOND).await;
+    assert_eq!(fixture.tries(), [step], "the compensation waits for the running try");
     fixture.release_step(step);
 }
 
@@ -57,20 +55,12 @@ async fn assert_cancelled(fixture: Fixture, tries: &[&str]) {
     fixture.world.end().await;
 }
 
-async fn assert_refused(fixture: Fixture, session: &str, tries: &[&str]) {
-    let workflow = fixture.until_workflow(session, |it| it.cancellation.is_some() && it.failure.is_some()).await;
-    assert!(workflow.failure.is_some_and(|failure| failure.text.contains("The cancellation is pending")));
-    assert_eq!(workflow.raised_error.filter(|_| session != "o"), None, "its caller must not dismiss it");
-    assert_eq!(fixture.tries(), tries);
-    fixture.world.end().await;
-}
-
 async fn an_untried_step_does_not_run_during_the_compensation() {
     let fixture = Fixture::start(Bench::Embedded, |context| async move {
         context.step("reserve").await?;
-        let mut charge = context.limited_step("charge", HOUR);
+        let mut charge = context.step("charge");
         let joined = try_join(&mut charge, context.receive(None)).await;
-        context.step("release").await?;
+        context.shielded_step("release").await?;
         joined.map(|_| returned("bought"))
     })
     .await;
@@ -78,26 +68,26 @@ async fn an_untried_step_does_not_run_during_the_compensation() {
     assert_cancelled(fixture, &["reserve", "release"]).await;
 }
 
-async fn a_wait_beside_a_call_is_not_cancelled_before_the_callee_has_ended() {
+async fn a_scope_ends_only_after_its_cancelled_callee() {
     let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
         if context.event_type == SHIPMENT {
             return context.step("ship").await.map(|_| returned("shipped"));
         }
-        if race(context.call(SHIPMENT, "shipment", ""), context.sleep(HOUR)).await.is_err() {
-            context.step("refund").await?;
-        }
-        context.receive(None).await.map(|_| returned("rated"))
+        let shipped = context.scope(|scope| try_join(scope.call(SHIPMENT, "shipment", ""), scope.sleep(HOUR))).await;
+        context.shielded_step("refund").await?;
+        shipped.map(|_| returned("shipped"))
     })
     .await;
     cancel_during(&fixture, "ship").await;
-    assert_cancelled(fixture, &["ship"]).await;
+    assert_cancelled(fixture, &["ship", "refund"]).await;
 }
 
-async fn a_timeout_ends_the_wait_for_a_cancelled_callee() {
+async fn a_cancelled_call_waits_for_its_blocked_callee_and_returns_its_result() {
     let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
-        let billed = race(context.call(INVOICE, "blocked", ""), context.sleep(SECOND * 5)).await;
-        context.step("refund").await?;
-        billed.map(|_| returned("billed"))
+        if context.call(INVOICE, "blocked", "").await.is_ok() {
+            context.shielded_step("refund").await?;
+        }
+        context.step("ship").await.map(|_| returned("shipped"))
     })
     .await;
     fixture.break_step(PLAIN);
@@ -105,30 +95,41 @@ async fn a_timeout_ends_the_wait_for_a_cancelled_callee() {
     fixture.send("o", "start", ORDER, "").await;
     fixture.until_event("blocked", Outcome::Deferred).await;
     fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
-    assert_cancelled(fixture, &[PLAIN, "refund"]).await;
+    tokio::time::sleep(SECOND * 5).await;
+    assert!(fixture.workflow("o").await.expect("it is stored").is_running());
+
+    fixture.repair_step(PLAIN);
+    fixture.world.act_and_wait(ActionKind::Skip, "other").await;
+    assert_cancelled(fixture, &[PLAIN, PLAIN, "refund"]).await;
 }
 
-async fn a_bad_signal_beside_a_call_is_not_replaced_before_the_callee_has_ended() {
+async fn a_cancellation_replaces_a_bad_signal_and_waits_for_the_callee_beside_it() {
     let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
-        match race(context.call(INVOICE, "billing", ""), context.receive(None)).await {
-            Ok(Some(text)) if text == "bad" => fail("exception"),
-            Ok(_) => context.sleep(HOUR).await.map(|_| returned("billed")),
-            Err(error) => context.step("waive").await.and(Err(error)),
+        let billed = context.scope(|scope| async move {
+            let decision = async { scope.receive(None).await.and_then(|_| fail("exception")) };
+            try_join(scope.call(INVOICE, "billing", ""), decision).await
+        });
+        match billed.await {
+            Err(Raised::Cancelled) => context.shielded_step("waive").await.and(Err(Raised::Cancelled)),
+            other => other.map(|_| returned("billed")),
         }
     })
     .await;
     fixture.send("o", "decision", DECISION, "bad").await;
     cancel_during(&fixture, PLAIN).await;
-    assert_cancelled(fixture, &[PLAIN]).await;
+    assert_cancelled(fixture, &[PLAIN, "waive"]).await;
 }
 
-async fn an_untried_compensation_precedes_the_cancellation() {
+async fn a_running_step_reports_its_failure_during_a_cancellation() {
     let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
         let payment = async {
-            context.limited_step("charge", HOUR).await.expect_err("it is broken");
-            context.limited_step("release", HOUR).await
+            if matches!(context.step("charge").await, Err(Raised::Failed(_))) {
+                context.shielded_step("release").await?;
+            }
+            context.step("notify").await
         };
-        try_join(context.receive(None), payment).await.map(|_| returned("decided"))
+        let (decision, paid) = join(context.receive(None), payment).await;
+        decision.and(paid).map(|_| returned("decided"))
     })
     .await;
     fixture.break_step("charge");
@@ -144,8 +145,8 @@ async fn a_second_cancellation_spares_a_compensating_child() {
             return context.step("refund").await.map(|_| returned("refunded"));
         }
         let decision = context.receive(None).await;
-        context.protected_call(SHIPMENT, "o").await?;
-        context.step("notify").await?;
+        context.shielded_call(SHIPMENT, "o").await?;
+        context.shielded_step("notify").await?;
         decision.map(|_| returned("decided"))
     })
     .await;
@@ -163,52 +164,18 @@ async fn a_cancelled_child_may_wrap_its_cancellation() {
         let fixture = Fixture::start(Bench::Embedded, move |context: Context| async move {
             if context.event_type == ORDER {
                 let shipped = context.call(SHIPMENT, "shipment", "").await;
-                context.step("refund").await?;
+                context.shielded_step("refund").await?;
                 return shipped.map(|_| returned("shipped"));
             }
             context.step("reserve").await?;
             if context.sleep(HOUR).await.is_err() && tries.contains(&"release") {
-                context.step("release").await?;
+                context.shielded_step("release").await?;
             }
             fail("not-shipped")
         })
         .await;
         cancel_during(&fixture, "reserve").await;
         assert_cancelled(fixture, tries).await;
-    }
-}
-
-async fn a_cancellation_does_not_repeat_or_replace_a_successful_step() {
-    for second_step in ["card", "bank transfer", "bill"] {
-        let fixture = Fixture::start(Bench::Embedded, move |context| async move {
-            if context.limited_step("card", HOUR).await.is_err() {
-                context.sleep(SECOND).await?;
-                context.limited_step(second_step, HOUR).await?;
-                if second_step == "bill" {
-                    return Ok(returned("billed"));
-                }
-            }
-            fail("exception")
-        })
-        .await;
-        cancel_after_failure(&fixture).await;
-        assert_refused(fixture, "o", &["card"]).await;
-    }
-}
-
-async fn a_catch_that_rethrows_compensates_after_a_successful_step() {
-    for kind in ["exception", "needs-review"] {
-        let fixture = Fixture::start(Bench::Embedded, move |context| async move {
-            if let Err(error) = context.limited_step("charge", HOUR).await {
-                context.step("refund").await?;
-                context.step("release").await?;
-                return Err(error);
-            }
-            fail(kind)
-        })
-        .await;
-        cancel_after_failure(&fixture).await;
-        assert_cancelled(fixture, &["charge", "refund", "release"]).await;
     }
 }
 
@@ -241,7 +208,7 @@ where
 
 async fn retry_unless_broken(context: Context) -> Result<Ending, Raised> {
     loop {
-        match context.limited_step("charge", HOUR).await {
+        match context.step("charge").await {
             Ok(_) => return Ok(returned("charged")),
             Err(Raised::Failed(error)) if error.kind == BROKEN => return Err(Raised::Failed(error)),
             Err(_) => context.sleep(SECOND).await?,
@@ -257,92 +224,40 @@ async fn a_cancellation_does_not_resume_a_retry_loop() {
     let fixture = Fixture::start(Bench::Embedded, retry_unless_broken).await;
     fixture.break_step("charge");
     cancel_after_failure(&fixture).await;
-    assert_refused(fixture, "o", &["charge"]).await;
+    assert_cancelled(fixture, &["charge"]).await;
 }
 
-async fn a_dismissal_reaches_a_catch_that_rethrows() {
+async fn a_dismissed_child_gets_no_cancellation() {
     let child = |context: Context| async move {
-        match context.limited_step("charge", HOUR).await {
+        match context.step("charge").await {
             Ok(_) => Ok(returned("charged")),
             Err(Raised::Failed(error)) if error.kind == BROKEN => Err(Raised::Failed(error)),
-            Err(error) => context.step("release").await.and(Err(error)),
+            Err(error) => context.shielded_step("release").await.and(Err(error)),
         }
     };
-    assert_dismissed(child, &["charge", "release"]).await;
-}
-
-async fn a_dismissal_repeats_a_compensation_only_once_an_operator_confirms() {
-    for last in ["notify", "declined", "sleep"] {
-        let fixture = Fixture::start(Bench::Embedded, move |context: Context| async move {
-            if context.event_type == ORDER {
-                let is_shipped = context.call(SHIPMENT, "shipment", "").await.is_ok();
-                return Ok(returned(&is_shipped.to_string()));
-            }
-            context.limited_step("notify", HOUR).await?;
-            context.step("refund").await?;
-            let last = if last == "sleep" { context.sleep(SECOND) } else { context.limited_step(last, HOUR) };
-            if matches!(last.await, Err(Raised::Cancelled)) {
-                context.step("release").await?;
-                return context.step("refund").await.and(Err(Raised::Cancelled));
-            }
-            fail(BROKEN)
-        })
-        .await;
-        let count_refunds = || fixture.tries().iter().filter(|name| *name == "refund").count();
-        fixture.break_step("declined");
-        fixture.send("o", "start", ORDER, "").await;
-        fixture.until_workflow("shipment", |it| it.cancellation.is_some() && it.failure.is_some()).await;
-        let event = fixture.until_event("shipment", Outcome::Failed).await;
-        assert_eq!(error_kind(&event), kind::REPAIR_REFUSED, "{last}");
-        assert_eq!(count_refunds(), 1, "{last}");
-        fixture.resubmit(&event).await;
-        assert_eq!(fixture.until_ended("o").await, completed("false"), "{last}");
-        assert_eq!(count_refunds(), 2, "{last}");
-        fixture.world.end().await;
-    }
-}
-
-async fn a_doubtful_compensation_stays_for_an_operator() {
-    for doubt in ["repeats a step", "needs a result"] {
-        let fixture = Fixture::start(Bench::Embedded, move |context: Context| async move {
-            if context.event_type == ORDER {
-                let is_shipped = context.call(SHIPMENT, "shipment", "").await.is_ok();
-                return Ok(returned(&is_shipped.to_string()));
-            }
-            context.step("audit").await?;
-            let Err(error) = context.limited_step("check", HOUR).await else { return fail("no-stock") };
-            if doubt == "repeats a step" {
-                context.step("audit").await?;
-            }
-            let receipt = context.step("refund").await?;
-            if doubt == "needs a result" && receipt.is_none() { fail("exception") } else { Err(error) }
-        })
-        .await;
-        fixture.send("o", "start", ORDER, "").await;
-        assert_refused(fixture, "shipment", &["audit", "check"]).await;
-    }
+    assert_dismissed(child, &["charge"]).await;
 }
 
 async fn a_dismissal_does_not_repeat_a_refund() {
     let child = |context: Context| async move {
-        context.step("refund").await?;
-        if matches!(context.limited_step("notify", HOUR).await, Err(Raised::Cancelled)) {
-            context.step("refund").await?;
+        context.shielded_step("refund").await?;
+        if matches!(context.step("notify").await, Err(Raised::Cancelled)) {
+            context.shielded_step("refund").await?;
         }
         fail(BROKEN)
     };
     assert_dismissed(child, &["refund", "notify"]).await;
 }
 
-async fn a_dismissal_does_not_retry_a_protected_step() {
-    let child = |context: Context| async move { context.step("charge").await.map(|_| returned("charged")) };
+async fn a_dismissal_does_not_retry_a_shielded_step() {
+    let child = |context: Context| async move { context.shielded_step("charge").await.map(|_| returned("charged")) };
     assert_dismissed(child, &["charge"]).await;
 }
 
 async fn a_dismissal_ends_a_child_that_has_compensated_by_a_call() {
     let child = |context: Context| async move {
-        let charged = context.limited_step("charge", HOUR).await;
-        context.protected_call(INVOICE, "credit note").await?;
+        let charged = context.step("charge").await;
+        context.shielded_call(INVOICE, "credit note").await?;
         charged.map(|_| returned("charged"))
     };
     assert_dismissed(child, &["charge", PLAIN]).await;
@@ -351,7 +266,7 @@ async fn a_dismissal_ends_a_child_that_has_compensated_by_a_call() {
 async fn two_failed_children_in_one_session_both_settle() {
     let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
         if context.event_type != ORDER {
-            return context.limited_step("charge", HOUR).await.map(|_| returned("charged"));
+            return context.step("charge").await.map(|_| returned("charged"));
         }
         let (one, other) = join(context.call(SHIPMENT, "callees", ""), context.call(BATCH, "callees", "")).await;
         Ok(returned(if one.is_err() && other.is_err() { "both failed" } else { "charged" }))

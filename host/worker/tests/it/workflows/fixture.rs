@@ -53,8 +53,6 @@ type Function = Box<dyn Fn(Context) -> BoxFuture<'static, Result<Ending, Raised>
 /// A step publishes and returns its name.
 struct Recorder {
     function: Function,
-    /// Otherwise the function behaves like one that was built for release 0.4.0.
-    reports_attention: bool,
     starts: AtomicUsize,
     setting: Mutex<Option<u8>>,
     /// The name and the key of each try.
@@ -121,10 +119,6 @@ impl Program for Recorder {
         (self.function)(context).await
     }
 
-    fn reports_attention(&self) -> bool {
-        self.reports_attention
-    }
-
     fn setting(&self) -> Option<u8> {
         *self.setting.lock()
     }
@@ -166,18 +160,7 @@ impl Fixture {
     where
         F: Future<Output = Result<Ending, Raised>> + Send + 'static,
     {
-        Self::build(bench, setup, false, None, Box::new(move |context| Box::pin(function(context)))).await
-    }
-
-    /// With a function whose steps overlap.
-    pub(super) async fn start_overlapping<F>(
-        setup: Setup,
-        function: impl Fn(Context) -> F + Send + Sync + 'static,
-    ) -> Self
-    where
-        F: Future<Output = Result<Ending, Raised>> + Send + 'static,
-    {
-        Self::build(Bench::Embedded, setup, true, None, Box::new(move |context| Box::pin(function(context)))).await
+        Self::build(bench, setup, None, Box::new(move |context| Box::pin(function(context)))).await
     }
 
     pub(super) async fn start_with_definitions<F>(
@@ -188,19 +171,12 @@ impl Fixture {
         F: Future<Output = Result<Ending, Raised>> + Send + 'static,
     {
         let function: Function = Box::new(move |context| Box::pin(function(context)));
-        Self::build(Bench::Embedded, Setup::default(), true, Some(definitions), function).await
+        Self::build(Bench::Embedded, Setup::default(), Some(definitions), function).await
     }
 
-    async fn build(
-        bench: Bench,
-        setup: Setup,
-        reports_attention: bool,
-        definitions: Option<Vec<Definition>>,
-        function: Function,
-    ) -> Self {
+    async fn build(bench: Bench, setup: Setup, definitions: Option<Vec<Definition>>, function: Function) -> Self {
         let recorder = Arc::new(Recorder {
             function,
-            reports_attention,
             starts: AtomicUsize::new(0),
             setting: Mutex::default(),
             tries: Mutex::default(),
@@ -316,7 +292,7 @@ impl Fixture {
         records.expect("the store answers").pop()?.workflow
     }
 
-    /// Changes the JSON of the session's records, as a host of another release would.
+    /// Changes the JSON of the session's records, to the form in which an earlier release has stored them.
     pub(super) async fn rewrite_records(&self, session: &str, change: impl Fn(&mut Map<String, Value>)) {
         let config = &self.world.endpoint;
         let mut unit = UnitOfWork::default();

@@ -12,7 +12,7 @@ use sprag_core::{
 use super::fixture::{Fixture, UNREACHABLE, completed};
 use crate::{
     fake_workflow::{DECISION, ORDER, message, returned},
-    world::{Bench, HOUR, simulated},
+    world::{Bench, simulated},
 };
 
 simulated! {
@@ -57,7 +57,7 @@ async fn late_signals_hide_none_that_was_in_time() {
 
 async fn an_overdue_try_does_not_overtake_a_cancellation() {
     let fixture = Fixture::start(Bench::Embedded, |context| async move {
-        context.limited_step(UNREACHABLE, HOUR).await.map(|_| returned("charged"))
+        context.step(UNREACHABLE).await.map(|_| returned("charged"))
     })
     .await;
     fixture.break_step(UNREACHABLE);

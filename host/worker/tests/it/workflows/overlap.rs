@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use futures_util::future::{join, select, try_join, try_join_all};
+use futures_util::future::{BoxFuture, join, join3, try_join, try_join_all};
 use sprag_core::{
     outcome::Outcome,
-    workflow::{CANCEL_TYPE, Ending, Operation, Phase, StepLimits, kind},
+    workflow::{CANCEL_TYPE, Ending, Phase, kind},
 };
 use sprag_worker::limits::Limits;
 use tokio::time::sleep;
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     fake_workflow::{Context, DECISION, INVOICE, ORDER, Raised, race, returned},
-    world::{Bench, HOUR, Setup, simulated, until},
+    world::{Bench, Setup, simulated, until},
 };
 
 simulated! {
@@ -24,15 +24,14 @@ simulated! {
     a_wake_begins_the_same_steps_whatever_the_host_has_learnt
     steps_take_turns_for_state
     steps_begin_at_the_endpoints_rate
-    steps_of_an_earlier_sdk_run_one_at_a_time
     other_branches_continue_during_a_long_step
     a_catch_follows_the_successes_beside_the_failure
     a_workflow_fails_only_after_its_running_steps_have_committed
     a_cancellation_waits_for_running_steps
-    a_failure_beside_a_long_step_delays_no_unrelated_work
+    no_try_begins_while_a_failure_waits_for_a_long_step
     a_pool_continues_after_a_caught_failure
-    a_failed_joins_next_step_does_not_begin_beside_the_compensation
-    the_end_aborts_a_loser_and_waits_for_a_protected_one
+    only_a_scope_ends_the_other_branch_of_a_failed_join
+    the_end_waits_for_the_running_try_of_a_loser
     a_forced_cancellation_aborts_the_requests
     a_blocked_session_repeats_no_request
     a_shutdown_lets_running_steps_commit_and_begins_no_others
@@ -47,7 +46,7 @@ async fn start<F>(held: &[&str], broken: &[&str], function: impl Fn(Context) -> 
 where
     F: Future<Output = Result<Ending, Raised>> + Send + 'static,
 {
-    let fixture = Fixture::start_overlapping(Setup::default(), function).await;
+    let fixture = Fixture::start(Bench::Embedded, function).await;
     held.iter().for_each(|name| fixture.hold_step(name));
     broken.iter().for_each(|name| fixture.break_step(name));
     fixture.send("o", "start", ORDER, "").await;
@@ -56,7 +55,7 @@ where
 }
 
 async fn join_steps(context: Context, names: &[&str]) -> Result<Ending, Raised> {
-    let results = try_join_all(names.iter().map(|name| context.limited_step(name, HOUR))).await?;
+    let results = try_join_all(names.iter().map(|name| context.step(name))).await?;
     Ok(returned(&Vec::from_iter(results.into_iter().flatten()).join(" ")))
 }
 
@@ -77,7 +76,7 @@ async fn each_step_commits_when_it_ends() {
 /// Otherwise a redelivered wake could leave out a step whose request its lost turn has sent, and then cancel it.
 async fn a_wake_begins_the_same_steps_whatever_the_host_has_learnt() {
     // The open receive keeps the steps out of the start's turn.
-    let fixture = Fixture::start_overlapping(Setup::default(), |context| async move {
+    let fixture = Fixture::start(Bench::Embedded, |context| async move {
         let steps = try_join(context.step("note"), context.step("charge"));
         try_join(steps, context.receive(None)).await.map(|_| returned("done"))
     })
@@ -109,7 +108,8 @@ async fn steps_take_turns_for_state() {
 async fn steps_begin_at_the_endpoints_rate() {
     const NAMES: [&str; 4] = ["a", "b", "c", "d"];
     let limits = Limits { rate: "1/s".parse().ok(), per_key: None };
-    let fixture = Fixture::start_overlapping(Setup { limits, ..Setup::default() }, |it| join_steps(it, &NAMES)).await;
+    let fixture =
+        Fixture::start_with(Bench::Embedded, Setup { limits, ..Setup::default() }, |it| join_steps(it, &NAMES)).await;
     NAMES.iter().for_each(|name| fixture.hold_step(name));
     fixture.send("o", "start", ORDER, "").await;
     until("the first step runs", async || fixture.held_tries() > 0).await;
@@ -120,17 +120,6 @@ async fn steps_begin_at_the_endpoints_rate() {
     }
     NAMES.iter().for_each(|name| fixture.release_step(name));
     assert_eq!(fixture.until_ended("o").await, completed("a b c d"));
-    fixture.world.end().await;
-}
-
-async fn steps_of_an_earlier_sdk_run_one_at_a_time() {
-    let fixture = Fixture::start(Bench::Embedded, |context| join_steps(context, &["a", "b"])).await;
-    fixture.hold_step("a");
-    fixture.send("o", "start", ORDER, "").await;
-    sleep(SETTLED).await;
-    assert_eq!(fixture.tries(), ["a"]);
-    fixture.release_step("a");
-    assert_eq!(fixture.until_ended("o").await, completed("a b"));
     fixture.world.end().await;
 }
 
@@ -161,18 +150,18 @@ async fn other_branches_continue_during_a_long_step() {
 /// Books a flight beside `other`, and cancels it after an error if it knows of the booking.
 async fn trip(context: Context, other: &str, catches_failures: bool) -> Result<Ending, Raised> {
     let mut is_booked = false;
-    let flight = async { context.limited_step("flight", HOUR).await.map(|_| is_booked = true) };
+    let flight = async { context.step("flight").await.map(|_| is_booked = true) };
     let other = async {
         match other {
             "signal" => context.receive(None).await.map(|_| returned("")),
             "timeout" => context.sleep(SETTLED / 2).await.and(fail(BROKEN)),
-            "bad result" => context.limited_step(other, HOUR).await.and(fail(BROKEN)),
-            _ => context.limited_step(other, HOUR).await.map(|_| returned("")),
+            "bad result" => context.step(other).await.and(fail(BROKEN)),
+            _ => context.step(other).await.map(|_| returned("")),
         }
     };
     let result = try_join(other, flight).await;
     if is_booked && result.as_ref().is_err_and(|error| catches_failures || matches!(error, Raised::Cancelled)) {
-        context.step("cancel flight").await?;
+        context.shielded_step("cancel flight").await?;
     }
     result.map(|_| returned("booked"))
 }
@@ -203,7 +192,9 @@ async fn a_workflow_fails_only_after_its_running_steps_have_committed() {
             fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
         }
         assert_eq!(fixture.until_ended("o").await == completed("booked"), is_repaired, "{other}");
-        assert_eq!(fixture.tries()[before..], [if is_repaired { "hotel" } else { "cancel flight" }], "{other}");
+        // A cancellation replaces no result, so the function fails on a bad one again.
+        let expected = (other != "bad result").then_some(if is_repaired { "hotel" } else { "cancel flight" });
+        assert_eq!(fixture.tries()[before..], *expected.as_slice(), "{other}");
         fixture.world.end().await;
     }
 }
@@ -219,83 +210,87 @@ async fn a_cancellation_waits_for_running_steps() {
     fixture.world.end().await;
 }
 
-async fn a_failure_beside_a_long_step_delays_no_unrelated_work() {
-    for case in ["deadline", "settled join", "earlier race"] {
-        let fixture = start(&["slow"], &["hotel"], move |context| async move {
-            let step = |name| context.limited_step(name, HOUR);
-            match case {
-                "deadline" => drop(select(try_join(step("hotel"), step("slow")), context.sleep(SETTLED)).await),
-                "settled join" => {
-                    let later = Box::pin(async { context.sleep(SETTLED).await.and(step("later").await) });
-                    select(join(step("hotel"), step("slow")), later).await;
-                }
-                _ => {
-                    race(step("slow"), context.sleep(SETTLED)).await?;
-                    step("hotel").await.expect_err("it is broken");
-                }
-            }
-            Ok(returned(case))
-        })
-        .await;
-        assert_eq!(fixture.until_ended("o").await, completed(case));
-        fixture.world.end().await;
-    }
+async fn no_try_begins_while_a_failure_waits_for_a_long_step() {
+    let fixture = start(&["slow"], &["hotel"], |context| async move {
+        let later = async { context.sleep(SETTLED).await.and(context.step("later").await) };
+        let (hotel, slow, later) = join3(context.step("hotel"), context.step("slow"), later).await;
+        slow.and(later).map(|_| returned(if hotel.is_err() { "no hotel" } else { "booked" }))
+    })
+    .await;
+    sleep(2 * SETTLED).await;
+    assert_eq!(fixture.tries(), ["hotel", "slow"]);
+    fixture.release_step("slow");
+    assert_eq!(fixture.until_ended("o").await, completed("no hotel"));
+    assert_eq!(fixture.published().await, ["slow", "later"]);
+    fixture.world.end().await;
 }
 
 async fn a_pool_continues_after_a_caught_failure() {
     let fixture = start(&["slow"], &["hotel"], |context| async move {
         let worker = async {
-            context.limited_step("hotel", HOUR).await.expect_err("it is broken");
-            context.limited_step("next", HOUR).await
+            context.step("hotel").await.expect_err("it is broken");
+            context.step("next").await
         };
-        try_join(worker, context.limited_step("slow", HOUR)).await.map(|_| returned("done"))
+        try_join(worker, context.step("slow")).await.map(|_| returned("done"))
     })
     .await;
-    until("the next job commits", async || fixture.published().await == ["next"]).await;
+    sleep(SETTLED).await;
     fixture.release_step("slow");
     assert_eq!(fixture.until_ended("o").await, completed("done"));
+    assert_eq!(fixture.published().await, ["slow", "next"]);
     fixture.world.end().await;
 }
 
-async fn a_failed_joins_next_step_does_not_begin_beside_the_compensation() {
-    for (then, is_charged) in [("end", false), ("wait", true), ("await the branch", true)] {
+/// The branch outlives the failed join, as a promise or a task does.
+async fn fail_beside_branch(
+    context: Context,
+    branch: &mut Option<BoxFuture<'static, Result<(), Raised>>>,
+) -> Result<(), Raised> {
+    let hotel = context.step("hotel");
+    let branch = branch.insert(Box::pin(async move {
+        context.step("reserve").await?;
+        context.step("charge").await.map(drop)
+    }));
+    try_join(hotel, branch).await.map(drop)
+}
+
+async fn only_a_scope_ends_the_other_branch_of_a_failed_join() {
+    for has_scope in [true, false] {
         let fixture = start(&["reserve"], &["hotel"], move |context| async move {
-            let step = |name| context.limited_step(name, HOUR);
-            // It outlives the join, as a promise or a task does.
-            let mut branch = Box::pin(async { step("reserve").await.and(step("charge").await) });
-            try_join(step("hotel"), &mut branch).await.expect_err("it is broken");
-            step("release").await?;
-            step("apologise").await?;
-            match then {
-                "wait" => drop(context.sleep(SETTLED).await?),
-                "await the branch" => drop(branch.await?),
-                _ => {}
-            }
-            Ok(returned(then))
+            let mut branch = None;
+            let joined = if has_scope {
+                context.scope(|scope| fail_beside_branch(scope, &mut branch)).await
+            } else {
+                fail_beside_branch(context.clone(), &mut branch).await
+            };
+            joined.expect_err("it is broken");
+            context.step("release").await?;
+            let is_charged = branch.expect("it has begun").await.is_ok();
+            Ok(returned(&is_charged.to_string()))
         })
         .await;
         sleep(SETTLED).await;
         fixture.release_step("reserve");
-        assert_eq!(fixture.until_ended("o").await, completed(then));
-        let mut expected = vec!["hotel", "reserve", "release", "apologise"];
-        expected.extend(is_charged.then_some("charge"));
-        assert_eq!(fixture.tries(), expected, "{then}");
+        assert_eq!(fixture.until_ended("o").await, completed(&(!has_scope).to_string()));
+        let expected =
+            if has_scope { &["hotel", "reserve", "release"][..] } else { &["hotel", "reserve", "charge", "release"] };
+        assert_eq!(fixture.tries(), expected);
         fixture.world.end().await;
     }
 }
 
-async fn the_end_aborts_a_loser_and_waits_for_a_protected_one() {
-    for is_protected in [false, true] {
+async fn the_end_waits_for_the_running_try_of_a_loser() {
+    for is_shielded in [false, true] {
         let fixture = start(&["slow"], &[], move |context| async move {
-            let slow = if is_protected { context.step("slow") } else { context.limited_step("slow", HOUR) };
+            let slow = if is_shielded { context.shielded_step("slow") } else { context.step("slow") };
             Ok(returned(&race(slow, context.sleep(SETTLED / 2)).await?.unwrap_or("late".to_owned())))
         })
         .await;
         sleep(SETTLED).await;
-        assert_eq!(fixture.held_tries(), usize::from(is_protected));
+        assert_eq!(fixture.held_tries(), 1);
         fixture.release_step("slow");
         assert_eq!(fixture.until_ended("o").await, completed("late"));
-        assert_eq!(fixture.published().await.len(), usize::from(is_protected));
+        assert_eq!(fixture.published().await, ["slow"]);
         assert_eq!(fixture.tries(), ["slow"]);
         fixture.world.end().await;
     }
@@ -353,10 +348,7 @@ async fn a_shutdown_lets_running_steps_commit_and_begins_no_others() {
 
 async fn a_step_gives_up_at_its_last_attempt() {
     let fixture = start(&[], &[UNREACHABLE], |context| async move {
-        let limits = StepLimits { timeout: None, max_attempts: Some(2) };
-        let name = UNREACHABLE.to_owned();
-        let step = Operation::Step { name, give_up_after: None, is_cancellable: true, arguments: None, limits };
-        context.open(step).await.map(|_| returned("reached"))
+        context.limited_step(UNREACHABLE, None, Some(2)).await.map(|_| returned("reached"))
     })
     .await;
     assert_eq!(error_kind(&fixture.until_event("o", Outcome::Failed).await), kind::GAVE_UP);

@@ -1,15 +1,12 @@
-//! In edition 2027, a workflow that has repeated a step's name without arguments does not move by itself.
+//! A workflow that has repeated a step's name without arguments does not move by itself.
 
-use sprag_core::{
-    outcome::Outcome,
-    workflow::{Definition, Ending},
-};
+use sprag_core::{outcome::Outcome, workflow::Ending};
 use sprag_worker::workflows::{Fit, check_fit, serving_version};
 
 use super::fixture::{Fixture, completed};
 use crate::{
-    fake_workflow::{Context, DECISION, ORDER, Raised, definition, returned},
-    world::simulated,
+    fake_workflow::{Context, DECISION, ORDER, Raised, returned},
+    world::{Bench, simulated},
 };
 
 simulated! {
@@ -20,21 +17,19 @@ simulated! {
 /// The session's name selects the kind of step. The result is the last version's number.
 async fn ship(context: Context) -> Result<Ending, Raised> {
     for region in ["eu", "us"] {
-        let open = |context: &Context| match context.session.as_str() {
-            "arguments" => context.step_with("ship", region),
-            "names" => context.step(region),
-            _ => context.step("ship"),
+        match context.session.as_str() {
+            "arguments" => context.step_with("ship", region).await?,
+            "names" => context.step(region).await?,
+            _ => context.step("ship").await?,
         };
-        context.in_workflow_scope(open).await?;
     }
-    context.in_workflow_scope(|context| context.receive(None)).await?;
-    context.in_workflow_scope(|context| context.step("bill")).await?;
+    context.receive(None).await?;
+    context.step("bill").await?;
     Ok(returned(&context.version.to_string()))
 }
 
 async fn start(sessions: &[&str]) -> Fixture {
-    let order = Definition { edition: Some(2027), ..definition(ORDER, &[DECISION]) };
-    let fixture = Fixture::start_with_definitions(vec![order], ship).await;
+    let fixture = Fixture::start(Bench::Embedded, ship).await;
     for session in sessions {
         fixture.send(session, session, ORDER, "").await;
         fixture.until_waiting(session, "receive Decision").await;
@@ -50,7 +45,7 @@ async fn only_a_workflow_whose_steps_can_be_told_apart_moves() {
     let handlers = fixture.handlers();
     let workflow = fixture.workflow("loop").await.expect("it is stored");
     let (handler, _) = serving_version(&handlers, &config.name, &workflow).expect("a version serves");
-    let fit = check_fit(config, &handlers, &workflow, &*handler).await.expect("it replays");
+    let fit = check_fit(config, &workflow, &*handler).await.expect("it replays");
     let Fit::Differs(reason) = fit else { panic!("{fit:?}") };
     assert!(reason.contains("repeated `step ship` without `args`") && reason.contains("give that step"), "{reason}");
 

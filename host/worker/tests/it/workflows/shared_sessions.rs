@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::fixture::{BUSY, Fixture, PLAIN, completed};
 use crate::{
     fake_workflow::{Context, DECISION, INVOICE, ORDER, Raised, SHIPMENT, message, returned},
-    world::{Bench, Setup, simulated, until},
+    world::{Bench, simulated, until},
 };
 
 simulated! {
@@ -27,7 +27,7 @@ const SETTLED: Duration = Duration::from_secs(5);
 
 async fn running_steps_commit_behind_a_failed_message_and_no_others_begin() {
     for fault in [PLAIN, BUSY] {
-        let fixture = Fixture::start_overlapping(Setup::default(), |context: Context| async move {
+        let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
             try_join(context.step("a"), try_join(context.step("b"), context.step("count"))).await?;
             context.step("last").await.map(|_| returned("done"))
         })
@@ -77,16 +77,16 @@ async fn a_forced_cancellation_does_not_wait_for_the_step_of_a_parked_wake() {
 async fn wait_for_any(context: Context) -> Result<Ending, Raised> {
     let name = context.event_type.clone();
     let input = if name == ORDER { context.receive(None) } else { context.call(INVOICE, "elsewhere", "") };
-    let slow = context.limited_step(&name, 100 * SETTLED);
+    let slow = context.step(&name);
     select(slow, select(input, context.sleep(10 * SETTLED))).await;
-    context.limited_step(&format!("after {name}"), SETTLED).await.map(|_| returned("done"))
+    context.step(&format!("after {name}")).await.map(|_| returned("done"))
 }
 
 async fn waiting_workflows_wake_each_other_only_for_work() {
     for (work, first, second) in
         ["step", "signal", "timer"].into_iter().flat_map(|work| [(work, ORDER, SHIPMENT), (work, SHIPMENT, ORDER)])
     {
-        let fixture = Fixture::start_overlapping(Setup::default(), wait_for_any).await;
+        let fixture = Fixture::start(Bench::Embedded, wait_for_any).await;
         [ORDER, SHIPMENT, PLAIN].iter().for_each(|name| fixture.hold_step(name));
         for event_type in [first, second] {
             fixture.send("o", event_type, event_type, "").await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sprag_core::{
     action::ActionKind,
     outcome::Outcome,
-    workflow::{CANCEL_TYPE, Definition, Ending, Phase, Workflow},
+    workflow::{CANCEL_TYPE, Ending, Phase, Workflow},
 };
 use sprag_transport::Part;
 use sprag_worker::workflows::WorkflowRecords;
@@ -20,7 +20,7 @@ simulated! {
     an_approval_does_not_outlive_the_workflow_that_received_it
     copies_are_dropped_however_the_receiver_ends
     the_copy_of_an_unreceived_signal_stays
-    edition_2027_keeps_a_copy_only_if_no_receiver_is_running
+    a_copy_is_kept_only_if_no_receiver_is_running
 }
 
 const REFUND: &str = "Refund";
@@ -35,9 +35,9 @@ async fn await_approval(context: Context) -> Result<Ending, Raised> {
     Ok(returned(decision.as_deref().unwrap_or("expired")))
 }
 
-async fn start(edition_of_refund: Option<u32>) -> Fixture {
-    let refund = Definition { edition: edition_of_refund, ..definition(REFUND, &[DECISION]) };
-    Fixture::start_with_definitions(vec![definition(ORDER, &[DECISION]), refund], await_approval).await
+async fn start() -> Fixture {
+    let definitions = [ORDER, REFUND].map(|event_type| definition(event_type, &[DECISION]));
+    Fixture::start_with_definitions(definitions.into(), await_approval).await
 }
 
 /// The session's records, as one read has found them.
@@ -70,7 +70,7 @@ async fn run_refund(fixture: &Fixture, session: &str) -> Phase {
 }
 
 async fn an_approval_does_not_outlive_the_workflow_that_received_it() {
-    let fixture = start(None).await;
+    let fixture = start().await;
     for (session, types) in [("late", [ORDER, DECISION]), ("early", [DECISION, ORDER])] {
         for event_type in types {
             let body = if event_type == DECISION { "approved" } else { "" };
@@ -84,11 +84,11 @@ async fn an_approval_does_not_outlive_the_workflow_that_received_it() {
 }
 
 async fn copies_are_dropped_however_the_receiver_ends() {
-    let fixture = start(None).await;
+    let fixture = start().await;
     fixture.break_step("pay");
     for session in ["skipped", "forced", "older record"] {
-        fixture.send(session, &format!("{session}-order"), ORDER, "pay").await;
         fixture.send(session, &format!("{session}-decision"), DECISION, "approved").await;
+        fixture.send(session, &format!("{session}-order"), ORDER, "pay").await;
         let wake = fixture.until_event(session, Outcome::Failed).await;
         assert!(order_and_refund(&fixture, session).await[1].is_some(), "the copy is kept while the order runs");
         match session {
@@ -110,7 +110,7 @@ async fn copies_are_dropped_however_the_receiver_ends() {
 }
 
 async fn the_copy_of_an_unreceived_signal_stays() {
-    let fixture = start(None).await;
+    let fixture = start().await;
     let decisions = ["first", "second"].map(|name| message("s", name, DECISION, name));
     fixture.world.send(decisions.into()).await;
     fixture.send("s", "order", ORDER, "").await;
@@ -121,9 +121,8 @@ async fn the_copy_of_an_unreceived_signal_stays() {
     fixture.world.end().await;
 }
 
-/// The refund never starts, so its function needs no scopes.
-async fn edition_2027_keeps_a_copy_only_if_no_receiver_is_running() {
-    let fixture = start(Some(2027)).await;
+async fn a_copy_is_kept_only_if_no_receiver_is_running() {
+    let fixture = start().await;
     fixture.break_step("pay");
     fixture.send("running", "order", ORDER, "pay").await;
     for (session, has_copy) in [("running", false), ("idle", true)] {

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use sprag_core::{
     outcome::Failure,
-    workflow::{Command, Ending, ErrorDetails, FunctionError, Operation, OperationId, Resolution},
+    workflow::{
+        Command, Ending, ErrorDetails, FunctionError, Membership, Operation, OperationId, Resolution, WORKFLOW_SCOPE,
+    },
 };
 
 pub(super) const SIGNALS: [&str; 4] = ["Add", "Remove", "Bad", "Done"];
@@ -25,7 +27,7 @@ impl Cart {
     /// `None` is the start.
     pub(super) fn respond(&mut self, outcome: Option<&Resolution>) -> Result<Vec<Command>, FunctionError> {
         let raise = |failure: Failure| FunctionError { raised: Some(ErrorDetails::default()), ..failure.into() };
-        let command = match outcome {
+        Ok(match outcome {
             Some(Resolution::Received(signal)) => match signal.event_type.as_str() {
                 "Bad" => return Err(raise(Failure::new("exception", "a member is missing"))),
                 "Done" => self.step(if self.screens { "screen" } else { "charge" }),
@@ -35,30 +37,32 @@ impl Cart {
             Some(Resolution::Failed(error)) => return Err(raise(error.clone().into())),
             Some(Resolution::Cancelled(_)) => self.step("release"),
             Some(Resolution::Returned(_)) if self.step == "screen" => self.step("charge"),
-            Some(Resolution::Returned(_)) if self.step == "release" => Command::End(Ending::Cancelled),
-            Some(Resolution::Returned(_) | Resolution::Elapsed) => Command::End(Ending::Returned(None)),
-        };
-        Ok(vec![command])
-    }
-
-    fn receive(&mut self) -> Command {
-        let timeout = Some(Duration::from_secs(60));
-        self.open(Operation::Receive { event_types: SIGNALS.map(Into::into).to_vec(), timeout, key: None })
-    }
-
-    fn step(&mut self, name: &'static str) -> Command {
-        self.step = name;
-        self.open(Operation::Step {
-            limits: Default::default(),
-            name: name.into(),
-            give_up_after: None,
-            is_cancellable: name != "release",
-            arguments: None,
+            Some(Resolution::Returned(_)) if self.step == "release" => vec![Command::End(Ending::Cancelled)],
+            Some(Resolution::Returned(_) | Resolution::Elapsed) => vec![Command::End(Ending::Returned(None))],
         })
     }
 
-    fn open(&mut self, operation: Operation) -> Command {
+    fn receive(&mut self) -> Vec<Command> {
+        let timeout = Some(Duration::from_secs(60));
+        self.open(Operation::Receive { event_types: SIGNALS.map(Into::into).to_vec(), timeout, key: None }, false)
+    }
+
+    fn step(&mut self, name: &'static str) -> Vec<Command> {
+        self.step = name;
+        let is_shielded = name == "release";
+        let step = Operation::Step {
+            limits: Default::default(),
+            name: name.into(),
+            give_up_after: None,
+            is_cancellable: !is_shielded,
+            arguments: None,
+        };
+        self.open(step, is_shielded)
+    }
+
+    fn open(&mut self, operation: Operation, is_shielded: bool) -> Vec<Command> {
         self.opened += 1;
-        Command::Open(self.opened - 1, operation)
+        let membership = Membership { scope: WORKFLOW_SCOPE, is_shielded };
+        vec![Command::Open(self.opened, operation), Command::Join(self.opened, membership)]
     }
 }

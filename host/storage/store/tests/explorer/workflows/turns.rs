@@ -66,7 +66,7 @@ pub(super) fn take(state: State, arrival: &Arrival, seal: &Seal) -> Results {
         Some(Control::Rejected(_)) => driver.end(dead_letter),
         Some(_) => driver.end(discard),
         None if arrival.event_type.as_str() == CANCEL_TYPE => {
-            if is_running && turn.cancel("no", durable_at, seal) {
+            if is_running && turn.cancel("no", durable_at) {
                 driver.commit(turn)
             } else {
                 driver.end(discard)
@@ -82,15 +82,7 @@ pub(super) fn take(state: State, arrival: &Arrival, seal: &Seal) -> Results {
 
 fn version(screens: bool) -> PinnedVersion {
     let receives = SIGNALS.map(Into::into).to_vec();
-    PinnedVersion {
-        handler: "h".into(),
-        digest: screens.to_string(),
-        receives,
-        unfit: None,
-        hash_order: None,
-        edition: None,
-        baseline: None,
-    }
+    PinnedVersion { handler: "h".into(), digest: screens.to_string(), receives, unfit: None }
 }
 
 #[derive(Clone)]
@@ -222,11 +214,6 @@ impl TurnContext for Driver {
 
     fn can_continue(&self) -> bool {
         self.cart.is_some()
-    }
-
-    /// Keys then derive from positions, which is the harder case.
-    fn reports_attention(&self) -> bool {
-        false
     }
 
     fn may_share_commit(&self, _: &str) -> bool {

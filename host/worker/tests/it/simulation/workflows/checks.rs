@@ -72,28 +72,19 @@ fn check_keys(evidence: &Evidence) -> Check {
 }
 
 fn check_replays(evidence: &Evidence, session: &str) -> Check {
-    let history = without_child_failure(evidence.history(session));
+    let history = evidence.history(session);
     for seen in evidence.committed_views(session) {
-        if let Some((one, other)) = without_child_failure(seen).iter().zip(&history).find(|(one, other)| one != other) {
+        if let Some((one, other)) = seen.iter().zip(history).find(|(one, other)| one != other) {
             return Err(format!("replay: one instance of {session} saw {one:?} where another saw {other:?}"));
         }
     }
     let views: Vec<_> = evidence.record.views.iter().filter(|view| view.session == session).collect();
     for replay in views.iter().filter(|view| view.is_replay) {
-        let replayed = without_child_failure(&replay.seen);
-        if !views.iter().any(|view| !view.is_replay && without_child_failure(&view.seen) == replayed) {
+        if !views.iter().any(|view| !view.is_replay && view.seen == replay.seen) {
             return Err(format!("replay: {session} replayed {:?}, which no first run saw", replay.seen.last()));
         }
     }
     Ok(())
-}
-
-/// In a join, a child's failure can be retracted until the function acts on it.
-fn without_child_failure(seen: &[Seen]) -> Vec<&Seen> {
-    let call = format!("call {SHIPMENT} ");
-    seen.iter()
-        .filter(|it| !(it.operation.starts_with(&call) && matches!(it.resolution, Resolution::Failed(_))))
-        .collect()
 }
 
 /// A step that returned has the effects of that very try, and any other has none.
@@ -168,8 +159,8 @@ fn check_callees(evidence: &Evidence, order: &Order) -> Check {
     let is_billed = evidence.commit_of(&order.invoice_session(), BILL).is_some();
     for (callee, has_succeeded) in [(SHIPMENT, is_delivered), (INVOICE, is_billed)] {
         let Some(seen) = answer_of(evidence.history(&order.id), callee) else { continue };
-        if callee == INVOICE && order.protects_invoice && matches!(seen, Resolution::Cancelled(_)) {
-            return Err(format!("calls: the cancellation of {} has reached a call that is not cancellable", order.id));
+        if callee == INVOICE && order.shields_invoice && matches!(seen, Resolution::Cancelled(_)) {
+            return Err(format!("calls: the cancellation of {} has reached a shielded call", order.id));
         }
         if matches!(seen, Resolution::Returned(_)) != has_succeeded {
             let truth = if has_succeeded { "has succeeded" } else { "has not succeeded" };

@@ -3,7 +3,7 @@
 use sprag_core::{
     call,
     outcome::Outcome,
-    workflow::{Phase, Workflow, WorkflowStatus, keys},
+    workflow::{Phase, Workflow, keys},
 };
 use sprag_store::query::{EventFilter, EventRow, Page};
 use sprag_testkit::store::workflows::find_difference;
@@ -70,22 +70,9 @@ pub(crate) async fn workflows(storage: &Storage) -> Vec<Workflow> {
     records.map(|(_, value)| Workflow::decode(value.as_bytes()).expect("the record is valid")).collect()
 }
 
-/// Compares the rows and counts of the workflow index, and the keys of failing workflows, with the records.
+/// Compares the rows and counts of the workflow index with the records.
 pub(crate) async fn check_indexes(storage: &Storage) -> Option<String> {
-    find_difference(&*storage.store, &ENDPOINT.into()).await.or(check_failing_index(storage).await)
-}
-
-/// Compares the index of failing workflows with their records, in one read of the state.
-async fn check_failing_index(storage: &Storage) -> Option<String> {
-    let state = storage.state().await;
-    let indexed = state.keys().filter(|key| key.starts_with(keys::FAILING)).map(|key| keys::record_of_failing(key));
-    let indexed = Vec::from_iter(indexed);
-    let is_failing = |value: &str| {
-        Workflow::decode(value.as_bytes()).expect("the record is valid").overall_status() == WorkflowStatus::Failing
-    };
-    let failing = state.iter().filter(|(key, value)| key.starts_with(keys::RECORDS) && is_failing(value));
-    let failing = Vec::from_iter(failing.map(|(key, _)| key.clone()));
-    (indexed != failing).then(|| format!("index: it has {indexed:?}, but {failing:?} are failing"))
+    find_difference(&*storage.store, &ENDPOINT.into()).await
 }
 
 pub(crate) async fn events(storage: &Storage, outcomes: Vec<Outcome>) -> Vec<EventRow> {

@@ -34,7 +34,7 @@ pub(super) const ALL: [&str; 23] = [
     "shared move to a version that no longer serves",
     "split journal",
     "retracted failure",
-    "cancelled order with a protected call",
+    "cancelled order with a shielded call",
     "step that shares a commit",
     "step that shares the commit of its start",
     "failure ahead of a commit",
@@ -96,7 +96,7 @@ fn cases(plan: &Plan, evidence: &Evidence, order: &Order) -> [(&'static str, boo
         ("shared move to a version that no longer serves", plan.shares_moves && commits.windows(2).any(is_late_move)),
         ("split journal", workflow.is_some_and(|workflow| workflow.journal.parts > 0)),
         ("retracted failure", workflow.is_some_and(|workflow| !workflow.journal.retracted.is_empty())),
-        ("cancelled order with a protected call", is_cancelled && order.protects_invoice && is_invoiced),
+        ("cancelled order with a shielded call", is_cancelled && order.shields_invoice && is_invoiced),
         ("step that shares a commit", commits.iter().any(|tried| tried.is_ahead)),
         ("step that shares the commit of its start", first_step_of_shipment.is_some_and(|tried| tried.is_ahead)),
         (

@@ -54,7 +54,7 @@ pub(super) struct Order {
     /// How long it sleeps beside its first step. That step can fail before the function awaits it.
     pub(super) delay: Duration,
     /// A cancellation does not reach the call of the plain handler.
-    pub(super) protects_invoice: bool,
+    pub(super) shields_invoice: bool,
     /// It awaits its calls one after the other, so the shipment can fail before it is awaited.
     pub(super) awaits_in_turn: bool,
     /// How long it waits for the decision.
@@ -146,7 +146,7 @@ impl Order {
             decisions,
             cancellation: one_in(4).then(|| start + millis(&[(1, 1_000), (1, 4_000)])),
             delay: millis(&[(1, 0), (1, 300)]),
-            protects_invoice: one_in(2),
+            shields_invoice: one_in(2),
             awaits_in_turn: one_in(2),
             timeout,
             uses_race: one_in(2),

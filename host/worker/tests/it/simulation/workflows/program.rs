@@ -52,10 +52,10 @@ async fn place(context: &Context, order: &Order) -> Result<Ending, Raised> {
     let (reserved, slept) = join(context.step(RESERVE), context.sleep(order.delay)).await;
     reserved?;
     if slept.is_ok() && matches!(prepare(context, order).await, Ok(true)) {
-        context.step(SHIP).await?;
+        context.shielded_step(SHIP).await?;
         return Ok(returned(SHIPPED));
     }
-    context.step(RELEASE).await?;
+    context.shielded_step(RELEASE).await?;
     Ok(returned(COMPENSATED))
 }
 
@@ -72,13 +72,13 @@ async fn prepare(context: &Context, order: &Order) -> Result<bool, Raised> {
     // An order has one signal, so this can only receive it a second time.
     context.receive(Some(Duration::from_millis(100))).await?;
     check(context).await?;
-    context.limited_step(PAY, order.give_up_after).await?;
+    context.limited_step(PAY, Some(order.give_up_after), None).await?;
     if context.version == 2 {
         context.step(AUDIT).await?;
     }
     let shipment = context.call(SHIPMENT, &order.shipment_session(), "parcel");
     let version = context.version.to_string();
-    let invoice = context.open_call(INVOICE, &order.invoice_session(), &version, !order.protects_invoice);
+    let invoice = context.open_call(INVOICE, &order.invoice_session(), &version, order.shields_invoice);
     let (invoice, shipment) =
         if order.awaits_in_turn { (invoice.await, shipment.await) } else { join(invoice, shipment).await };
     shipment.and(invoice).map(|_| true)
