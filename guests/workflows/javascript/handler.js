@@ -30,7 +30,6 @@ import { Cancelled, TimedOut, workflow, workflowProgress } from "./sprag/workflo
  * @property {Map<string, Promise<unknown>>} opened The operations of `open` nodes, and the branches of `spawn` nodes.
  * @property {Map<string, Lock>} locks
  * @property {Node[]} undoList
- * @property {Promise<never>[]} races Each rejects when a race around the node is decided.
  */
 
 export const { describe, handle } = handler({
@@ -69,33 +68,28 @@ export const { describe, handle } = handler({
 
 /** @type {WorkflowFunction} */
 function runScript(w, message) {
-  return evaluate(
-    { w, began: Date.now(), opened: new Map(), locks: new Map(), undoList: [], races: [] },
-    message.json(),
-  );
+  return evaluate({ w, began: Date.now(), opened: new Map(), locks: new Map(), undoList: [] }, message.json());
 }
 
 /** @type {(scope: Scope, node: Node) => Promise<unknown>} */
 async function evaluate(scope, node) {
   const { w } = scope;
-  if ("step" in node || "sleep" in node || "call" in node) return wait(scope, open(scope, node));
-  if ("receive" in node) return wait(scope, open(scope, node), node.member);
+  if ("step" in node || "sleep" in node || "call" in node) return wait(open(scope, node));
+  if ("receive" in node) return wait(open(scope, node), node.member);
   if ("parseLater" in node) return parseLater(scope, node.parseLater);
   if ("open" in node) {
     scope.opened.set(node.as, open(scope, node.open));
     return null;
   }
-  if ("await" in node) return wait(scope, findOpened(scope, node.await));
+  if ("await" in node) return wait(findOpened(scope, node.await));
   if ("later" in node) {
     const call = open(scope, node.later);
     await evaluate(scope, node.after);
-    return wait(scope, call);
+    return wait(call);
   }
   if ("seq" in node) return evaluateInOrder(scope, node.seq);
   if ("all" in node) return Promise.all(node.all.map((/** @type {Node} */ child) => evaluate(scope, child)));
-  if ("race" in node && node.any)
-    return Promise.any(node.race.map((/** @type {Node} */ part) => evaluate(scope, part)));
-  if ("race" in node) return node.wrapped ? raceWrapped(scope, node.race) : race(scope, node.race);
+  if ("race" in node) return race(scope, node);
   if ("settle" in node) return settle(scope, node.settle);
   if ("set" in node) return payEach(scope, node.set);
   if ("repeat" in node) return repeat(scope, node.repeat, node.do);
@@ -110,11 +104,14 @@ async function evaluate(scope, node) {
   if ("throw" in node) throw failed(node.throw);
   if ("discard" in node) return discard(node.discard);
   if ("restart" in node) return w.restart(node.restart);
-  return evaluateInEdition2027(scope, node);
+  return evaluateBranching(scope, node);
 }
 
-/** @type {(scope: Scope, node: Node) => unknown} */
-function evaluateInEdition2027(scope, node) {
+/**
+ * The nodes for scopes, branches, locks and the undo list.
+ * @type {(scope: Scope, node: Node) => unknown}
+ */
+function evaluateBranching(scope, node) {
   const { w, opened, locks, undoList } = scope;
   const { timeout, cancellable } = node;
   if ("scope" in node)
@@ -126,7 +123,7 @@ function evaluateInEdition2027(scope, node) {
   }
   if ("wait" in node) {
     const branches = node.wait.map((/** @type {string} */ name) => findOpened(scope, name));
-    return wait(scope, w.wait(branches, { timeout }));
+    return wait(w.wait(branches, { timeout }));
   }
   if ("lock" in node) {
     const lock = locks.get(node.lock) ?? createLock(node.style, node.size ?? 1);
@@ -236,17 +233,9 @@ function open({ w, undoList }, node) {
   return w.call(node.call, { type, session, json, cancellable });
 }
 
-/**
- * The losers of a `race` node must end, so each operation races against the decisions of the races around it.
- * @type {<T>(scope: Scope, operation: Promise<T>) => Promise<T>}
- */
-function untilDecided({ races }, operation) {
-  return races.length === 0 ? operation : Promise.race([operation, ...races]);
-}
-
-/** @type {(scope: Scope, operation: Promise<unknown>, member?: string) => Promise<unknown>} */
-async function wait(scope, operation, member) {
-  const value = await untilDecided(scope, operation);
+/** @type {(operation: Promise<unknown>, member?: string) => Promise<unknown>} */
+async function wait(operation, member) {
+  const value = await operation;
   if (!(value instanceof Message)) return value ?? null;
   const body = parse(value);
   if (member !== undefined && body?.[member] === undefined) throw new TypeError(`the signal has no ${member}`);
@@ -260,13 +249,8 @@ function parse(signal) {
 
 /** @type {(scope: Scope, types: string[]) => Promise<unknown>} */
 async function parseLater(scope, types) {
-  const signals = await Promise.all(types.map((type) => untilDecided(scope, scope.w.receive(type))));
+  const signals = await Promise.all(types.map((type) => scope.w.receive(type)));
   return signals.map(parse);
-}
-
-/** @type {(scope: Scope, nodes: Node[]) => Promise<unknown>} */
-function raceWrapped(scope, nodes) {
-  return Promise.race(nodes.map((node) => evaluate(scope, node).then((value) => value)));
 }
 
 /** @type {(scope: Scope, nodes: Node[]) => Promise<unknown>} */
@@ -278,8 +262,7 @@ async function settle(scope, nodes) {
 
 /** @type {(scope: Scope, texts: string[]) => Promise<null>} */
 async function payEach(scope, texts) {
-  const prepare = scope.w.step("prepare", () => new Map(texts.entries()).size);
-  await wait(scope, prepare);
+  await scope.w.step("prepare", () => new Map(texts.entries()).size);
   const members = [...new Set(texts)];
   for (const [index, count] of members.entries()) {
     if (index === Math.floor(members.length / 2)) await evaluate(scope, { sleep: 1000 });
@@ -306,19 +289,10 @@ async function repeat(scope, count, node) {
   return value;
 }
 
-/** @type {(scope: Scope, nodes: Node[]) => Promise<unknown>} */
-async function race(scope, nodes) {
-  let stopLosers = () => {};
-  /** @type {Promise<never>} */
-  const decided = new Promise((_, reject) => (stopLosers = () => reject(new Error("the race is decided"))));
-  const branches = nodes.map((node) => evaluate({ ...scope, races: [...scope.races, decided] }, node));
-  try {
-    return await Promise.race(branches);
-  } finally {
-    stopLosers();
-    // The losers abandon their operations before the next node opens one.
-    await Promise.allSettled([decided, ...branches]);
-  }
+/** @type {(scope: Scope, node: Node) => Promise<unknown>} */
+function race(scope, node) {
+  const branches = node.race.map((/** @type {Node} */ part) => evaluate(scope, part));
+  return node.any ? Promise.any(branches) : Promise.race(branches);
 }
 
 /** @type {(scope: Scope, error: unknown, node: Node) => Promise<unknown>} */
@@ -335,10 +309,7 @@ async function recover(scope, error, node) {
 /** @type {(scope: Scope, count: number) => Promise<number>} */
 async function countKeys(scope, count) {
   const keys = new Set();
-  for (let round = 0; round < count; round++) {
-    const step = scope.w.step("key", (key) => key);
-    keys.add(await wait(scope, step));
-  }
+  for (let round = 0; round < count; round++) keys.add(await scope.w.step("key", (key) => key));
   return keys.size;
 }
 
@@ -362,15 +333,11 @@ function createCycle() {
 }
 
 /** @type {(scope: Scope) => Promise<boolean>} */
-async function checkRandom(scope) {
-  const { w } = scope;
-  await wait(scope, w.step("draw", Math.random));
+async function checkRandom({ w }) {
+  await w.step("draw", Math.random);
   const values = [Math.random(), Date.now()];
-  const recorded = await wait(
-    scope,
-    w.step("record", () => values),
-  );
-  await wait(scope, w.sleep(1000));
+  const recorded = await w.step("record", () => values);
+  await w.sleep(1000);
   return JSON.stringify(recorded) === JSON.stringify(values);
 }
 

@@ -143,12 +143,10 @@ class Interpreter:
                 return [task.result() for task in tasks]
             case {"set": texts}:
                 return await self.pay_each(set(texts))
-            case {"race": nodes, "wrapped": True}:
+            case {"race": nodes}:
                 tasks = [asyncio.create_task(self.evaluate(child)) for child in nodes]
                 done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
                 return next(task for task in tasks if task in done).result()
-            case {"race": nodes}:
-                return await self.race(nodes)
             case {"repeat": count, "do": body}:
                 value = None
                 for _ in range(count):
@@ -198,17 +196,6 @@ class Interpreter:
             session_id=node.get("session"),
             cancellable=cancellable,
         )
-
-    async def race(self, nodes: list[Node]) -> Any:
-        tasks = [asyncio.create_task(self.evaluate(node)) for node in nodes]
-        try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for task in tasks:
-                # Waiting for each loser abandons nested operations in the order of the script, as in other languages.
-                if task.cancel():
-                    await asyncio.wait([task])
-        return next(task for task in tasks if task in done).result()
 
     async def attempt(self, node: Node) -> Any:
         try:

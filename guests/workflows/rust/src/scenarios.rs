@@ -1,74 +1,96 @@
 //! Runs the shared scenarios on the SDK's test host, so that it follows the same rules as the real host.
 
-mod matching;
-mod runner;
-
 use std::fs;
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
-use serde_json::Value;
-use sprag_handler::testing::SqlResult;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use sprag_handler::http::HttpError;
+use sprag_handler::testing::{Request, Response, SqlResult, TestHost};
+
+use crate::Work;
 
 /// A test is native code, in which `HashSet` and `rand` get their seeds from the operating system.
 const NEEDS_COMPONENT: [&str; 2] = ["determinism/hash-order.toml", "determinism/random-numbers.toml"];
+
+/// The parts of a scenario that the test host provides. `sprag` reads the steps and checks their expectations.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Setup {
+    given: Given,
+    http: Vec<Stub>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Given {
+    state: State,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct State {
+    work: Map<String, Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Stub {
+    url: String,
+    times: Option<u32>,
+    status: Option<u16>,
+    error: Option<String>,
+}
+
+#[test]
+fn the_test_host_passes_the_shared_scenarios() {
+    let mut files = list_scenarios();
+    files.retain(|file| !file.parent().unwrap().ends_with("scripts"));
+    files.retain(|file| !NEEDS_COMPONENT.iter().any(|name| file.ends_with(name)));
+    assert!(!files.is_empty());
+    let mut failed = Vec::new();
+    for file in &files {
+        let name = file.strip_prefix(root()).unwrap();
+        println!("running {}", name.display());
+        if catch_unwind(|| run(file)).is_err() {
+            failed.push(name);
+        }
+    }
+    assert!(failed.is_empty(), "these scenarios failed: {failed:#?}");
+}
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios")
 }
 
-fn list_scenarios(edition: &str) -> Vec<PathBuf> {
-    let topics = ["both", edition].into_iter().flat_map(|folder| fs::read_dir(root().join(folder)).unwrap());
-    let directories = topics.map(|entry| entry.unwrap().path());
-    let mut files: Vec<_> = directories.flat_map(|it| fs::read_dir(it).unwrap()).map(|it| it.unwrap().path()).collect();
+fn list_scenarios() -> Vec<PathBuf> {
+    let list = |directory: PathBuf| fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let mut files: Vec<_> = list(root()).flat_map(list).collect();
     files.sort();
     files
 }
 
-/// `sprag` checks the expectations, with the effects that the test host reports.
-#[test]
-fn edition_2027_passes_the_shared_scenarios() {
-    let mut files = list_scenarios("2027");
-    files.retain(|file| !file.parent().unwrap().ends_with("scripts"));
-    files.retain(|file| !NEEDS_COMPONENT.iter().any(|name| file.ends_with(name)));
-    run_all(&files, |file, scenario| {
-        let mut host = runner::create_host(scenario);
-        host.edition = 2027;
-        host.sql(|_| SqlResult::Changed(1));
-        host.__run_scenario(file, &root().join("../sprag.toml"));
-    });
+fn run(file: &Path) {
+    let Setup { given, mut http } = toml::from_str(&fs::read_to_string(file).unwrap()).unwrap();
+    let mut host = TestHost::new::<Work>();
+    host.now = Some(UNIX_EPOCH);
+    for (key, value) in &given.state.work {
+        host.state.set_json(key, value);
+    }
+    host.http(move |request| respond(&mut http, request));
+    host.sql(|_| SqlResult::Changed(1));
+    host.__run_scenario(file, &root().join("../sprag.toml"));
 }
 
-#[test]
-fn edition_2026_passes_the_shared_scenarios() {
-    let root = root();
-    let mut files = list_scenarios("2026");
-    let skips: Value = toml::from_str(&fs::read_to_string(root.join("../skipped-scenarios.toml")).unwrap()).unwrap();
-    for skip in skips["skip"].as_array().unwrap() {
-        if !skip["languages"].as_array().unwrap().contains(&Value::from("rust")) {
-            continue;
-        }
-        let reason = skip["reason"].as_str().unwrap();
-        for name in skip["scenarios"].as_array().unwrap() {
-            let name = name.as_str().unwrap();
-            let position = files.iter().position(|file| file.ends_with(format!("{name}.toml")));
-            files.remove(position.unwrap_or_else(|| panic!("{name} is listed as skipped, but does not exist")));
-            println!("skipping {name}: {reason}");
-        }
+fn respond(stubs: &mut [Stub], request: &Request) -> Result<Response, HttpError> {
+    let is_match = |url: &str| url.strip_suffix('*').map_or(url == request.url, |start| request.url.starts_with(start));
+    let stub = stubs.iter_mut().find(|stub| stub.times != Some(0) && is_match(&stub.url));
+    let stub = stub.expect("each request has a stub");
+    stub.times = stub.times.map(|times| times - 1);
+    match &stub.error {
+        Some(error) => Err(HttpError::Failed(error.clone())),
+        None => Ok(Response::new(stub.status.unwrap_or(200))),
     }
-    run_all(&files, |_, scenario| runner::run(scenario));
-}
-
-fn run_all(files: &[PathBuf], run: fn(&Path, &Value)) {
-    assert!(!files.is_empty());
-    let mut failed = Vec::new();
-    for file in files {
-        let name = file.strip_prefix(root()).unwrap();
-        println!("running {}", name.display());
-        let scenario: Value = toml::from_str(&fs::read_to_string(file).unwrap()).unwrap();
-        if catch_unwind(|| run(file, &scenario)).is_err() {
-            failed.push(name);
-        }
-    }
-    assert!(failed.is_empty(), "these scenarios failed: {failed:#?}");
 }

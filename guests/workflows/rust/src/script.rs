@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::future::poll_fn;
 use std::hint::black_box;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
@@ -34,12 +33,11 @@ enum Node {
     ParseLater { parse_later: Vec<String> },
     Settle { settle: Vec<Node> },
     Set { set: Vec<String> },
-    Order { order: Vec<String> },
     Each(Box<Each>),
     Polls { polls: Box<Node> },
     Seq { seq: Vec<Node> },
     All { all: Vec<Node> },
-    Race { race: Vec<Node>, wrapped: Option<bool> },
+    Race { race: Vec<Node> },
     Repeat { repeat: u32, r#do: Box<Node> },
     Version { version: String, r#do: Box<Node> },
     Try(Box<Try>),
@@ -116,8 +114,6 @@ struct Step {
     progress: Option<Value>,
     #[serde(default)]
     spin: bool,
-    #[serde(default)]
-    count_in_instance: bool,
     #[serde(default)]
     actions: Vec<Action>,
     post: Option<String>,
@@ -208,7 +204,6 @@ impl Script {
                 signals.iter().map(|signal| Ok(signal.json::<Value>()?)).collect()
             }
             Node::Set { set } => self.pay_each(set).await.map(|()| Value::Null),
-            Node::Order { order } => Ok(json!(order.iter().collect::<HashSet<_>>())),
             Node::Each(node) => self.pay_by_version(node).await.map(|()| Value::Null),
             Node::Polls { polls } => self.count_polls(polls).await,
             Node::Seq { seq } => {
@@ -222,11 +217,7 @@ impl Script {
             Node::Settle { settle } => {
                 join_all(settle.iter().map(|node| self.evaluate(node))).await.into_iter().collect()
             }
-            Node::Race { race: nodes, wrapped: Some(true) } => {
-                // The losers are never dropped, so they stay open.
-                race(Vec::from_iter(nodes.iter().map(|node| self.evaluate(node))).leak()).await
-            }
-            Node::Race { race: nodes, .. } => race(nodes.iter().map(|node| self.evaluate(node))).await,
+            Node::Race { race: nodes } => race(nodes.iter().map(|node| self.evaluate(node))).await,
             Node::Repeat { repeat, r#do } => {
                 let mut value = Value::Null;
                 for _ in 0..*repeat {
@@ -441,10 +432,6 @@ fn act(w: &Context, step: &Step, key: &str) -> Result<Value, Failure> {
             Some(details) => failure.with_details(details),
             None => failure,
         });
-    }
-    if step.count_in_instance {
-        static COUNT: AtomicU32 = AtomicU32::new(1);
-        return Ok(json!(COUNT.fetch_add(1, Ordering::Relaxed)));
     }
     Ok(json!(step.value.as_ref().or(step.args.as_ref())))
 }
