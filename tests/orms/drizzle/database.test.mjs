@@ -10,13 +10,13 @@ import { failed, handler, publish } from "./sprag/index.js";
 import * as sql from "./sprag/sql.js";
 import { TestHost } from "./sprag/testing/index.js";
 import { workflow } from "./sprag/workflow.js";
-import { cases, db, notes } from "./suite.mjs";
+import { db, notes } from "./suite.mjs";
 
 const database = process.env.DATABASE_URL;
 const store = sql.database("embedded");
 
 const deliver = (Job, options) =>
-  new TestHost(handler({ Job }), { database, edition: 2027, ...options }).deliver("Job", { sessionId: "s" });
+  new TestHost(handler({ Job }), { database, ...options }).deliver("Job", { sessionId: "s" });
 const note = async (body, connection = db) => void (await connection.insert(notes).values({ body }));
 const readNotes = async () => (await db.select().from(notes).orderBy(notes.body)).map(({ body }) => body);
 const announce = (eventType) => void publish({ entity: "jobs", eventType: String(eventType), json: {} });
@@ -48,25 +48,6 @@ test("a step that crashes writes once", async () => {
 test("a transaction cannot span steps", async () => {
   const run = await deliver(workflow({}, (w) => db.transaction((tx) => w.step("a", () => note("a", tx)))));
   assert.equal(run.kind, "needs-step");
-});
-
-test("in 2026, a rollback keeps the writes of the SDK's sql", async () => {
-  const transaction = async (tx) => {
-    await note("undone", tx);
-    store.execute("INSERT INTO notes VALUES ($1)", ["typed"]);
-    sql.execute("embedded", "INSERT INTO notes VALUES ($1)", ["untyped"]);
-    assert.throws(() => store.execute("SAVEPOINT a"), { kind: "sql-refused" });
-    tx.rollback();
-  };
-  const run = await succeed(() => ignoreRollback(db.transaction(transaction)), { edition: 2026 });
-  assert.match(run.logs[0].text, /INSERT notes.*edition 2027/);
-  assert.deepEqual(await readNotes(), ["typed", "untyped"]);
-});
-
-test("in 2026, a transaction can await other connections", async () => {
-  const job = async () => void (await cases.poolInsideTransaction());
-  await succeed(job, { edition: 2026 });
-  assert.deepEqual(await readNotes(), ["kept"]);
 });
 
 test("a transaction sends only its own statements, and keeps the SDK's earlier savepoint", async () => {
@@ -133,9 +114,6 @@ test("an open transaction fails the run, whether or not it has written", async (
   for (const text of ["INSERT INTO notes VALUES ('undone')", "TABLE notes", ""]) {
     assert.equal((await deliver(leak(text))).kind, "sql-aborted", text);
     assert.equal((await deliver(leak(text, failed("own")))).kind, "own", text);
-    const run = await succeed(leak(text), { edition: 2026 });
-    assert.deepEqual(listPublished(run), ["sent"]);
-    assert.match(run.logs[0].text, /still open/);
   }
   assert.deepEqual(await readNotes(), []);
 });
@@ -193,7 +171,7 @@ test("another address fails the run, unless it is an alias", async () => {
   const replica = new Pool({ host: "replica.invalid", database: "shop" });
   const job = () => replica.query("INSERT INTO notes VALUES ('replica')").then(() => {});
   assert.equal((await deliver(() => job().catch(() => {}))).kind, "sql-refused");
-  assert.match((await deliver(job, { edition: 2026 })).text, /replica.invalid:5432\/shop is not the endpoint's store/);
+  assert.match((await deliver(job)).text, /replica.invalid:5432\/shop is not the endpoint's store/);
   assert.deepEqual(await readNotes(), []);
   await succeed(job, { sqlAliases: ["replica.invalid/shop"] });
   assert.deepEqual(await readNotes(), ["replica"]);
@@ -205,7 +183,6 @@ test("a refused statement or isolation level fails the run, even if it is caught
   assert.match((await deliver(connect)).text, /isolation level/);
   const commit = () => assert.throws(() => store.execute("COMMIT"), { kind: "sql-refused" });
   assert.equal((await deliver(commit)).kind, "sql-refused");
-  await succeed(commit, { edition: 2026 });
 });
 
 test("pg needs the database option", () =>

@@ -170,6 +170,5 @@ export const driverCases = {
     // The runner disconnects the real driver afterwards.
     client.on("error", () => {});
     await client.query("BEGIN; INSERT INTO notes VALUES ('undone')");
-    await pool.query("INSERT INTO notes VALUES ('kept')");
   },
 };

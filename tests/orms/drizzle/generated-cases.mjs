@@ -36,8 +36,8 @@ function chooseStatement(random, writer, savepoints) {
   return choices[random(choices.length)];
 }
 
-/** One task alternates between the connections. `mayOverlap` lets it leave one that is in a transaction. */
-async function alternate(mayOverlap) {
+/** One task alternates between the connections, but stays with one that is in a transaction. */
+async function alternate() {
   const random = createRandom();
   const clients = [await pool.connect(), await pool.connect(), await pool.connect()];
   let inTransaction;
@@ -49,7 +49,7 @@ async function alternate(mayOverlap) {
     const { command, rowCount, rows, code, message } = await clients[writer].query(text).catch((error) => error);
     if (command === "SAVEPOINT") savepoints[writer].push(text.split(" ")[1]);
     if (text === "COMMIT" || text === "ROLLBACK") savepoints[writer] = [];
-    if (text === "BEGIN" && !mayOverlap) inTransaction = writer;
+    if (text === "BEGIN") inTransaction = writer;
     if (text === "COMMIT" || text === "ROLLBACK") inTransaction = undefined;
     trace.push(`${writer}: ${text}: ${code ?? message ?? JSON.stringify([command, rowCount, rows])}`);
   }
@@ -60,8 +60,8 @@ async function alternate(mayOverlap) {
   return trace;
 }
 
-/** Concurrent tasks read and write the same rows under a lock. `mayOverlap` lets them await the pool meanwhile. */
-async function contend(mayOverlap) {
+/** Concurrent tasks read and write the same rows under a lock. */
+async function contend() {
   const random = createRandom();
   const runTask = async (name, id, choices) => {
     if (choices & 1) await sleep(1);
@@ -69,21 +69,14 @@ async function contend(mayOverlap) {
     await client.query("BEGIN");
     const { rows } = await client.query("SELECT balance FROM accounts WHERE id = $1 FOR UPDATE", [id]);
     if (choices & 2) await sleep(1);
-    if (mayOverlap && choices & 4) await pool.query("INSERT INTO notes VALUES ($1)", [`before ${name}`]);
     await client.query("UPDATE accounts SET balance = $2 WHERE id = $1", [id, rows[0].balance + choices]);
-    if (mayOverlap && choices & 8) await pool.query("INSERT INTO notes VALUES ($1)", [`after ${name}`]);
-    await client.query(choices & 16 ? "ROLLBACK" : "COMMIT");
+    await client.query(choices & 4 ? "ROLLBACK" : "COMMIT");
     client.release();
-    if (choices & 32) await pool.query("UPDATE accounts SET balance = balance + 1000 WHERE id = $1", [id]);
+    if (choices & 8) await pool.query("UPDATE accounts SET balance = balance + 1000 WHERE id = $1", [id]);
   };
   for (let round = 0; round < scaled(2); round++) {
-    await Promise.all([1, 2, 3, 4].map((task) => runTask(`${round}.${task}`, 1 + random(2), random(64))));
+    await Promise.all([1, 2, 3, 4].map((task) => runTask(`${round}.${task}`, 1 + random(2), random(16))));
   }
 }
 
-export const generatedCases = {
-  alternatingConnections: () => alternate(false),
-  interleavedConnections: () => alternate(true),
-  queuedTasks: () => contend(false),
-  contendingTasks: () => contend(true),
-};
+export const generatedCases = { alternatingConnections: alternate, queuedTasks: contend };

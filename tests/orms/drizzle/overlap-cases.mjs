@@ -16,22 +16,6 @@ async function increment(client, pause) {
   await client.query("UPDATE accounts SET balance = $1 WHERE id = 1", [rows[0].balance + 1]);
 }
 
-/** The transaction awaits the first of two pool statements. On real connections, the second waits for its lock. */
-const raceWithLock =
-  (lock, write = "UPDATE accounts SET balance = balance + 1000 WHERE id = 1") =>
-  async () => {
-    let blocked;
-    await transact(async (client) => {
-      await client.query(lock);
-      await increment(client, () => {
-        const awaited = pool.query("UPDATE accounts SET balance = 7 WHERE id = 3");
-        blocked = pool.query(write);
-        return awaited;
-      });
-    });
-    await blocked;
-  };
-
 export const overlapCases = {
   /** The sum starts during the transfer, and must not see half of it. */
   async sumBesideTransfer() {
@@ -55,60 +39,6 @@ export const overlapCases = {
     });
   },
 
-  poolUnderTimeout: () =>
-    withClient(async (client) => {
-      const timeout = setTimeout(() => {}, 3_600_000);
-      await client.query("BEGIN; UPDATE accounts SET balance = 1");
-      await pool.query("UPDATE invoices SET total = 1");
-      await client.query("UPDATE accounts SET balance = 2; ROLLBACK");
-      clearTimeout(timeout);
-    }),
-
-  generatedIdBeforeFirstWrite: () =>
-    withClient(async (client) => {
-      await client.query("BEGIN; SELECT count(*) FROM accounts");
-      const { rows } = await pool.query("INSERT INTO invoices (account_id) VALUES (1) RETURNING id");
-      await client.query("INSERT INTO notes VALUES ('undone'); ROLLBACK");
-      return rows;
-    }),
-
-  changedResult: () =>
-    withClient(async (client) => {
-      await client.query("BEGIN; INSERT INTO notes VALUES ('undone')");
-      await pool.query("INSERT INTO invoices (account_id) VALUES (1) RETURNING id");
-      await outcome(client.query("ROLLBACK"));
-    }),
-
-  overtakenLock: () =>
-    withClient(async (client) => {
-      await client.query("BEGIN; SELECT * FROM accounts WHERE id = 1 FOR UPDATE");
-      await pool.query("SELECT * FROM accounts FOR UPDATE SKIP LOCKED");
-      await outcome(client.query("UPDATE accounts SET balance = 1 WHERE id = 1"));
-      await outcome(client.query("COMMIT"));
-    }),
-
-  lockThroughView: raceWithLock("SELECT * FROM balances WHERE id = 1 FOR UPDATE"),
-  lockThroughTrigger: raceWithLock("INSERT INTO holds VALUES (1)"),
-  lockThroughFunction: raceWithLock("INSERT INTO notes VALUES (claim_account())"),
-  writeThroughView: raceWithLock("INSERT INTO holds VALUES (1)", "UPDATE balances SET balance = 0 WHERE id = 1"),
-
-  skipLockedInFunction() {
-    const claim = async (client, pause) => {
-      const { rows } = await client.query("SELECT claim_account() AS id");
-      await pause?.();
-      await client.query("UPDATE accounts SET balance = balance + 1 WHERE id = $1", [rows[0].id]);
-    };
-    return transact((outer) => claim(outer, () => transact(claim)));
-  },
-
-  async poolInsertWithForeignKey() {
-    const charge = async (client) => {
-      await client.query("UPDATE accounts SET name = name WHERE id = 1");
-      await increment(client, () => pool.query("INSERT INTO invoices (account_id) VALUES (1)"));
-    };
-    await Promise.all([charge, charge, charge].map(transact));
-  },
-
   async lockAroundPoolStatements() {
     const guarded = async (client) => {
       await client.query("SELECT pg_advisory_xact_lock(7)");
@@ -118,7 +48,7 @@ export const overlapCases = {
   },
 };
 
-/** Long enough for the driver to take the timer for a timeout. */
+/** Long enough for the driver to warn about a waiting statement. */
 const longSleep = () => sleep(2500);
 
 /** A transaction starts a pool statement that its lock blocks, and passes that promise to `pause`. */
@@ -141,13 +71,13 @@ export const slowOverlapCases = {
     await Promise.all([add, add].map(transact));
   },
 
-  /** The other writers start late, as if the first transaction awaited them. */
+  /** The other writers start while the first transaction awaits a response. */
   async slowResponses() {
     const request = () => fetch(process.env.SLOW_URL).then((response) => response.text());
     const add = async (client) => {
       await client.query("INSERT INTO holds VALUES (1)");
       await increment(client, request);
-      await pool.query("INSERT INTO invoices (account_id) VALUES (2)");
+      await client.query("INSERT INTO invoices (account_id) VALUES (2)");
     };
     await Promise.all([
       transact(add),
@@ -186,15 +116,4 @@ export const slowOverlapCases = {
 
   blockedWriteDuringSleep: () => blockWrite(longSleep),
   blockedWriteRacesSleep: () => blockWrite((write) => Promise.race([write, longSleep()])),
-
-  async advisoryLockDuringSleep() {
-    const add = (pause) =>
-      transact((client) => client.query("SELECT pg_advisory_xact_lock(7)").then(() => increment(pool, pause)));
-    let second;
-    await add(() => {
-      second = add(() => {});
-      return longSleep();
-    });
-    await second;
-  },
 };

@@ -8,7 +8,6 @@ CREATE TABLE samples (
     code char(4), day date, clock time, local timestamp, instant timestamptz, span interval, document jsonb, raw json,
     tags text[], grid int[][], plan plan, address inet, place point, bytes bytea, words tsvector, period int4range
 );
-CREATE VIEW balances AS SELECT id, balance FROM accounts;
 CREATE TABLE holds (account_id int);
 CREATE TABLE pins (body text REFERENCES notes DEFERRABLE INITIALLY DEFERRED);
 
@@ -19,8 +18,6 @@ GRANT SELECT ON archive.notes TO application;
 CREATE FUNCTION lock_account() RETURNS trigger LANGUAGE plpgsql
     AS $$ BEGIN PERFORM FROM accounts WHERE id = NEW.account_id FOR UPDATE; RETURN NEW; END $$;
 CREATE TRIGGER lock_account BEFORE INSERT ON holds FOR EACH ROW EXECUTE FUNCTION lock_account();
-CREATE FUNCTION claim_account() RETURNS int LANGUAGE sql
-    AS $$ SELECT id FROM accounts ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED $$;
 CREATE FUNCTION add_note(text) RETURNS void LANGUAGE sql AS $$ INSERT INTO notes VALUES ($1) $$;
 CREATE FUNCTION set_tenant(text) RETURNS void LANGUAGE plpgsql
     AS $$ BEGIN PERFORM set_config('app.tenant', $1, true); END $$;

@@ -2,7 +2,7 @@
 
 import pg from "pg";
 
-import { config, observe, pool, script, withClient } from "./driver-cases.mjs";
+import { config, observe, pool, script, sleep, withClient } from "./driver-cases.mjs";
 
 const TENANT = "SELECT coalesce(current_setting('app.tenant', true), '') AS tenant";
 const STATE = `${TENANT}, '2030-01-01Z'::timestamptz::text AS time, (SELECT count(*) FROM notes)`;
@@ -47,7 +47,9 @@ export const sessionCases = {
     withClient(async (client) => {
       await client.query("BEGIN; SELECT set_tenant('north')");
       const inner = `BEGIN; SELECT set_tenant('south'); ${TENANT}; COMMIT`;
-      return [await observe(pool, TENANT), await observe(pool, inner), await observe(client, `${TENANT}; COMMIT`)];
+      const others = [observe(pool, TENANT), observe(pool, inner)];
+      await sleep(1);
+      return Promise.all([...others, observe(client, `${TENANT}; COMMIT`)]);
     }),
 
   startupOptions: () =>
@@ -92,6 +94,8 @@ export const sessionCases = {
   deferredDuringOverlap: () =>
     withClient(async (client) => {
       await client.query("BEGIN; INSERT INTO pins VALUES ('missing')");
-      return [await observe(pool, "INSERT INTO notes VALUES ('kept')"), await observe(client, "COMMIT")];
+      const insert = observe(pool, "INSERT INTO notes VALUES ('kept')");
+      await sleep(1);
+      return Promise.all([insert, observe(client, "COMMIT")]);
     }),
 };

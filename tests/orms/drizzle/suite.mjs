@@ -154,7 +154,8 @@ export const cases = {
     const replica = drizzle({ connection: { ...config, options: "-c default_transaction_read_only=on" } });
     const routed = t.withReplicas(db, [replica]);
     await note(routed, "kept");
-    const rows = await routed.transaction((tx) => deposit(tx, 1, 1).then(() => routed.select().from(notes)));
+    await routed.transaction((tx) => deposit(tx, 1, 1));
+    const rows = await routed.select().from(notes);
     return [rows, await outcome(note(replica, "refused")), await replica.$client.end()];
   },
 

@@ -81,16 +81,14 @@ class SuiteHost:
 
 
 class Project:
-    def __init__(self, sprag: Path, suite: Path, parent: Path, edition: int) -> None:
+    def __init__(self, sprag: Path, suite: Path, parent: Path) -> None:
         self.sprag = sprag
-        self.edition = edition
         self.build_output = ""
         self.suite = suite
         self.name = suite.name
         self.directory = parent / "probe"
         self.reference = parent / "reference"
         self.settings = tomllib.loads((suite / "suite.toml").read_text())
-        self.settings |= self.settings.get(f"edition{edition}", {})
         self.is_python = self.settings["language"] == "python"
         inherited = {name: os.environ[name] for name in ("SPRAG_SEED", "SPRAG_SOAK") if name in os.environ}
         self.variables = self.settings.get("env", {}) | inherited
@@ -103,17 +101,12 @@ class Project:
             raise CheckFailed(output)
         return output
 
-    def declare_edition(self, edition: int) -> None:
-        manifest = self.directory / ("pyproject.toml" if self.is_python else "package.json")
-        manifest.write_text(re.sub(r'(edition"? ?[:=] ")\d+', rf"\g<1>{edition}", manifest.read_text()))
-
     def install(self) -> None:
         self.directory.parent.mkdir()
         # Without HTTP, these are the imports of samples/bank, whose interpreters are prepared already.
         imports = "state,sql,config,http" if self.settings.get("http") else "sql,config"
         options = ["--lang", self.settings["language"], "--with", imports]
         self.run(self.sprag, "new", "probe", *options, directory=self.directory.parent)
-        self.declare_edition(self.edition)
         shutil.copytree(self.suite, self.directory, dirs_exist_ok=True)
         packages = self.settings["packages"]
         if self.is_python:
@@ -168,7 +161,7 @@ class Project:
         config += self.settings.get("handler", "")
         config += "".join(f"env.{name} = {json.dumps(value)}\n" for name, value in self.variables.items())
         (self.directory / "sprag.toml").write_text(config)
-        self.build_output = self.run(self.sprag, "build", *(["--update-sdk"] if self.edition == 2026 else []))
+        self.build_output = self.run(self.sprag, "build")
 
     def check_warm_up(self, host: SuiteHost) -> None:
         """The warm-up is part of the build, or of the load if top-level code reads a variable."""
@@ -177,13 +170,6 @@ class Project:
         expected = self.settings.get("warnings", [])
         if len(found) != len(expected) or not all(text in line for text, line in zip(expected, found, strict=True)):
             raise CheckFailed(f"expected the warnings {expected}, but got {found}")
-
-    def add_edition_2026(self) -> None:
-        """Unit tests cover both editions, and only a project of 2026 has the code of both. This follows the build."""
-        self.declare_edition(2026)
-        language = self.settings["language"]
-        frozen = "sprag/_edition2026" if self.is_python else "sprag/edition2026"
-        shutil.copytree(HERE.parents[2] / "guests" / language / frozen, self.directory / frozen, dirs_exist_ok=True)
 
     @contextmanager
     def serve(self, url: str) -> Iterator[SuiteHost]:

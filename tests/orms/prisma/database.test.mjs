@@ -10,7 +10,7 @@ test("clients with a base64 and with an imported query compiler write to the tes
     await cases.write();
     await cases.legacyClient();
   }
-  const host = new TestHost(handler({ Job }), { database: process.env.DATABASE_URL, edition: 2027 });
+  const host = new TestHost(handler({ Job }), { database: process.env.DATABASE_URL });
   const run = await host.deliver("Job");
   assert.equal(run.result, "done", run.text);
   assert.equal((await cases.clientPerJob()).balance, 100 + 10 + 5 + 1);

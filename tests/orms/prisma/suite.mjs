@@ -145,32 +145,6 @@ export const cases = {
     return Promise.all([...transactions, prisma.tag.create({ data: { name: "outside" } })]);
   },
 
-  clientInsideTransaction: () =>
-    outcome(
-      prisma.$transaction(async (tx) => {
-        await credit(tx, 1, 10);
-        await prisma.tag.create({ data: { name: "kept" } });
-        throw new Error("declined");
-      }),
-    ),
-
-  sameTableInsideTransaction: () =>
-    prisma.$transaction(async (tx) => [
-      await credit(tx, 1, 10),
-      await credit(prisma, 2, 10),
-      await prisma.customer.create({ data: { email: "d@example.com", orders: { create: { total: 1 } } } }),
-      await credit(tx, 1, 10),
-    ]),
-
-  async concurrentClientInserts() {
-    const order = async (tx) => {
-      await credit(tx, 1, 1);
-      await prisma.order.create({ data: { customerId: 1, total: 1 } });
-      await credit(tx, 1, 10);
-    };
-    await Promise.all([order, order, order].map((callback) => prisma.$transaction(callback)));
-  },
-
   async otherSchema() {
     const url = `${connectionString ?? "postgres://replica.invalid/prisma"}?schema=archive&connection_limit=1`;
     const client = new PrismaClient({ adapter: new PrismaPg({ connectionString: url }, { schema: "archive" }) });
