@@ -9,7 +9,7 @@ use super::{
     record::{Wait, Workflow},
     settings::Settings,
 };
-use crate::{identity::derived, ids::EventId, problem::Problem, time::Timestamp};
+use crate::{identity::derived, ids::EventId, outcome::Failure, problem::Problem, time::Timestamp};
 
 #[derive(Debug, Clone, Default)]
 pub struct History {
@@ -67,6 +67,13 @@ pub(super) struct RecordedFailure {
     pub(super) is_cancellable: bool,
     /// It may have caused a later outcome, by ending a scope or cancelling an operation. It cannot be retracted then.
     pub(super) has_consequences: bool,
+}
+
+impl RecordedFailure {
+    /// Whether the resubmission of a workflow that has failed with this error tries to reopen the operation.
+    pub(super) fn is_retractable_by(&self, error: &Failure) -> bool {
+        !self.has_begun && !self.has_consequences && self.error.is_quoted_by(error)
+    }
 }
 
 #[derive(Debug, Clone)]

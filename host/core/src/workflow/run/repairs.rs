@@ -33,9 +33,7 @@ impl TurnRun {
         self.turn.forget_unfinished_tries();
         self.turn.forget_last_tries();
         let is_quoted = |failure: &&RecordedFailure| {
-            !failure.has_begun
-                && !failure.has_consequences
-                && self.earlier_failure.as_ref().is_some_and(|(error, _)| failure.error.is_quoted_by(error))
+            self.earlier_failure.as_ref().is_some_and(|(error, _)| failure.is_retractable_by(error))
         };
         let failures = Vec::from_iter(self.history.failures.iter().filter(is_quoted).cloned());
         let has_changes = !failures.is_empty();

@@ -81,7 +81,7 @@ impl TurnRun {
     }
 
     /// A failed workflow that is cancelled, and raises the same error again, has nothing left to run. That does not
-    /// hold if a shielded operation has failed again.
+    /// hold if a shielded operation has failed again, or if a resubmission can still repair its recorded failure.
     pub(super) fn conclude_if_repeated(&mut self, offer: Option<&Offer>, error: &FunctionError) -> bool {
         let workflow = &mut self.turn.workflow;
         let is_same = error.raised.is_some()
@@ -92,7 +92,11 @@ impl TurnRun {
                 .is_some_and(|(earlier, failure)| earlier.kind == failure.kind && earlier.text == failure.text);
         let has_new_failure = self.history.has_failed_since_cancellation
             || offer.is_some_and(|offer| matches!(offer.resolution, Resolution::Failed(_)));
-        let is_over = workflow.is_interrupted && is_same && !has_new_failure && !workflow.has_running_steps();
+        let awaits_repair = error.failure().is_some_and(|error| {
+            self.history.failures.iter().any(|failure| !failure.is_cancellable && failure.is_retractable_by(&error))
+        });
+        let is_over =
+            workflow.is_interrupted && is_same && !has_new_failure && !awaits_repair && !workflow.has_running_steps();
         let Some(cancellation) = workflow.cancellation.as_mut().filter(|_| is_over) else { return false };
         cancellation.is_concluding = true;
         true
