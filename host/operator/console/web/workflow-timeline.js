@@ -86,7 +86,8 @@ function track({ kind, state, opened_at: openedAt, ended_at: endedAt, duration_m
  * @param {Operation} operation
  */
 function resultPreview({ state, error, signal, result, call, unshielded }) {
-  if (unshielded) return h("span", { class: "result bad-text" }, "unshielded after the cancellation, so it did not run");
+  if (unshielded)
+    return h("span", { class: "result bad-text" }, "unshielded after the cancellation, so it did not run");
   if (error && state === "completed") return h("span", { class: "result" }, excerpt(`then cancelled: ${error.text}`));
   if (error) return h("span", { class: "result bad-text" }, excerpt(`${error.kind}: ${error.text}`));
   if (signal) return h("span", { class: "result" }, `received ${signal}`);
