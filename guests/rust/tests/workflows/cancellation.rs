@@ -65,7 +65,7 @@ fn a_sent_call_passes_it_on_and_waits_for_the_callee() {
 }
 
 #[test]
-fn a_join_that_has_failed_is_cancelled_or_retried_at_its_failed_step() {
+fn a_recorded_failure_in_a_join_can_be_retried_but_a_cancellation_does_not_replace_it() {
     let mut host = host!(async |w: Context, _| {
         let ship = |_: &str| sprag_handler::state::get("courier")?.map(drop).ok_or(Failure::failed("no-courier", ""));
         let branches: [Branch<()>; 2] = [Box::pin(w.step("ship", ship)), Box::pin(w.sleep(seconds(1)))];
@@ -84,7 +84,7 @@ fn a_join_that_has_failed_is_cancelled_or_retried_at_its_failed_step() {
     assert_eq!(repaired.workflow("Flow").phase, Phase::Completed);
 
     host.cancel("withdrawn");
-    assert_eq!(Vec::from_iter(host.tries.iter().map(|tried| &tried.name)), ["ship", "refund"]);
+    assert_eq!(Vec::from_iter(host.tries.iter().map(|tried| &tried.name)), ["ship"]);
     assert_eq!(host.workflow("Flow").phase, Phase::Cancelled);
 }
 
