@@ -15,6 +15,21 @@ bench_with_cargo() {
   step "Benchmark: $2" cargo bench --profile "$1" --workspace --bench "$3" -- "${@:4}"
 }
 
+# Builds release 0.4.0. A shallow clone lacks its commit.
+build_released_sprag() {
+  mkdir -p "$1"
+  git archive fa7de66d6464ecae88236c18857541a7adbec080 | tar -x -C "$1"
+  (cd "$1" && RUSTC_WORKSPACE_WRAPPER='' cargo build --locked --release --bin sprag --target-dir target)
+}
+
+prepare_released_binary() {
+  local source=$work/released/0.4.0
+  if [ -z "${SPRAG_RELEASED_BINARY:-}" ]; then
+    step 'Compile release 0.4.0' build_released_sprag "$source"
+    export SPRAG_RELEASED_BINARY=$source/target/release/sprag
+  fi
+}
+
 # bench_binary PROFILE PART OPTION...: benchmarks that run the binary, which is built as for the packages.
 bench_binary() {
   local profile=$1 part=$2
@@ -29,7 +44,7 @@ bench_binary() {
     reload | servicebus | limits | maintenance | outgoing | rabbitmq | scale-out | million | steady | refusals | large)
       step 'Build the test handlers' build_test_handlers
       ;;
-    aged) prepare_released_binary SPRAG_RELEASED_BINARY 0.4.0 release ;;
+    aged) prepare_released_binary ;;
     workflows) step 'Build the workflow handlers' "$sprag" build guests/workflows --out guests/out ;;
   esac
   [[ ! $part =~ ^(rabbitmq|steady)$ ]] ||

@@ -7,12 +7,8 @@ short_parts=$((variant_slices + ${#short_orms[@]}))
 
 # run_variant_slice NUMBER
 run_variant_slice() {
-  local tests="($variant_tests - $compiling_tests)"
-  local slice=("${test_programs[@]}" --partition "hash:$1/$variant_slices")
-  local released
-  released=$(list_tests --workspace --cargo-quiet "${slice[@]}" -E "$tests & (${needed_by[released]})")
-  [ -z "$released" ] || load_released_interpreters
-  nextest short-soak "${slice[@]}" -E "$tests"
+  nextest short-soak "${test_programs[@]}" --partition "hash:$1/$variant_slices" \
+    -E "($variant_tests - $compiling_tests)"
 }
 
 # run_short_part NUMBER

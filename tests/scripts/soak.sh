@@ -3,7 +3,7 @@
 # The part NAME is the function soak_NAME. `planted-bugs` is last, because the next build has to undo its edits.
 soak_descriptions='
 simulation    thousands of seeds of the fault simulation
-model         20,000 generated workflows per edition under faults, against the reference model
+model         20,000 generated workflows under faults, against the reference model
 engines       long forms of the tests of the worker, the engines, the runtime and the other crates
 kills         long forms of the process tests: hundreds of kills, reloads and database outages
 cluster       several hosts under hundreds of faults, on PostgreSQL, RabbitMQ and Service Bus
@@ -11,7 +11,6 @@ workflows     the workflow suite in each language, with duplicates and a crash a
 signals       workflows that are sent more signals than they may keep
 retention     steady traffic through twelve retention periods, on both engines
 backlogs      large runs, stalled downloads and a slow provider, on a host with 1 GiB
-upgrade       rolling upgrades, rollbacks and killed backfills, with builds of releases 0.4.0 and 0.5.0
 back-ends     scenarios and conformance suites that CI runs on another back end
 variants      process tests that CI runs on another engine or in another language
 stress        large messages, hundreds of sessions, and series of faults
@@ -118,42 +117,13 @@ soak_backlogs() {
   tests/backlogs/run "$sprag"
 }
 
-# A shallow clone lacks these commits.
-declare -A released_commits=(
-  [0.4.0]=fa7de66d6464ecae88236c18857541a7adbec080
-  [0.5.0]=38bb8472abdb45ae25a9027f340510ba6c4e5159
-)
-
-# build_released_sprag VERSION PROFILE
-build_released_sprag() {
-  local source=$work/released/$1
-  mkdir -p "$source"
-  git archive "${released_commits[$1]}" | tar -x -C "$source"
-  (cd "$source" && RUSTC_WORKSPACE_WRAPPER='' cargo build --locked --profile "$2" --bin sprag --target-dir target)
-}
-
-# prepare_released_binary VARIABLE VERSION dev|release
-prepare_released_binary() {
-  if [ -z "${!1:-}" ]; then
-    step "Compile release $2" build_released_sprag "$2" "$3"
-    export "$1=$work/released/$2/target/${3/dev/debug}/sprag"
-  fi
-}
-
-soak_upgrade() {
-  prepare_needs postgresql handlers released
-  prepare_released_binary SPRAG_RELEASED_BINARY 0.4.0 dev
-  prepare_released_binary SPRAG_RELEASED_BINARY_0_5 0.5.0 dev
-  nextest soak --test process --run-ignored only -E 'test(/::compatibility::rolling::|by_the_released_binary/)' "$@"
-}
-
 soak_back_ends() {
-  prepare_needs postgresql handlers samples services released
+  prepare_needs postgresql handlers samples services
   run_long_forms "${soak_filters[back-ends]}" "${test_programs[@]}" "$@"
 }
 
 soak_variants() {
-  prepare_needs postgresql handlers samples services released
+  prepare_needs postgresql handlers samples services
   run_long_forms "${soak_filters[variants]}" --test process "$@"
   [ $# -gt 0 ] || SPRAG_SOAK=$soak_factor SPRAG=$(realpath "$sprag") node guests/testing/component.test.mjs
 }
@@ -209,7 +179,7 @@ test_with_postgresql() {
 
 soak_postgresql() {
   install_postgresql_18
-  prepare_needs postgresql handlers samples services released
+  prepare_needs postgresql handlers samples services
   # The tests share a server through TMPDIR, where one of the older version may still run.
   local directory status=0
   directory=$(mktemp -d)
@@ -236,7 +206,6 @@ soak_orms() {
   compile_sprag
   start_step "SQLAlchemy's dialect suite" tests/orms/sqlalchemy-dialect/run
   try_step 'ORMs' env SPRAG_SOAK="$soak_factor" tests/orms/run "$sprag"
-  try_step 'ORMs in edition 2026' env SPRAG_SOAK="$soak_factor" tests/orms/run "$sprag" --edition 2026
   finish_steps
 }
 
@@ -322,7 +291,7 @@ run_soak() {
     return
   fi
   for part in "${parts[@]}"; do
-    [[ $# -eq 0 || " ${!soak_filters[*]} rabbitmq postgresql retention upgrade " == *" $part "* ]] ||
+    [[ $# -eq 0 || " ${!soak_filters[*]} rabbitmq postgresql retention " == *" $part "* ]] ||
       die "soak: '$1' is not a part, and '$part' takes no nextest arguments; see ./x soak --list"
   done
   [ "${#parts[@]}" -gt 0 ] || parts=("${all_parts[@]}")

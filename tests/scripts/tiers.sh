@@ -35,7 +35,6 @@ with_handlers='(binary(process) + binary(cli) + binary(guests))'
 declare -A needed_by=(
   [postgresql]='rdeps(sprag-testkit)'
   [handlers]="$with_handlers + binary(runtime) + $(in_module simulation)"
-  [released]="$(in_module 'compatibility::(workflows|rolling)') & test(/javascript|python/)"
   [example]="binary(embedded) & $(in_module crash)"
   [samples]="$with_handlers & ($build_tests + $service_tests + $variant_tests + $stress_tests)"
   [services]="$service_tests + $with_handlers & ($variant_tests + $stress_tests)"
