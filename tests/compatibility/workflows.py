@@ -45,11 +45,11 @@ PAST_WORKFLOWS: Workflows = {
     "interrupted": (["reserve", "receive", "charge"], "waiting", "receive Approved"),
     "arguments": (["reserve", "pay", "ship"], "failing", "step pay"),
     "answered": (["reserve", "call reserve receive", "ship"], "waiting", "call Checkout"),
+    "scoped": (["reserve", "scope", "ship"], "waiting", "receive Approved"),
     "random": (["draw", "draw", "receive"], "waiting", "receive Approved"),
     # This journal is too long for the workflow's record, so parts of it have their own keys.
     "long": (["count"] * 40 + ["receive", "count"], "waiting", "receive Approved"),
 }
-SCOPED_WORKFLOWS: Workflows = {"scoped": (["reserve", "scope", "ship"], "waiting", "receive Approved")}
 
 
 def send(sprag: Path, session: str, event_type: str, body: object, event_id: str) -> None:
@@ -125,8 +125,8 @@ def kill_during_request(sprag: Path, host: Host, provider: Provider) -> None:
 
 
 @contextmanager
-def host_with_workflows(sprag: Path, component: Path, edition: int, successor: Path | None = None) -> Iterator[Host]:
-    """Yields an idle host, and writes recorded.json. `successor` is deployed once the workflows are in their states."""
+def host_with_workflows(sprag: Path, component: Path) -> Iterator[Host]:
+    """Yields an idle host, and writes recorded.json."""
     Path("handlers").mkdir()
     with running_provider() as provider, configured("PROVIDER", provider.address):
         # A completed workflow expires after a week, and so do signals whose workflow has not started.
@@ -142,14 +142,9 @@ def host_with_workflows(sprag: Path, component: Path, edition: int, successor: P
             send_signal(sprag, host, "early", "second")
             location = call_parent(host)
             leave_stored_answer(sprag, host)
-            if edition == 2027:
-                start_workflows(sprag, host, SCOPED_WORKFLOWS)
-            if not successor:
-                leave_failing_refund(sprag, host)
+            leave_failing_refund(sprag, host)
             kill_during_request(sprag, host, provider)
         with running_host(sprag, PAST + 1) as host:
-            if successor:
-                run(sprag, "deploy", successor)
             sessions = [workflow["session"] for workflow in host.get("/api/workflows")["items"]]
             recorded = {
                 "workflows": {session: host.get(f"/api/workflows/detail?session={session}") for session in sessions},

@@ -51,12 +51,14 @@ class Compatibility(unittest.TestCase):
     def resume_from_data_directory(self, release: str) -> None:
         self.unpack(release, "embedded")
         self.replace_ids(".sprag/engine.db")
+        self.upgrade()
         self.resume()
 
     def resume_from_moved_backup(self, release: str) -> None:
         self.unpack(release, "backup")
         self.replace_ids("backup.db")
         self.run_command("restore", "backup.db")
+        self.upgrade()
         self.configure_postgres(f"moved_{release.replace('.', '_')}")
         self.run_command("move")
         shutil.rmtree(self.host.directory / ".sprag")
@@ -72,12 +74,14 @@ class Compatibility(unittest.TestCase):
             dump = dump.replace(recorded.encode().hex(), current.encode().hex())
         psql = ["psql", "--no-psqlrc", "--single-transaction", "--set=ON_ERROR_STOP=1", "--file=-", url]
         subprocess.run(psql, input=dump, text=True, check=True, stdout=subprocess.DEVNULL)
+        self.upgrade()
         self.resume()
 
     def soak_a_replaced_consumers_expired_offsets_stop_the_upgrade(self) -> None:
         self.unpack("0.4.0", "embedded")
         self.replace_ids(".sprag/engine.db")
         self.host.edit('"earliest"', '"committed"')
+        self.upgrade()
         self.java.produce("orders", [record("empty", "{}", partition=3)])
         self.assertIn("--partitions 3 --to stored", self.host.start().until_problem("group-expired"))
         self.assertEqual(self.host.offsets(), [4, 3, 2, 0])
@@ -98,14 +102,15 @@ class Compatibility(unittest.TestCase):
         self.run_command("endpoints", "resume", "orders")
         self.host.until("the queued record has run", lambda: self.labels()["queued"] == ["1", "2"])
 
-    def extract(self, archive: str, *arguments: str) -> None:
-        file = RELEASES / self.release / archive
+    def extract(self, archive: str, *arguments: str, release: str | None = None) -> None:
+        file = RELEASES / (release or self.release) / archive
         subprocess.run(["tar", "-xf", file, *arguments], cwd=self.host.directory, check=True)
 
     def unpack(self, release: str, storage: str) -> None:
         self.release = release
         shutil.rmtree(self.host.directory / "handlers")
-        self.extract("handlers.tar.gz", "handlers/orders.wasm")
+        # The release's own component no longer loads. This is a later build of the same source.
+        self.extract("handlers.tar.gz", "handlers/orders.wasm", release="0.6.0")
         self.extract("kafka.tar.xz", "--strip-components=1", storage)
         self.configure_broker()
         self.recorded = json.loads((self.host.directory / "recorded.json").read_text())
@@ -138,6 +143,9 @@ class Compatibility(unittest.TestCase):
     def run_command(self, *arguments: str) -> None:
         result = self.host.run(*arguments)
         self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
+
+    def upgrade(self) -> None:
+        self.run_command("upgrade", "--apply", "--yes")
 
     def labels(self) -> dict[str, list[str]]:
         """The handler appends each record's label to a list for its key."""

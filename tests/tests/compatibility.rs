@@ -1,4 +1,4 @@
-//! Data, components and names of earlier releases still work. `tests/compatibility/generate` recorded them.
+//! The data of every release opens after `sprag upgrade`. `tests/compatibility/generate` recorded it.
 
 mod calls;
 mod connector;
@@ -8,32 +8,61 @@ mod indexes;
 mod interface;
 mod interruption;
 mod jobs;
+mod markers;
 mod moving;
 mod operator;
 mod projects;
-mod rolling;
 mod schedules;
 mod sessions;
+mod upgrading;
 mod versions;
 mod workflows;
 
+use std::fs;
+
 use serde_json::json;
-use sprag_tests::host::{Host, Place};
+use sprag_tests::host::{Host, Place, guest};
 
-use fixtures::{Postgres, Release};
+use fixtures::{Postgres, Release, rebuild_orders, replace_in};
 
-/// The release's data directory, after a host was killed while it migrated it.
-fn interrupted_directory(release: Release) -> Place {
-    let place = release.unpack("embedded");
-    interruption::kill_embedded_migration(&place);
+/// A later build of `orders` imports SQL, and that grant requires an endpoint with this kind of inbox.
+const SQL_FOR_0_1_0: &str = r#"grant = ["state", "sql:embedded"]
+config = { outage = "no" }
+
+[[endpoint]]
+name = "unused"
+store = "embedded"
+handlers = ["orders"]
+inbox = { mode = "transaction" }"#;
+
+/// The release's data, with handlers that load.
+fn unpack_rebuilt(release: Release, archive: &str) -> Place {
+    let place = release.unpack(archive);
+    rebuild_orders(&place);
+    if release == Release::V0_1 {
+        fs::copy(guest("test-noop"), place.handler("greetings")).expect("a writable directory");
+        replace_in(&place, "sprag.toml", "grant = [\"state\"]\nconfig = { outage = \"no\" }", SQL_FOR_0_1_0);
+    }
     place
 }
 
-/// The release's database, after a host was killed while it migrated it.
-fn interrupted_database(place: &Place) -> Postgres {
-    let postgres = Postgres::restore(place);
-    interruption::kill_postgres_migration(place, &postgres);
-    postgres
+/// The release's data directory, after two upgrades that were killed and one that was not.
+fn upgrade_directory(release: Release) -> Place {
+    let place = unpack_rebuilt(release, "embedded");
+    interruption::kill_embedded_migration(&place);
+    interruption::kill_embedded_completion(&place);
+    upgrading::apply(&place, &[]);
+    place
+}
+
+/// The same for its database.
+fn upgrade_database(release: Release) -> (Place, Postgres) {
+    let place = unpack_rebuilt(release, "postgres");
+    let postgres = Postgres::restore(&place);
+    interruption::kill_postgres_migration(&place, &postgres);
+    interruption::kill_postgres_completion(&place, &postgres);
+    upgrading::apply(&place, &[]);
+    (place, postgres)
 }
 
 fn resume_0_1_0(place: &Place) {
@@ -77,7 +106,11 @@ fn resume_orders_and_calls(release: Release, place: &Place, store: &str) -> Host
     calls::check_recorded_answers(place, &host);
     indexes::check_call_answer(&host);
     calls::finish(place, &host);
-    versions::continue_and_withdraw_canary(place, &host);
+    if release == Release::V0_6 {
+        versions::continue_and_withdraw_canary(place, &host);
+    } else {
+        versions::check_replaced_versions(place, &host);
+    }
     assert_eq!(host.stop(), Some(0));
     let host = place.run();
     sessions::check_duplicates_and_state(release, place, &host);
@@ -87,40 +120,41 @@ fn resume_orders_and_calls(release: Release, place: &Place, store: &str) -> Host
 }
 
 fn resume_from_moved_backup(release: Release) {
-    let place = release.unpack("backup");
+    let place = unpack_rebuilt(release, "backup");
     place.sprag(&["restore", "backup.db"]).done();
+    upgrading::apply(&place, &[]);
     let _postgres = moving::move_to_postgres(&place);
     resume_orders_and_calls(release, &place, "embedded");
 }
 
 #[test]
 fn work_resumes_from_a_released_data_directory() {
-    resume_0_1_0(&interrupted_directory(Release::V0_1));
+    resume_0_1_0(&upgrade_directory(Release::V0_1));
 }
 
 #[test]
 fn work_resumes_from_released_postgresql_tables() {
-    let place = Release::V0_1.unpack("postgres");
-    let _postgres = interrupted_database(&place);
+    let (place, _postgres) = upgrade_database(Release::V0_1);
     resume_0_1_0(&place);
 }
 
 #[test]
 fn work_resumes_from_a_0_2_0_data_directory() {
-    resume_0_2_0(&interrupted_directory(Release::V0_2), "embedded");
+    resume_0_2_0(&upgrade_directory(Release::V0_2), "embedded");
 }
 
+/// The host upgrades the restored file at its start.
 #[test]
 fn work_resumes_from_a_0_2_0_backup() {
-    let place = Release::V0_2.unpack("backup");
+    let place = unpack_rebuilt(Release::V0_2, "backup");
     place.sprag(&["restore", "backup.db"]).done();
+    assert_eq!(place.run().stop(), Some(0));
     resume_0_2_0(&place, "embedded");
 }
 
 #[test]
 fn work_resumes_from_a_0_2_0_postgresql_engine() {
-    let place = Release::V0_2.unpack("postgres");
-    let postgres = interrupted_database(&place);
+    let (place, postgres) = upgrade_database(Release::V0_2);
     let host = resume_0_2_0(&place, "main");
 
     // The release's `sprag_send` staged the first message. The second call names all of its arguments.
@@ -137,44 +171,46 @@ fn work_resumes_from_a_0_2_0_postgresql_engine() {
 
 #[test]
 fn work_resumes_from_a_0_3_0_data_directory() {
-    resume_orders_and_calls(Release::V0_3, &interrupted_directory(Release::V0_3), "embedded");
+    resume_orders_and_calls(Release::V0_3, &upgrade_directory(Release::V0_3), "embedded");
 }
 
 #[test]
 fn work_resumes_from_a_0_3_0_postgresql_engine() {
-    let place = Release::V0_3.unpack("postgres");
-    let _postgres = interrupted_database(&place);
+    let (place, _postgres) = upgrade_database(Release::V0_3);
     resume_orders_and_calls(Release::V0_3, &place, "main").outcome("sql-1", "completed");
 }
 
 #[test]
 fn work_resumes_from_a_0_4_0_data_directory() {
-    resume_orders_and_calls(Release::V0_4, &interrupted_directory(Release::V0_4), "embedded");
+    resume_orders_and_calls(Release::V0_4, &upgrade_directory(Release::V0_4), "embedded");
 }
 
 #[test]
 fn work_resumes_from_a_0_4_0_postgresql_engine() {
-    let place = Release::V0_4.unpack("postgres");
-    let _postgres = interrupted_database(&place);
+    let (place, _postgres) = upgrade_database(Release::V0_4);
     resume_orders_and_calls(Release::V0_4, &place, "main").outcome("sql-1", "completed");
 }
 
-/// The schema has not changed since 0.5.0, so there is no migration to interrupt.
 #[test]
 fn work_resumes_from_a_0_5_0_data_directory() {
-    resume_orders_and_calls(Release::V0_5, &Release::V0_5.unpack("embedded"), "embedded");
-}
-
-#[test]
-fn work_resumes_after_restoring_and_moving_a_0_5_0_backup() {
-    resume_from_moved_backup(Release::V0_5);
+    resume_orders_and_calls(Release::V0_5, &upgrade_directory(Release::V0_5), "embedded");
 }
 
 #[test]
 fn work_resumes_from_a_0_5_0_postgresql_engine() {
-    let place = Release::V0_5.unpack("postgres");
-    let _postgres = Postgres::restore(&place);
+    let (place, _postgres) = upgrade_database(Release::V0_5);
     resume_orders_and_calls(Release::V0_5, &place, "main").outcome("sql-1", "completed");
+}
+
+#[test]
+fn work_resumes_from_a_0_6_0_data_directory() {
+    resume_orders_and_calls(Release::V0_6, &upgrade_directory(Release::V0_6), "embedded");
+}
+
+#[test]
+fn work_resumes_from_a_0_6_0_postgresql_engine() {
+    let (place, _postgres) = upgrade_database(Release::V0_6);
+    resume_orders_and_calls(Release::V0_6, &place, "main").outcome("sql-1", "completed");
 }
 
 mod variants {
@@ -182,14 +218,14 @@ mod variants {
 
     #[test]
     fn work_resumes_after_moving_a_0_1_0_data_directory() {
-        let place = Release::V0_1.unpack("embedded");
+        let place = upgrade_directory(Release::V0_1);
         let _postgres = moving::move_to_postgres(&place);
         resume_0_1_0(&place);
     }
 
     #[test]
     fn work_resumes_after_moving_a_0_2_0_data_directory() {
-        let place = Release::V0_2.unpack("embedded");
+        let place = upgrade_directory(Release::V0_2);
         let _postgres = moving::move_to_postgres(&place);
         // The handler keeps the store's old name.
         resume_0_2_0(&place, "embedded");
@@ -203,5 +239,15 @@ mod variants {
     #[test]
     fn work_resumes_after_restoring_and_moving_a_0_4_0_backup() {
         resume_from_moved_backup(Release::V0_4);
+    }
+
+    #[test]
+    fn work_resumes_after_restoring_and_moving_a_0_5_0_backup() {
+        resume_from_moved_backup(Release::V0_5);
+    }
+
+    #[test]
+    fn work_resumes_after_restoring_and_moving_a_0_6_0_backup() {
+        resume_from_moved_backup(Release::V0_6);
     }
 }

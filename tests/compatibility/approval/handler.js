@@ -1,4 +1,5 @@
-// The recorded project's workflow in JavaScript. ../journals.py describes it.
+// The workflow of the recorded 0.5.0 project, after the upgrade steps.
+// tests/tests/compatibility/projects.rs describes it.
 
 import { handler } from "./sprag/index.js";
 import * as state from "./sprag/state.js";
@@ -9,13 +10,16 @@ export const { describe, handle } = handler({
     const step = (/** @type {string} */ name) => w.step(name, () => logStep(message.sessionId, name));
     const approval = async () => (await w.receive("Approved")).json();
 
+    // A receive of an earlier round stays open, and takes the signal first.
+    const approvals = [];
     await step("reserve");
     for (const milliseconds of message.json()) {
+      approvals.push(approval());
       let approver;
       try {
-        approver = await Promise.race([approval(), w.sleep(milliseconds)]);
+        approver = await w.wait([...approvals, w.sleep(milliseconds)]);
       } catch (error) {
-        await step("release");
+        await w.step("release", () => logStep(message.sessionId, "release"), { cancellable: false });
         throw error;
       }
       if (approver) {

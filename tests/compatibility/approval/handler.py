@@ -1,6 +1,8 @@
-"""The recorded project's workflow in Python. ../journals.py describes it."""
+"""The workflow of the recorded 0.5.0 project, after the upgrade steps.
 
-import asyncio
+tests/tests/compatibility/projects.rs describes it.
+"""
+
 from collections.abc import Awaitable
 from datetime import timedelta
 
@@ -13,14 +15,15 @@ async def order(w: Workflow, message: Message) -> object:
     def step(name: str) -> Awaitable[None]:
         return w.step(name, lambda _: log_step(message.session_id, name))
 
+    # A receive of an earlier round stays open, and takes the signal first.
+    approvals = []
     await step("reserve")
     for milliseconds in message.json():
-        waits = [w.receive("Approved"), w.sleep(timedelta(milliseconds=milliseconds))]
+        approvals.append(w.receive("Approved"))
         try:
-            done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            signal = done.pop().result()
+            signal = await w.wait([*approvals, w.sleep(timedelta(milliseconds=milliseconds))])
         except Cancelled:
-            await step("release")
+            await w.step("release", lambda _: log_step(message.session_id, "release"), cancellable=False)
             raise
         if signal:
             await step("ship")

@@ -1,4 +1,5 @@
-//! The recorded project's workflow in Rust. `../journals.py` describes it.
+//! The workflow of the recorded 0.5.0 project, after the upgrade steps.
+//! `tests/tests/compatibility/projects.rs` describes it.
 
 use std::{pin::pin, time::Duration};
 
@@ -27,7 +28,7 @@ async fn order(w: Context, message: Message) -> Result<Option<String>, Error> {
             }
             Ok(None) => step(&w, &session, "remind").await?,
             Err(error) => {
-                step(&w, &session, "release").await?;
+                w.step("release", |_| log_step(&session, "release")).cancellable(false).await?;
                 return Err(error);
             }
         }

@@ -1,11 +1,14 @@
-//! The Service Bus connector's position that `connector.py` left in the data of 0.5.0.
+//! The Service Bus connector's position that `connector.py` left in the data of 0.5.0 and later.
 
 use std::fs;
 
 use serde_json::{Value, json};
 use sprag_tests::host::{Host, Place};
 
-use super::fixtures::{Postgres, Release, read, read_json};
+use super::{
+    fixtures::{Postgres, Release, read, read_json, replace_in},
+    upgrading::apply,
+};
 
 /// Starts the recorded broker, and points the directory's configuration to it.
 fn start_broker(place: &Place) -> Host {
@@ -19,8 +22,7 @@ fn start_broker(place: &Place) -> Host {
     fs::write(place.path().join("connection.txt"), connection).expect("a writable directory");
 
     let (_, port) = addresses["administration"].as_str().and_then(|it| it.rsplit_once(':')).expect("an address");
-    let configuration = place.path().join("sprag.toml");
-    fs::write(&configuration, read(&configuration).replace("ADMINISTRATION_PORT", port)).expect("a writable directory");
+    replace_in(place, "sprag.toml", "ADMINISTRATION_PORT", port);
     broker
 }
 
@@ -30,6 +32,7 @@ fn resume(place: &Place) {
     assert_eq!(broker.items("/api/peek?entity=orders").len(), 1);
     broker.send("orders", &[json!({ "id": "4", "session": "remote", "type": "Order", "body": { "label": "4" } })]);
 
+    apply(place, &[]);
     let host = place.run();
     place.sprag(&["endpoints", "resume", "orders"]).done();
     host.outcome("4", "completed");
@@ -38,12 +41,28 @@ fn resume(place: &Place) {
 
 #[test]
 fn reading_resumes_from_a_0_5_0_data_directory() {
-    resume(&Release::V0_5.unpack_part("servicebus", "embedded"));
+    resume(&Release::V0_5.unpack_with_orders("servicebus", "embedded"));
 }
 
 #[test]
 fn reading_resumes_from_a_0_5_0_postgresql_engine() {
-    let place = Release::V0_5.unpack_part("servicebus", "postgres");
+    let place = Release::V0_5.unpack_with_orders("servicebus", "postgres");
     let _postgres = Postgres::restore(&place);
     resume(&place);
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn reading_resumes_from_a_0_6_0_data_directory() {
+        resume(&Release::V0_6.unpack_with_orders("servicebus", "embedded"));
+    }
+
+    #[test]
+    fn reading_resumes_from_a_0_6_0_postgresql_engine() {
+        let place = Release::V0_6.unpack_with_orders("servicebus", "postgres");
+        let _postgres = Postgres::restore(&place);
+        resume(&place);
+    }
 }

@@ -1,7 +1,7 @@
 //! Unpacks the recordings in `tests/compatibility`.
 
 use std::{
-    env, fs,
+    fs,
     path::{Path, PathBuf},
     process::Command,
     sync::atomic::{AtomicUsize, Ordering},
@@ -9,7 +9,7 @@ use std::{
 
 use serde::de::DeserializeOwned;
 use sprag_testkit::databases::{Database, fresh_database, migrated_database};
-use sprag_tests::host::Place;
+use sprag_tests::host::{PATIENCE, Place, guest, until};
 use tokio::runtime::Runtime;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -19,6 +19,7 @@ pub(super) enum Release {
     V0_3,
     V0_4,
     V0_5,
+    V0_6,
 }
 
 pub(super) fn fixture(name: &str) -> PathBuf {
@@ -34,6 +35,26 @@ pub(super) fn read_json<T: DeserializeOwned>(place: &Place, name: &str) -> T {
     serde_json::from_str(&read(&place.path().join(name))).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
+/// Replaces `from`, which must occur, in a file of the directory.
+pub(super) fn replace_in(place: &Place, name: &str, from: &str, to: &str) {
+    let file = place.path().join(name);
+    let text = read(&file);
+    assert!(text.contains(from), "{name} lacks {from}");
+    fs::write(file, text.replace(from, to)).expect("a writable directory");
+}
+
+/// Replaces the components that were built from `handler.rs` with the build of 0.6.0, which still loads.
+pub(super) fn rebuild_orders(place: &Place) {
+    for name in ["orders", "prices"].into_iter().filter(|name| place.handler(name).exists()) {
+        Release::V0_6.extract("handlers.tar.gz", &[&format!("handlers/{name}.wasm")], place);
+    }
+}
+
+/// Puts the current build of `checkout` into the handlers directory.
+pub(super) fn rebuild_checkout(place: &Place, language: &str) {
+    fs::copy(guest(&format!("checkout-{language}")), place.handler("checkout")).expect("a writable directory");
+}
+
 /// For ids and idempotency keys.
 pub(super) fn next_number() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
@@ -41,26 +62,6 @@ pub(super) fn next_number() -> usize {
 }
 
 impl Release {
-    pub(super) const ALL: [Self; 5] = [Self::V0_1, Self::V0_2, Self::V0_3, Self::V0_4, Self::V0_5];
-
-    /// Like `Place::command`, with the release's binary, which `./x soak upgrade` builds.
-    pub(super) fn command(self, place: &Place, arguments: &[&str]) -> Command {
-        let variable = match self {
-            Self::V0_4 => "SPRAG_RELEASED_BINARY",
-            Self::V0_5 => "SPRAG_RELEASED_BINARY_0_5",
-            _ => panic!("the soak builds no binary of {self:?}"),
-        };
-        let mut command = Command::new(env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set")));
-        command.args(arguments).current_dir(place.path());
-        for (name, value) in place.command(&[]).get_envs() {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
-        command
-    }
-
     fn file(self, name: &str) -> PathBuf {
         let version = match self {
             Self::V0_1 => "0.1.0",
@@ -68,6 +69,7 @@ impl Release {
             Self::V0_3 => "0.3.0",
             Self::V0_4 => "0.4.0",
             Self::V0_5 => "0.5.0",
+            Self::V0_6 => "0.6.0",
         };
         fixture(version).join(name)
     }
@@ -88,26 +90,23 @@ impl Release {
         place
     }
 
-    /// A directory with the workflows of one language. `storage` is `embedded`, `backup` or `postgres`.
-    pub(super) fn unpack_workflows(self, language: &str, storage: &str) -> Place {
+    /// A directory with the configuration and data of one part. `storage` is `embedded`, `backup` or `postgres`.
+    pub(super) fn unpack_engine(self, part: &str, storage: &str) -> Place {
         let place = Place::new("", &[]);
-        self.extract(&format!("workflows-{language}.tar.xz"), &["--strip-components=1", storage], &place);
+        self.extract(&format!("{part}.tar.xz"), &["--strip-components=1", storage], &place);
         place
     }
 
-    /// A directory with the handler `orders`, and the data of `jobs` or `servicebus` on `embedded` or `postgres`.
-    pub(super) fn unpack_part(self, part: &str, engine: &str) -> Place {
-        let place = Place::new("", &[]);
-        self.extract("handlers.tar.gz", &["handlers/orders.wasm"], &place);
-        self.extract(&format!("{part}.tar.xz"), &["--strip-components=1", engine], &place);
+    /// The same with a build of the handler `orders` that still loads, for `jobs` and `servicebus`.
+    pub(super) fn unpack_with_orders(self, part: &str, storage: &str) -> Place {
+        let place = self.unpack_engine(part, storage);
+        Self::V0_6.extract("handlers.tar.gz", &["handlers/orders.wasm"], &place);
         place
     }
 
-    /// A directory with the source of the project `approval`, and its running workflows without their component.
-    pub(super) fn unpack_project(self, language: &str) -> Place {
-        let place = Place::new("", &[]);
-        self.extract(&format!("project-{language}.tar.xz"), &[], &place);
-        place
+    /// Adds the source projects of one language to the directory. Those of 0.5.0 come with an embedded engine.
+    pub(super) fn unpack_projects(self, language: &str, place: &Place) {
+        self.extract(&format!("project-{language}.tar.xz"), &[], place);
     }
 
     fn extract(self, archive: &str, arguments: &[&str], place: &Place) {
@@ -160,6 +159,13 @@ impl Postgres {
         for (insert, chunk) in inserts.lines().zip(component.chunks(CHUNK_BYTES)) {
             self.runtime.block_on(client.execute(insert, &[&chunk])).expect("the chunk is inserted");
         }
+    }
+
+    /// The server closes a stopped process's connections a moment later, and until then they count as a host.
+    pub(super) fn wait_until_unused(&self) {
+        let connections =
+            "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'sprag'";
+        until("the connections are closed", PATIENCE, || (self.value(connections) == "0").then_some(()));
     }
 
     pub(super) fn execute(&self, statements: &str) {

@@ -1,4 +1,4 @@
-//! The stored jobs that `jobs.py` left in the data of 0.5.0.
+//! The stored jobs that `jobs.py` left in the data of 0.5.0 and later.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,14 @@ use sprag_tests::host::{PATIENCE, Place, until};
 use super::{
     fixtures::{Postgres, Release, read_json},
     operator::assert_includes,
+    upgrading::apply,
 };
 
 /// The release accepted a batch of 200 events, and was killed before it accepted the last event.
 const EVENTS: usize = 201;
 
 fn resume(place: &Place) {
+    apply(place, &[]);
     let host = place.run();
     let finished: BTreeMap<String, Value> = read_json(place, "recorded.json");
     for id in ["skipped", "erased"] {
@@ -42,12 +44,28 @@ fn resume(place: &Place) {
 
 #[test]
 fn jobs_resume_from_a_0_5_0_data_directory() {
-    resume(&Release::V0_5.unpack_part("jobs", "embedded"));
+    resume(&Release::V0_5.unpack_with_orders("jobs", "embedded"));
 }
 
 #[test]
 fn jobs_resume_from_a_0_5_0_postgresql_engine() {
-    let place = Release::V0_5.unpack_part("jobs", "postgres");
+    let place = Release::V0_5.unpack_with_orders("jobs", "postgres");
     let _postgres = Postgres::restore(&place);
     resume(&place);
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn jobs_resume_from_a_0_6_0_data_directory() {
+        resume(&Release::V0_6.unpack_with_orders("jobs", "embedded"));
+    }
+
+    #[test]
+    fn jobs_resume_from_a_0_6_0_postgresql_engine() {
+        let place = Release::V0_6.unpack_with_orders("jobs", "postgres");
+        let _postgres = Postgres::restore(&place);
+        resume(&place);
+    }
 }

@@ -11,7 +11,7 @@ use sprag_embedded::{Engine, EntitySpec, FilterSpec, Options, RuleSpec};
 use sprag_tests::host::{Ended, Host, PATIENCE, Place, until};
 
 use super::{
-    fixtures::{Postgres, Release, read},
+    fixtures::{Postgres, Release, read, rebuild_orders},
     sessions::wait_for_labels,
 };
 
@@ -33,7 +33,7 @@ fn edit_source(place: &Place, statements: &str) {
 }
 
 /// Points the configuration to a new database, and keeps the old one as `embedded.toml`.
-fn configure(place: &Place) -> Postgres {
+pub(super) fn configure(place: &Place) -> Postgres {
     let postgres = Postgres::migrated();
     let role = postgres.runtime.block_on(postgres.database.role());
     let embedded = read(&place.path().join("sprag.toml"));
@@ -51,7 +51,7 @@ fn configure(place: &Place) -> Postgres {
 }
 
 /// Checks that the data directory stays as it is.
-fn run_move(place: &Place, flags: &[&str]) -> Ended {
+pub(super) fn run_move(place: &Place, flags: &[&str]) -> Ended {
     let before = data_files(place);
     let ended = place.sprag(&[&["move"], flags].concat());
     assert!(data_files(place) == before, "the data directory has changed: {ended:?}");
@@ -117,6 +117,7 @@ fn paint(host: &Host, id: &str, colour: &str) {
 #[test]
 fn moving_keeps_every_kind_of_data_working() {
     let place = Release::V0_2.unpack("embedded");
+    rebuild_orders(&place);
     fs::remove_dir_all(place.path().join(".sprag")).unwrap();
     let configuration = read(&place.path().join("sprag.toml")) + MORE_CONFIGURATION;
     write(&place, "sprag.toml", &configuration.replace("outage = \"no\"", "outage = \"yes\""));

@@ -1,26 +1,135 @@
-//! Projects of 0.5.0 still build, and their workflows behave as its manual says. `journals.py` describes them.
+//! Source projects of earlier releases, each with its own copy of the SDK.
 //!
-//! - The language's own race works, and a receive that has lost one takes no signal.
-//! - A cancellation is raised once, so a later step runs without `cancellable: false`.
+//! Release 0.6.0 has recorded the project `checkout` in both editions. Release 0.5.0 has recorded `approval`, together
+//! with three running workflows. Those take a list of durations in milliseconds. After the step `reserve`, they race
+//! the signal `Approved` against each duration in turn:
 //!
-//! Sessions named `old-…` were started by 0.5.0, and continue on the rebuilt component.
+//! - If the signal wins, the workflow runs `ship`, and returns the signal's body.
+//! - If the timer wins, it runs `remind`, and starts the next round.
+//! - If it is cancelled, it runs `release`, which the recorded source does not shield.
 
-use std::{env, fs, path::Path};
+use std::{collections::BTreeMap, env, fs, path::Path};
 
 use serde_json::json;
 use sprag_tests::host::{Ended, Host, PATIENCE, Place, until};
 
-use super::{fixtures::Release, workflows::wait_for_status};
+use super::{
+    fixtures::{Release, fixture, read, replace_in},
+    upgrading::{apply, report, sessions_with},
+    workflows::{approve, provider::Provider, wait_for_status},
+};
 
-const HOUR_MS: u64 = 3_600_000;
+#[derive(Clone, Copy)]
+struct Language {
+    name: &'static str,
+    source: &'static str,
+    manifest: &'static str,
+    /// A part of a recorded manifest, and its replacement with the entry that the build asks for.
+    entry: [&'static str; 2],
+}
 
-fn build(place: &Place, flags: &[&str]) {
-    let mut command = place.command(&["build", "approval", "--out", "handlers"]);
+const RUST: Language = Language {
+    name: "rust",
+    source: "src/lib.rs",
+    manifest: "Cargo.toml",
+    entry: ["[lib]", "[package.metadata.sprag]\nedition = \"2027\"\n\n[lib]"],
+};
+const JAVASCRIPT: Language = Language {
+    name: "javascript",
+    source: "handler.js",
+    manifest: "package.json",
+    entry: ["\"main\":", "\"sprag\": { \"edition\": \"2027\" },\n  \"main\":"],
+};
+const PYTHON: Language = Language {
+    name: "python",
+    source: "handler.py",
+    manifest: "pyproject.toml",
+    entry: ["[project]", "[tool.sprag]\nedition = \"2027\"\n\n[project]"],
+};
+
+fn unpack(release: Release, language: Language) -> Place {
+    let place = Place::new(&read(&fixture("workflows.toml")), &[]);
+    release.unpack_projects(language.name, &place);
+    place
+}
+
+fn build(place: &Place, project: &str, flags: &[&str]) -> Ended {
+    let mut command = place.command(&["build", project, "--out", "handlers"]);
     if env::var_os("SPRAG_TOOLS").is_none() {
         command.env("SPRAG_TOOLS", Path::new(env!("CARGO_MANIFEST_DIR")).join("../.work/tools"));
     }
     command.args(flags);
-    Ended::of(command).done();
+    Ended::of(command)
+}
+
+fn read_tree(directory: &Path) -> BTreeMap<String, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(directory).expect("a directory") {
+        let path = entry.expect("a readable directory").path();
+        if path.is_dir() {
+            files.extend(read_tree(&path));
+        } else {
+            files.insert(path.display().to_string(), fs::read(&path).expect("a readable file"));
+        }
+    }
+    files
+}
+
+#[test]
+fn a_project_without_the_entry_is_neither_built_nor_updated() {
+    for (release, project) in [(Release::V0_5, "approval"), (Release::V0_6, "2026/checkout")] {
+        for language in [RUST, JAVASCRIPT, PYTHON] {
+            let place = unpack(release, language);
+            let before = read_tree(place.path());
+            for flags in [&[][..], &["--update-sdk"]] {
+                let refused = build(&place, project, flags);
+                let has_steps = ["shield", "2027", language.manifest].iter().all(|it| refused.stderr.contains(it));
+                assert!(refused.code != Some(0) && has_steps, "{refused:?}");
+            }
+            assert!(read_tree(place.path()) == before, "the {} project of {release:?} has changed", language.name);
+        }
+    }
+}
+
+/// A workflow completes, and a cancelled one runs its refund.
+fn check_checkout(place: &Place) {
+    let provider = Provider::start(place);
+    let host = place.run();
+    for session in ["shipped", "refunded"] {
+        host.send("checkout", &[json!({ "session": session, "type": "Checkout", "body": ["refundable", "ship"] })]);
+        wait_for_receive(&host, session);
+    }
+    approve(&host, "shipped");
+    assert_eq!(wait_for_status(&host, "shipped", "completed")["output"]["text"], r#"["approved","new ship"]"#);
+    host.send("checkout", &[json!({ "session": "refunded", "type": "sprag.CancelWorkflow", "body": {} })]);
+    wait_for_status(&host, "refunded", "cancelled");
+    let steps = Vec::from_iter(provider.requests().into_iter().map(|(step, _)| step));
+    assert_eq!(steps, ["shipped/ship", "refunded/refund"]);
+}
+
+fn wait_for_receive(host: &Host, session: &str) {
+    let waiting = format!("/api/workflows?session={session}&waiting_for=Approved");
+    until(&format!("{session} waits for its approval"), PATIENCE, || host.items(&waiting).pop());
+}
+
+fn build_edition_2027(language: Language, flags: &[&str]) {
+    let place = unpack(Release::V0_6, language);
+    build(&place, "2027/checkout", flags).done();
+    check_checkout(&place);
+}
+
+fn add_entry(place: &Place, project: &str, language: Language) {
+    replace_in(place, &format!("{project}/{}", language.manifest), language.entry[0], language.entry[1]);
+}
+
+/// The source of edition 2027 differs only in its shield.
+fn upgrade_edition_2026(language: Language) {
+    let place = unpack(Release::V0_6, language);
+    let source = |edition: &str| place.path().join(edition).join("checkout").join(language.source);
+    fs::copy(source("2027"), source("2026")).expect("a writable directory");
+    add_entry(&place, "2026/checkout", language);
+    build(&place, "2026/checkout", &["--update-sdk"]).done();
+    check_checkout(&place);
 }
 
 fn wait_for_steps(host: &Host, session: &str, steps: &[&str]) {
@@ -31,96 +140,100 @@ fn wait_for_steps(host: &Host, session: &str, steps: &[&str]) {
     });
 }
 
-/// Waits until the workflow has run `steps` and is in its race.
-fn wait_for_race(host: &Host, session: &str, steps: &[&str]) {
-    wait_for_steps(host, session, steps);
-    let waiting = format!("/api/workflows?session={session}&waiting_for=Approved");
-    until(&format!("{session} waits for its approval"), PATIENCE, || host.items(&waiting).pop());
-}
+/// `tests/compatibility/approval` has the sources with a shield, and without the races of JavaScript and Python.
+fn upgrade_0_5_0(language: Language) {
+    let place = unpack(Release::V0_5, language);
+    let source = place.path().join("approval").join(language.source);
+    let corrected = fixture("approval").join(source.file_name().expect("a file"));
+    fs::copy(corrected, source).expect("a writable directory");
+    add_entry(&place, "approval", language);
+    build(&place, "approval", &["--update-sdk"]).done();
 
-fn approve(host: &Host, session: &str, earlier_steps: &[&str]) {
-    wait_for_race(host, session, earlier_steps);
-    host.send("approval", &[json!({ "session": session, "type": "Approved", "body": "\"legal\"" })]);
-    assert_eq!(wait_for_status(host, session, "completed")["output"]["text"], "\"legal\"", "{session}");
-    wait_for_steps(host, session, &[earlier_steps, &["ship"]].concat());
-}
+    // In this workflow, a receive has already lost a race.
+    let report = report(&place);
+    assert_eq!(sessions_with(&report, "needs-review"), ["old-reminded"], "{report:#}");
+    assert_eq!(sessions_with(&report, "continues"), ["old-approved", "old-cancelled"], "{report:#}");
+    apply(&place, &["--hold"]);
 
-fn cancel(host: &Host, session: &str) {
-    wait_for_race(host, session, &["reserve"]);
-    host.send("approval", &[json!({ "session": session, "type": "sprag.CancelWorkflow", "body": {} })]);
-    wait_for_status(host, session, "cancelled");
-    wait_for_steps(host, session, &["reserve", "release"]);
-}
-
-/// Top-level code that fails unless PBKDF2 gives the result of RFC 6070.
-const DERIVE_IN_JAVASCRIPT: &str = r#"
-import { pbkdf2Sync } from "node:crypto";
-const derivedKey = pbkdf2Sync("password", "salt", 2, 20, "sha1").toString("hex");
-if (derivedKey !== "ea6c014dc72d6f8ccd1ed92ace1d41f0d8de8957") throw new Error(derivedKey);
-"#;
-const DERIVE_IN_PYTHON: &str = r#"
-import hashlib
-assert hashlib.pbkdf2_hmac("sha1", b"password", b"salt", 2).hex() == "ea6c014dc72d6f8ccd1ed92ace1d41f0d8de8957"
-"#;
-
-fn build_and_run(language: &str, flags: &[&str]) {
-    let place = Release::V0_5.unpack_project(language);
-    // Key derivation needs an interface that the project's contract lacks.
-    for (name, addition) in [("handler.js", DERIVE_IN_JAVASCRIPT), ("handler.py", DERIVE_IN_PYTHON)] {
-        let file = place.path().join("approval").join(name);
-        if file.exists() {
-            let source = fs::read_to_string(&file).expect("the handler is readable");
-            fs::write(&file, source + addition).expect("the handler is writable");
-        }
-    }
-    build(&place, flags);
     let host = place.run();
-    let new_workflows = [
-        ("new-approved", json!([HOUR_MS])),
-        ("new-reminded", json!([1, HOUR_MS])),
-        ("new-cancelled", json!([HOUR_MS])),
-    ];
-    for (session, rounds) in new_workflows {
-        host.send("approval", &[json!({ "session": session, "type": "Order", "body": rounds })]);
+    wait_for_status(&host, "old-reminded", "failed");
+    place.sprag(&["workflows", "retry", "--session", "old-reminded", "--yes"]).done();
+    for (session, steps) in
+        [("old-approved", &["reserve", "ship"][..]), ("old-reminded", &["reserve", "remind", "ship"])]
+    {
+        host.send("approval", &[json!({ "session": session, "type": "Approved", "body": "\"legal\"" })]);
+        assert_eq!(wait_for_status(&host, session, "completed")["output"]["text"], "\"legal\"", "{session}");
+        wait_for_steps(&host, session, steps);
     }
-    // The new workflows come first, because they wait until the rebuilt component is stored. The old ones need that.
-    for age in ["new", "old"] {
-        approve(&host, &format!("{age}-approved"), &["reserve"]);
-        approve(&host, &format!("{age}-reminded"), &["reserve", "remind"]);
-        cancel(&host, &format!("{age}-cancelled"));
-    }
+    host.send("approval", &[json!({ "session": "old-cancelled", "type": "sprag.CancelWorkflow", "body": {} })]);
+    wait_for_status(&host, "old-cancelled", "cancelled");
+    wait_for_steps(&host, "old-cancelled", &["reserve", "release"]);
 }
 
 mod builds {
     use super::*;
 
     #[test]
-    fn a_0_5_0_rust_project_runs_with_its_own_sdk() {
-        build_and_run("rust", &[]);
+    fn a_0_6_0_rust_project_runs_with_its_own_sdk() {
+        build_edition_2027(RUST, &[]);
     }
 
     #[test]
-    fn a_0_5_0_rust_project_runs_with_the_updated_sdk() {
-        build_and_run("rust", &["--update-sdk"]);
+    fn a_0_6_0_javascript_project_runs_with_its_own_sdk() {
+        build_edition_2027(JAVASCRIPT, &[]);
     }
 
     #[test]
-    fn a_0_5_0_javascript_project_runs_with_its_own_sdk() {
-        build_and_run("javascript", &[]);
+    fn a_0_6_0_python_project_runs_with_its_own_sdk() {
+        build_edition_2027(PYTHON, &[]);
     }
 
     #[test]
-    fn a_0_5_0_javascript_project_runs_with_the_updated_sdk() {
-        build_and_run("javascript", &["--update-sdk"]);
+    fn a_0_5_0_rust_project_resumes_after_the_upgrade_steps() {
+        upgrade_0_5_0(RUST);
     }
 
     #[test]
-    fn a_0_5_0_python_project_runs_with_its_own_sdk() {
-        build_and_run("python", &[]);
+    fn a_0_5_0_javascript_project_resumes_after_the_upgrade_steps() {
+        upgrade_0_5_0(JAVASCRIPT);
     }
 
     #[test]
-    fn a_0_5_0_python_project_runs_with_the_updated_sdk() {
-        build_and_run("python", &["--update-sdk"]);
+    fn a_0_5_0_python_project_resumes_after_the_upgrade_steps() {
+        upgrade_0_5_0(PYTHON);
+    }
+
+    mod variants {
+        use super::*;
+
+        #[test]
+        fn a_0_6_0_rust_project_runs_with_the_updated_sdk() {
+            build_edition_2027(RUST, &["--update-sdk"]);
+        }
+
+        #[test]
+        fn a_0_6_0_javascript_project_runs_with_the_updated_sdk() {
+            build_edition_2027(JAVASCRIPT, &["--update-sdk"]);
+        }
+
+        #[test]
+        fn a_0_6_0_python_project_runs_with_the_updated_sdk() {
+            build_edition_2027(PYTHON, &["--update-sdk"]);
+        }
+
+        #[test]
+        fn a_0_6_0_rust_project_without_the_entry_runs_after_the_upgrade_steps() {
+            upgrade_edition_2026(RUST);
+        }
+
+        #[test]
+        fn a_0_6_0_javascript_project_without_the_entry_runs_after_the_upgrade_steps() {
+            upgrade_edition_2026(JAVASCRIPT);
+        }
+
+        #[test]
+        fn a_0_6_0_python_project_without_the_entry_runs_after_the_upgrade_steps() {
+            upgrade_edition_2026(PYTHON);
+        }
     }
 }

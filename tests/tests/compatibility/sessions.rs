@@ -57,7 +57,7 @@ pub(super) fn drain(release: Release, place: &Place, host: &Host) {
 
 /// After `drain`, every message is a duplicate, whichever version completed it.
 pub(super) fn check_duplicates_and_state(release: Release, place: &Place, host: &Host) {
-    place.sprag(&["send", "orders", "--lines", fixture("messages.jsonl").to_str().expect("a UTF-8 path")]).done();
+    place.sprag(&["send", "orders", "--file", fixture("messages.jsonl").to_str().expect("a UTF-8 path")]).done();
     for session in SESSIONS {
         // The report runs after the session's duplicates, and fails with the labels that the handler reads.
         let (id, body) = (format!("{session}-report"), json!({ "label": "", "action": "report" }));

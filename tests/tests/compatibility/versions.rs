@@ -38,3 +38,32 @@ pub(super) fn continue_and_withdraw_canary(place: &Place, host: &Host) {
     assert_eq!(call(host, "new", "new-1"), 200);
     assert_eq!(host.outcome("new-1", "completed")["digest"], *file);
 }
+
+/// No recorded version loads. The upgrade ends the trial, keeps the history, and makes the rebuilt file live.
+pub(super) fn check_replaced_versions(place: &Place, host: &Host) {
+    let recorded: Value = read_json(place, "canary.json");
+    let history = host.get(HISTORY);
+    let digests = |history: &Value| {
+        Vec::from_iter(history["versions"].as_array().expect("versions").iter().map(|it| it["digest"].clone()))
+    };
+    let (rebuilt, earlier) = digests(&history).split_first().map(|(a, b)| (a.clone(), b.to_vec())).expect("a version");
+    assert_eq!(earlier, digests(&recorded["history"]));
+    assert_eq!(history["trial"], Value::Null);
+
+    for version in ["1", "2", "3"] {
+        let refused = place.sprag(&["rollback", "prices", "--to", version]);
+        assert!(refused.code == Some(2) && refused.stderr.contains("rebuild"), "{refused:?}");
+    }
+    for session in recorded["unblocked"].as_object().expect("the sessions' versions").keys() {
+        let id = format!("{session}-2");
+        assert_eq!(call(host, session, &id), 200);
+        assert_eq!(host.outcome(&id, "completed")["digest"], rebuilt, "{session}");
+    }
+
+    // The canary's failures are left to the operator.
+    assert_eq!(call(host, recorded["refused_session"].as_str().expect("a session"), "refused"), 422);
+    place.sprag(&["resubmit", "sent", "--no-wait"]).done();
+    for event in ["sent", "behind"] {
+        assert_eq!(host.outcome(event, "completed")["digest"], rebuilt);
+    }
+}

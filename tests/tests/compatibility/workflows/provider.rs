@@ -1,6 +1,6 @@
 //! The HTTP service that the recorded workflows call after the upgrade. It declines only the session `declined`.
 
-use std::{fs, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Router,
@@ -11,31 +11,30 @@ use parking_lot::Mutex;
 use sprag_tests::host::Place;
 use tokio::{net::TcpListener, runtime::Runtime};
 
-use crate::core::compatibility::fixtures::read;
+use crate::core::compatibility::fixtures::replace_in;
 
 /// Pairs of `SESSION/STEP` and idempotency key.
-pub(super) type Requests = Vec<(String, String)>;
+pub(crate) type Requests = Vec<(String, String)>;
 
-pub(super) struct Provider {
+pub(crate) struct Provider {
     requests: Arc<Mutex<Requests>>,
     _runtime: Runtime,
 }
 
 impl Provider {
     /// Also puts its address into the directory's configuration.
-    pub(super) fn start(place: &Place) -> Self {
+    pub(crate) fn start(place: &Place) -> Self {
         let runtime = Runtime::new().expect("a runtime");
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a free port");
         let address = listener.local_addr().expect("a bound socket").to_string();
-        let configuration = place.path().join("sprag.toml");
-        fs::write(&configuration, read(&configuration).replace("PROVIDER", &address)).expect("a writable directory");
+        replace_in(place, "sprag.toml", "PROVIDER", &address);
         let requests = Arc::new(Mutex::new(Requests::new()));
         let router = Router::new().fallback(respond).with_state(Arc::clone(&requests));
         runtime.spawn(axum::serve(listener, router).into_future());
         Self { requests, _runtime: runtime }
     }
 
-    pub(super) fn requests(&self) -> Requests {
+    pub(crate) fn requests(&self) -> Requests {
         self.requests.lock().clone()
     }
 }

@@ -1,4 +1,4 @@
-"""The recorded workflow in Python. ../workflows.py describes it."""
+"""The recorded workflow in Python. ../../workflows.py describes it."""
 
 import asyncio
 import random

@@ -1,4 +1,4 @@
-//! The recorded workflow in Rust. `../workflows.py` describes it.
+//! The recorded workflow in Rust. `tests/compatibility/workflows.py` describes it.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-// The recorded workflow in JavaScript. ../workflows.py describes it.
+// The recorded workflow in JavaScript. ../../workflows.py describes it.
 
 import * as config from "./sprag/config.js";
 import { failed, handler, transient } from "./sprag/index.js";
