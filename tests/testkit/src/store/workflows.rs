@@ -26,7 +26,7 @@ pub fn key(session: &str) -> String {
     keys::record(&session.into(), &keys::slot(&"Order".into()))
 }
 
-/// A record with only the required fields, on version `v1`. Without waits it has completed. It got its status 10 ms after
+/// A minimal record, on version `v1`. Without waits it has completed. It got its status 10 ms after
 /// its start, opened its waits after 20 ms, and wakes after 1 s. `call S` is a call to the session `S`.
 pub fn record(session: &str, started_at: i64, waits: &[&str]) -> StateWrite {
     let status_since = started_at + 10;
