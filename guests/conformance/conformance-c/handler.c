@@ -170,7 +170,11 @@ static sprag_json *run(const sprag_json *step, const sprag_message *message) {
   const char *value = sprag_json_text(step, "value");
   bool in_session = sprag_json_boolean(step, "session", false);
   if (strcmp(op, "echo") == 0) return echo(message);
-  if (strcmp(op, "json") == 0) return (sprag_json *)sprag_message_json(message);
+  if (strcmp(op, "json") == 0) {
+    // The error that the SDK records for an invalid body decides the run's result.
+    const sprag_json *body = sprag_message_json(message);
+    return body == NULL ? sprag_json_null() : (sprag_json *)body;
+  }
   if (strcmp(op, "envelope") == 0) return envelope(message);
   if (strcmp(op, "context") == 0) return context();
   if (strcmp(op, "log") == 0) return log_line(step);

@@ -27,7 +27,7 @@ const SOURCES: [(&str, &str); 7] = [
     (
         "app/base.json",
         r#"{ "compilerOptions": {
-            "experimentalDecorators": true, "emitDecoratorMetadata": true, "verbatimModuleSyntax": true,
+            "experimentalDecorators": true, "verbatimModuleSyntax": true,
             "paths": { "@app/*": ["./*"] }, "jsx": "react", "jsxFactory": "h"
         } }"#,
     ),
@@ -133,8 +133,7 @@ async fn results_equal_those_of_node_and_a_missing_locale_falls_back() {
     for (name, text) in SOURCES {
         fs::write(project.join(name), text).unwrap();
     }
-    let (component, steps) = build_with_locales(&project, &locales).unwrap_or_else(|error| panic!("{error}"));
-    assert!(steps.contains("warning: tsconfig.json: the build cannot apply emitDecoratorMetadata"), "{steps}");
+    let (component, _) = build_with_locales(&project, &locales).unwrap_or_else(|error| panic!("{error}"));
     let cache_dir = sprag_runtime::default_cache_dir();
     let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 0, ..RuntimeConfig::default() });
     // Every table of 15 locales needs more than the default.

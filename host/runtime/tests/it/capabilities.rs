@@ -237,7 +237,8 @@ async fn wasi_gives_clocks_and_random_and_nothing_else() {
     assert!(seconds > 1_700_000_000);
     assert_ne!(said(&wasi, input("random")).await, said(&wasi, input("random")).await);
     assert_eq!(said(&wasi, input("environment")).await, "0 variables, 0 arguments, 0 folders");
-    let text = said(&wasi, input("connect")).await;
+    let catching = HandlerConfig { ignore_refusals: vec!["socket".into()], ..HandlerConfig::named("wasi") };
+    let text = said(&load(&runtime(), "wasi", catching), input("connect")).await;
     assert!(text.starts_with("no "), "{text}");
     assert_eq!(failure(run(&wasi, "read x").await.end).0, "no-folder");
 }

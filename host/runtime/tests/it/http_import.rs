@@ -7,7 +7,7 @@ use sprag_runtime::{Limits, RunInput};
 use crate::{
     http::Server,
     replay::{assert_reproduced, record, replay},
-    restore::{conformance, results},
+    restore::{conformance, conformance_ignoring, results},
     support::*,
 };
 
@@ -53,7 +53,8 @@ async fn requests_arrive_whole_even_if_they_exceed_one_host_call() {
 #[tokio::test]
 async fn invalid_ungranted_and_surplus_requests_are_not_sent() {
     let (server, other) = (Server::start().await, Server::start().await);
-    let handler = conformance("python", &[server.grant("127.0.0.1")]);
+    let refusals = [&other.grant("127.0.0.1"), "limits.http_bytes", "limits.http_requests"];
+    let handler = conformance_ignoring("python", &[server.grant("127.0.0.1")], &refusals);
     let url = server.url("/text");
     let invalid = [
         step("GET", &url, json!({"Host": "other"})),

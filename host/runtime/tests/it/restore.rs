@@ -19,8 +19,14 @@ fn assert_restored(handler: &Handler) {
 }
 
 pub(crate) fn conformance(language: &str, grants: &[String]) -> Arc<Handler> {
+    conformance_ignoring(language, grants, &[])
+}
+
+/// The handler can catch these refusals, and so report the errors that it gets for them.
+pub(crate) fn conformance_ignoring(language: &str, grants: &[String], refusals: &[&str]) -> Arc<Handler> {
+    let ignore_refusals = refusals.iter().map(ToString::to_string).collect();
     let file = format!("{}/../../guests/out/conformance-{language}.wasm", env!("CARGO_MANIFEST_DIR"));
-    let config = HandlerConfig { config: Some([].into()), ..http::with(grants, Limits::default()) };
+    let config = HandlerConfig { config: Some([].into()), ignore_refusals, ..http::with(grants, Limits::default()) };
     runtime().load(&std::fs::read(file).unwrap(), untimed(config), |_| {}).unwrap()
 }
 
