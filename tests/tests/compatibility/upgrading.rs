@@ -230,7 +230,7 @@ fn a_workflow_that_does_not_fit_is_held_until_a_fitting_deployment_or_a_forced_c
     assert_eq!(output, expected.to_string());
 
     place.sprag(&["workflows", "cancel", "--session", "cancelled", "--force", "--reason", "refunded", "--yes"]).done();
-    wait_for_status(&host, "cancelled", "cancelled");
+    wait_for_status(&host, "cancelled", "skipped");
     assert!(provider.requests().iter().all(|(step, _)| step != "cancelled/refund"), "a held workflow has run a step");
 
     assert_failed(&place.sprag(&["rollback", "checkout", "--to", "1"]), 2, "rebuild");

@@ -60,9 +60,8 @@ pub(super) fn check_replaced_versions(place: &Place, host: &Host) {
         assert_eq!(host.outcome(&id, "completed")["digest"], rebuilt, "{session}");
     }
 
-    // The canary's failures are left to the operator.
+    // As after any withdrawal, the canary's failed message is resubmitted, but not its failed call.
     assert_eq!(call(host, recorded["refused_session"].as_str().expect("a session"), "refused"), 422);
-    place.sprag(&["resubmit", "sent", "--no-wait"]).done();
     for event in ["sent", "behind"] {
         assert_eq!(host.outcome(event, "completed")["digest"], rebuilt);
     }
