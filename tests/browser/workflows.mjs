@@ -272,7 +272,7 @@ export function workflows(world) {
   });
 
   test("the timeline shows each cancellation and the scope that it ended", async (t) => {
-    const handlers = { script: "guests/out/workflows-rust-2027.wasm", conformance: "guests/out/conformance-rust.wasm" };
+    const handlers = { script: "guests/out/workflows-rust.wasm", conformance: "guests/out/conformance-rust.wasm" };
     const host = new Host(CONFIG, handlers);
     t.after(() => host.stop());
     await host.start();

@@ -35,26 +35,13 @@ announce_compilers() {
   [ -d "$SPRAG_TOOLS" ] || log "Building handlers downloads compilers from npm and PyPI into $SPRAG_TOOLS (up to 2 GB)."
 }
 
-# load_released_workflows LANGUAGE: its interpreter has an older contract, and so needs native code of its own.
-load_released_workflows() {
-  local project=$work/released-workflows/$1
-  mkdir -p "$project/handlers"
-  tar -xOf "tests/compatibility/0.4.0/workflows-$1.tar.xz" postgres/component.wasm >"$project/handlers/checkout.wasm"
-  sed 's/PROVIDER/provider.invalid/' tests/compatibility/workflows.toml >"$project/sprag.toml"
-  "$sprag" check --config "$project/sprag.toml"
-}
-
-load_released_interpreters() {
-  load_released_workflows javascript
-  load_released_workflows python
-}
-
 # Loading a JavaScript handler compiles its engine to native code. That is done here, so that no test has to do it.
 # Building a Python handler has the same effect.
 build_core_handlers() {
   guests/test/build
   "$sprag" build guests/conformance/{rust,javascript} --out guests/out
-  "$sprag" build guests/workflows/{rust,rust-2027,javascript} --out guests/out
+  "$sprag" build guests/workflows/{rust,javascript} --out guests/out
+  "$sprag" build tests/compatibility/checkout/rust --out guests/out
   "$sprag" invoke guests/out/conformance-javascript.wasm --config guests/conformance/invoke.toml \
     --type Conformance --body '{}'
 }
@@ -93,9 +80,9 @@ build_sample_handlers() {
   done
   # Compiles the JavaScript engine for the imports of the bank, which would otherwise delay a test's host.
   "$sprag" check --config samples/bank/sprag.toml
-  # The workflow suite reuses the interpreters of the samples.
+  # These reuse the interpreters of the samples.
   "$sprag" build guests/workflows --out guests/out
-  load_released_workflows javascript
+  "$sprag" build tests/compatibility/checkout --out guests/out
 }
 
 build_all() {

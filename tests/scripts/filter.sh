@@ -39,7 +39,6 @@ prepare_needs() {
   compile_sprag
   [[ $wanted != *' samples '* ]] || start_step 'Build the sample handlers' build_sample_handlers
   try_step 'Build the test handlers' build_test_handlers
-  [[ $wanted != *' released '* ]] || try_step 'Load the released interpreters' load_released_interpreters
   finish_steps
   exit_if_failed
 }

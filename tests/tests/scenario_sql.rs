@@ -1,6 +1,6 @@
-//! `sprag test --database`, and the warning about HTTP requests after SQL writes. The handler is `guests/test/query`.
+//! `sprag test --database`, and HTTP requests after SQL writes. The handler is `guests/test/query`.
 
-mod editions;
+mod rules;
 
 use std::fs;
 
@@ -197,31 +197,30 @@ fn an_interrupted_run_is_removed_and_a_running_one_is_not() {
     assert_eq!(server.inventory(), clean);
 }
 
-const WARNING: &str = "script sends an HTTP request after a SQL write when it handles Write";
-
 #[test]
-fn scenarios_warn_once_about_a_request_after_a_write() {
+fn a_request_after_a_write_fails_its_scenario_and_names_the_remedy() {
     let scenario = |script: &str| "[[http]]\nurl = '*'\n".to_owned() + &step("send", script, "");
     let (write, request) = ("sql embedded DELETE FROM item", "http POST https://api.invalid/");
-    let late = scenario(&format!("{write}\n{request}\n{request}"));
+    let late = scenario(&format!("{write}\n{request}"));
     let early = scenario(&format!("sql embedded SELECT * FROM item\n{request}\n{write}"));
     let on_server = CONFIG.replace("sql:embedded", "sql:main").replace("queries =", "store = 'main'\nqueries =")
         + "[store.main]\nkind = 'postgres'\nurl = 'env:UNSET'\nsql_role = 'handlers'";
-    for (config, scenario, expected) in
-        [(CONFIG, &late, 1), (CONFIG, &early, 0), (&on_server, &late.replace("embedded", "main"), 1)]
-    {
-        let ended = project(config, "CREATE TABLE item (n bigint)", &[scenario, scenario])
-            .sprag(&["test", "--no-faults"])
-            .done();
-        assert_eq!(ended.stderr.matches(WARNING).count(), expected, "{ended:?}");
+    let test = |config: &str, scenario: &str| {
+        project(config, "CREATE TABLE item (n bigint)", &[scenario]).sprag(&["test", "--no-faults"])
+    };
+    test(CONFIG, &early).done();
+    for ended in [test(CONFIG, &late), test(&on_server, &late.replace("embedded", "main"))] {
+        assert_fails(&ended, "script sends an HTTP request after a SQL write when it handles Write");
+        assert_fails(&ended, "[handler.script] allow_requests_after_writes = true");
     }
 }
 
 #[test]
-fn a_host_warns_once_and_names_the_request_as_the_cause_of_the_failure() {
+fn a_host_names_an_allowed_request_after_a_write_as_the_cause_of_a_timeout() {
     let gate = Gate::closed();
     let config = CONFIG
         .replace("http:api.invalid", &format!("http:{}", gate.free_url().split('/').nth(2).expect("an address")))
+        .replace("limits.time", "allow_requests_after_writes = true\nlimits.time")
         + "console = '127.0.0.1:0'\n[embedded]\nlisten = 'off'\nadministration = 'off'";
     let place = project(&config, "CREATE TABLE item (n bigint)", &[]);
     let host = place.dev();
@@ -242,5 +241,4 @@ fn a_host_warns_once_and_names_the_request_as_the_cause_of_the_failure() {
     });
     let event = host.outcome("slow", "failed").to_string();
     assert!(event.contains("the run sent an HTTP request after a SQL write"), "{event}");
-    assert_eq!(host.log().matches(WARNING).count(), 1, "{}", host.log());
 }

@@ -170,7 +170,8 @@ fn a_rate_follows_virtual_time_with_duplicates_and_crashes() {
 #[test]
 fn a_no_break_space_in_a_scenario_is_named() {
     let (ended, _place) = run(CONFIG, &[step("").replace("send = ", "send =\u{a0}")]);
-    assert_fails(&ended, "0.toml:2: unexpected no-break space (U+00A0)");
+    assert_fails(&ended, "0.toml:2: ");
+    assert_fails(&ended, "the line contains U+00A0, no-break space");
 }
 
 #[test]

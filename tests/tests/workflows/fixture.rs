@@ -18,9 +18,6 @@ use super::provider::Provider;
 pub(super) const JAVASCRIPT: &str = "workflows-javascript";
 pub(super) const PYTHON: &str = "workflows-python";
 pub(super) const RUST: &str = "workflows-rust";
-pub(super) const JAVASCRIPT_2027: &str = "workflows-javascript-2027";
-pub(super) const PYTHON_2027: &str = "workflows-python-2027";
-pub(super) const RUST_2027: &str = "workflows-rust-2027";
 pub(super) const COMMON: &str = r#"
 host.console = "127.0.0.1:0"
 handler.work = { limits.time = "1h", grant = ["state", "sql:embedded", "http:127.0.0.1"] }
@@ -50,7 +47,7 @@ impl Project {
         let provider = Provider::start();
         let database = (engine == Engine::Postgres).then(|| runtime.block_on(migrated_database()));
         let mut config = COMMON.replace("http:127.0.0.1", &format!("http:{}", provider.address)) + ENDPOINT;
-        if !component.starts_with(RUST) {
+        if component != RUST {
             config = config.replace("\"sql:embedded\", ", "").replace("grant =", "config = {}, grant =");
         }
         if let Some(database) = &database {

@@ -7,7 +7,6 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use sprag_runtime::Edition;
 use sprag_testkit::databases::migrated_database;
 use sprag_tests::{
     flow,
@@ -40,7 +39,7 @@ pub(super) fn finishing_version(host: &Host, session: &str) -> String {
 
 /// Waits for `Go` with a journal of several parts, and then receives two `Item` signals. Its steps count under `key`.
 fn long_script(key: &str, text: &str) -> Value {
-    let step = json!({ "step": "count", "count": key, "value": text.repeat(200) });
+    let step = json!({ "step": "count", "args": [key], "count": key, "value": text.repeat(200) });
     let item = json!({ "receive": ["Item"] });
     json!({ "seq": [{ "status": text }, { "repeat": 6, "do": step }, go(), item, item] })
 }
@@ -104,24 +103,6 @@ fn an_unfit_workflow_keeps_its_version_until_it_ends() {
     let database = rusqlite::Connection::open(place.database()).unwrap();
     let count = || database.query_row("SELECT count(DISTINCT id) FROM sprag_component", [], |row| row.get(0));
     until("only their components are left", PATIENCE, || (count() == Ok(10)).then_some(()));
-}
-
-#[test]
-fn a_workflow_keeps_its_edition() {
-    let mut newer = original();
-    Edition::E2027.write_into(&mut newer);
-    let place = project("");
-    let host = place.run();
-    start(&host, &[("old", go())]);
-
-    let report = deploy(&place, &newer, &[]).done().stdout;
-    assert!(report.contains("running workflows: 0 move to this version, 1 stay on their own"), "{report}");
-    assert!(report.contains("the workflow has started on another edition"), "{report}");
-    start(&host, &[("new", go())]);
-    assert_eq!(finishing_version(&host, "old"), digest(&original()));
-
-    sprag(&place, "rollback work").done();
-    assert_eq!(finishing_version(&host, "new"), digest(&newer));
 }
 
 #[test]
@@ -296,12 +277,13 @@ fn a_move_to_postgresql_keeps_waiting_workflows_with_their_signals_and_versions(
 fn forget_leaves_no_trace_of_a_workflow() {
     let place = project("");
     let host = place.run();
+    signal(&host, "ada", "Item", "early ada@example.com");
     start_with_kept_signals(&host, "ada", "ada@example.com");
     start_with_kept_signals(&host, "bob", "bob@example.com");
     assert!(is_on_disk(&place, "ada@example.com"));
 
     let report = sprag(&place, "forget --session ada --reason request --yes").done().stdout;
-    // The signals are also kept for `Other`, which has not started.
+    // The early signal is also kept for `Other`, which has not started.
     assert!(report.contains("workflows: 2"), "{report}");
     assert!(!is_on_disk(&place, "ada@example.com"));
     for range in ["workflow", "workflow-data"] {

@@ -14,10 +14,10 @@ fn check_rules(engine: Engine, component: &str) {
     let project = Project::new(engine, component, "");
     let host = project.run();
     signals_of_one_send_keep_their_order(&host);
-    a_losing_receive_leaves_the_approval(&host);
+    a_timed_out_receive_leaves_the_approval(&host);
     the_invalid_signal_of_a_join_is_rejected(&project, &host);
-    a_cancellation_reaches_the_awaited_wait(&project, &host);
-    a_restarted_workflow_can_be_cancelled_again(&host);
+    an_unawaited_wait_does_not_use_up_a_cancellation(&project, &host);
+    a_restart_ends_a_cancelled_workflow(&host);
     a_retried_parent_continues_its_child(&project, &host);
     a_caught_error_keeps_its_text_and_data(&host);
     each_step_of_a_fan_out_gets_its_arguments(&host);
@@ -39,8 +39,8 @@ fn signals_of_one_send_keep_their_order(host: &Host) {
     assert_eq!(answer(host, "cart").ok(), json!([0, 1, 2, 3, 4, 5]));
 }
 
-fn a_losing_receive_leaves_the_approval(host: &Host) {
-    let round = |delay: u64| json!({ "race": [go(), { "sleep": delay }], "wrapped": true });
+fn a_timed_out_receive_leaves_the_approval(host: &Host) {
+    let round = |delay: u64| json!({ "receive": ["Go"], "timeout": delay });
     let script = json!({ "seq": [round(1), { "step": "remind", "count": "reminders" }, round(HOUR)] });
     call(host, "request", &script, "1ms");
     until("the reminder is sent", PATIENCE, || (count(host, "reminders") == 1).then_some(()));
@@ -57,12 +57,12 @@ fn the_invalid_signal_of_a_join_is_rejected(project: &Project, host: &Host) {
     assert_eq!(answer(host, "join").ok(), json!([1, 2]));
 }
 
-fn a_cancellation_reaches_the_awaited_wait(project: &Project, host: &Host) {
+fn an_unawaited_wait_does_not_use_up_a_cancellation(project: &Project, host: &Host) {
     let deadline = json!({ "open": { "sleep": HOUR }, "as": "deadline" });
-    let loser = json!({ "race": [{ "sleep": HOUR }, { "sleep": 1 }], "wrapped": true });
+    let loser = json!({ "seq": [{ "spawn": { "sleep": HOUR }, "as": "slow" }, { "wait": ["slow"], "timeout": 1 }] });
     for (session, unawaited) in [("deadline", deadline), ("loser", loser)] {
         let step = |name: &str| project.step(session, name);
-        let script = json!({ "seq": [unawaited, step("reserve"), step("screen"), { "sleep": 2000 }, step("charge")] });
+        let script = json!({ "seq": [unawaited, step("reserve"), step("charge")] });
         let reserve = format!("{session}/reserve");
         project.provider.hold(&reserve);
         call(host, session, &script, "1ms");
@@ -74,22 +74,23 @@ fn a_cancellation_reaches_the_awaited_wait(project: &Project, host: &Host) {
     }
 }
 
-fn a_restarted_workflow_can_be_cancelled_again(host: &Host) {
+fn a_restart_ends_a_cancelled_workflow(host: &Host) {
     let script = json!({ "seq": [{ "try": go(), "catch": { "seq": [] } }, { "restart": { "sleep": HOUR } }] });
     start(host, &[("perpetual", script)]);
-    cancel(host, "perpetual", "first");
-    until("it restarts", PATIENCE, || (progress(host, "perpetual")["waitingFor"] == json!(["sleep"])).then_some(()));
-    cancel(host, "perpetual", "second");
-    assert_eq!(answer(host, "perpetual").json["text"], "second");
+    cancel(host, "perpetual", "withdrawn");
+    until_status(host, "perpetual", "cancelled");
+    assert_eq!(answer(host, "perpetual").json["text"], "withdrawn");
 }
 
 fn a_retried_parent_continues_its_child(project: &Project, host: &Host) {
     let north = json!({ "seq": [project.step("north", "charge"), project.step("north", "ship")] });
     project.provider.refuse("north/ship");
-    call(host, "parent", &json!({ "settle": [call_node("north", &north), call_node("south", &go())] }), "1ms");
+    call(host, "parent", &json!({ "all": [call_node("north", &north), call_node("south", &go())] }), "1ms");
     until_status(host, "north", "failed");
-    host.send("work", &[message("south", "Go", json!(1))]);
     until_status(host, "parent", "failed");
+    // The parent is only suspended, so its other child continues.
+    host.send("work", &[message("south", "Go", json!(1))]);
+    until_status(host, "south", "completed");
 
     project.provider.accept("north/ship");
     sprag(project, "workflows retry --session parent --yes").done();
@@ -142,10 +143,11 @@ fn values_just_under_the_limits_pass(host: &Host) {
 }
 
 fn the_most_operations_can_wait_for_the_longest_time(host: &Host) {
-    let mut waits = vec![json!({ "sleep": 3_650 * 24 * HOUR }); 999];
+    let open = |number: u32| json!({ "open": { "sleep": 3_650 * 24 * HOUR }, "as": number.to_string() });
+    let mut waits = Vec::from_iter((0..999).map(open));
     waits.push(go());
     host.send("work", &[message("wide", "Go", json!(1))]);
-    assert_eq!(call(host, "wide", &json!({ "race": waits }), "50s").ok(), 1);
+    assert_eq!(call(host, "wide", &json!({ "seq": waits }), "50s").ok()[999], 1);
 }
 
 mod core {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sprag_tests::host::{Host, PATIENCE, Place, until};
 
 use super::fixture::{
-    Engine, Project, RUST, answer, call, call_node, count, finish, go, is_on_disk, original, sprag, until_status,
+    Engine, Project, RUST, answer, call, call_node, count, go, is_on_disk, original, sprag, until_status,
 };
 
 /// CI runs each scenario on the given engine, and the soak on the other.
@@ -49,9 +49,12 @@ fn with_refund(node: &Value) -> Value {
     json!({ "try": node, "catch": { "step": "refund", "count": "refunds" } })
 }
 
-/// Awaits the call only after `Go`, so that its failure stays repairable until then.
-fn after_go(call: &Value) -> Value {
-    with_refund(&json!({ "later": call, "after": go() }))
+/// Starts a workflow whose call stays repairable after a failure, because the failure waits for a running try.
+fn call_beside_a_try(project: &Project, host: &Host, session: &str, node: &Value) {
+    project.provider.hold(session);
+    let step = json!({ "step": "wait", "post": project.provider.url(session) });
+    call(host, session, &with_refund(&json!({ "later": node, "after": step })), "1ms");
+    project.provider.wait_for_requests(session, 1);
 }
 
 fn until_listed(host: &Host, path: &str) -> Value {
@@ -74,7 +77,7 @@ fn erasing_a_callee_fails_its_call(engine: Engine) {
     call(&host, "a", &with_refund(&call_node("running", &go())), "1ms");
     until_status(&host, "running", "waiting");
     let failing = json!({ "seq": [{ "sleep": 1 }, { "step": "ship", "fail": "closed" }] });
-    call(&host, "b", &after_go(&call_node("failed", &failing)), "1ms");
+    call_beside_a_try(&project, &host, "b", &call_node("failed", &failing));
     until_status(&host, "failed", "failed");
     call(&host, "c", &with_refund(&plain("work", "failed", &json!({}))), "1ms");
     until_event(&host, "failed", "deferred");
@@ -88,7 +91,7 @@ fn erasing_a_callee_fails_its_call(engine: Engine) {
         .map(|(own, called)| json!({ "endpoint": "work", "session": own, "type": "Script", "called_session": called }));
     assert_eq!(sprag(&project, command).done().json()["callers"], json!(callers));
     assert_eq!(sprag(&project, &format!("{command} --reason test --yes")).done().json()["callers"], json!(callers));
-    finish(&host, "b");
+    project.provider.accept("b");
     for session in ["a", "b", "c", "d"] {
         assert_eq!(answer(&host, session).ok()["error"], "call-removed", "{session}");
     }
@@ -144,13 +147,13 @@ fn dropping_a_dead_letter_ends_its_call(engine: Engine) {
 }
 
 fn deleting_a_queue_fails_its_calls(engine: Engine) {
-    let project = project_with_depot(engine, "queue = [{ name = 'unread' }]");
+    let project = project_with_depot(engine, "host.shutdown_grace = '200ms'\nqueue = [{ name = 'unread' }]");
     let host = project.run();
     assert_eq!(call(&host, "a", &with_refund(&plain("unread", "s", &json!({}))), "50s").ok()["error"], "call-refused");
     let child = json!({ "call": "depot", "type": "Script", "session": "running", "json": go() });
     call(&host, "b", &with_refund(&child), "1ms");
     until_status(&host, "running", "waiting");
-    call(&host, "c", &after_go(&plain("depot", "failed", &json!({ "fail": "closed" }))), "1ms");
+    call_beside_a_try(&project, &host, "c", &plain("depot", "failed", &json!({ "fail": "closed" })));
     until_event(&host, "failed", "failed");
     call(&host, "d", &with_refund(&plain("depot", "failed", &json!({}))), "1ms");
     until_event(&host, "failed", "deferred");
@@ -163,7 +166,8 @@ fn deleting_a_queue_fails_its_calls(engine: Engine) {
     sprag(&project, "forget --session running --reason test --yes").done();
     sprag(&project, "entities delete depot --yes").done();
     assert_eq!(answer(&host, "b").ok()["error"], "call-removed");
-    assert_eq!(finish(&host, "c")["error"], "closed");
+    project.provider.accept("c");
+    assert_eq!(answer(&host, "c").ok()["error"], "closed");
     assert_eq!(answer(&host, "d").ok()["error"], "call-removed");
 }
 
@@ -183,9 +187,10 @@ fn removed_messages_are_recovered(engine: Engine) {
     project.provider.wait_for_requests("pay", 1);
 
     // Workflows are checked in the order of their sessions, so this also shows that queued messages are left alone.
-    call(&host, "d", &after_go(&plain("work", "forwarded", &json!({ "deadLetter": "no-address" }))), "1ms");
+    call_beside_a_try(&project, &host, "d", &plain("work", "forwarded", &json!({ "deadLetter": "no-address" })));
     until_event(&host, "forwarded", "skipped");
-    assert_eq!(finish(&host, "d")["error"], "no-address");
+    project.provider.accept("d");
+    assert_eq!(answer(&host, "d").ok()["error"], "no-address");
     assert_eq!(host.items("/api/peek?entity=depot").len(), 2);
     assert_eq!(host.items("/api/peek?entity=work&session=c").len(), 1);
     assert_eq!(count(&host, "refunds"), 1);

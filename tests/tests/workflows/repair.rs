@@ -16,7 +16,8 @@ fn approve() -> Value {
     json!({ "receive": ["Go"], "member": "by" })
 }
 
-fn with_compensation(node: &Value, compensation: &Value) -> Value {
+fn with_compensation(node: &Value, mut compensation: Value) -> Value {
+    compensation["cancellable"] = json!(false);
     json!({ "try": node, "only": "cancelled", "catch": compensation, "rethrow": true })
 }
 
@@ -108,25 +109,24 @@ fn an_earlier_signal_can_be_dropped(project: &Project, host: &Host) {
 }
 
 fn a_failed_workflow_compensates(project: &Project, host: &Host) {
-    let script = json!({ "seq": [{ "sleep": 1 }, { "step": "charge", "value": 7 }, { "mistake": "error" }] });
-    call(host, "bug", &with_compensation(&script, &json!({ "step": "refund", "count": "refunds" })), "1ms");
-    let wake = failed_wake(host, "bug");
+    let ship = json!({ "step": "ship", "fail": "no-courier" });
+    let script = json!({ "seq": [{ "sleep": 1 }, { "step": "charge", "value": 7 }, ship] });
+    call(host, "refunded", &with_compensation(&script, json!({ "step": "refund", "count": "refunds" })), "1ms");
+    let wake = failed_wake(host, "refunded");
     assert_refused(project, &format!("resubmit {wake} --body {{}}"), "no signal");
     let effect = format!("its failed event {wake} is skipped, and it gets a cancellation");
-    assert_eq!(preview(project, "cancel --session bug"), effect);
-    sprag(project, "workflows cancel --session bug --reason withdrawn --yes").done();
-    until_status(host, "bug", "cancelled");
+    assert_eq!(preview(project, "cancel --session refunded"), effect);
+    sprag(project, "workflows cancel --session refunded --reason withdrawn --yes").done();
+    until_status(host, "refunded", "cancelled");
     assert_eq!(count(host, "refunds"), 1);
-    let charge = &detail(host, "bug")["timeline"][1];
-    assert_eq!(
-        [&charge["state"], &charge["result"]["text"], &charge["error"]["kind"]],
-        ["completed", "7", "cancelled"]
-    );
+    let timeline = &detail(host, "refunded")["timeline"];
+    let charge = &timeline[1];
+    assert_eq!([&charge["state"], &charge["result"]["text"], &timeline[2]["state"]], ["completed", "7", "cancelled"]);
     assert_eq!(charge["tries"].as_array().unwrap().len(), 1);
 }
 
 fn a_failed_compensation_is_not_cancelled(project: &Project, host: &Host) {
-    start_at(host, "stuck", &with_compensation(&go(), &json!({ "step": "refund", "fail": "closed" })), "receive Go");
+    start_at(host, "stuck", &with_compensation(&go(), json!({ "step": "refund", "fail": "closed" })), "receive Go");
     sprag(project, "workflows cancel --session stuck --reason withdrawn --yes").done();
     failed_wake(host, "stuck");
     assert!(preview(project, "cancel --session stuck").starts_with("it has failed after its cancellation"));
@@ -141,13 +141,13 @@ fn previews_name_the_work_that_runs_again(project: &Project, host: &Host) {
     assert!(preview(project, "cancel --session child").contains("step ship is not cancellable"));
 }
 
-fn a_wait_that_nothing_awaits_selects_no_workflow(host: &Host) {
+fn a_wait_that_nothing_awaits_selects_its_workflow(host: &Host) {
     let script = json!({ "seq": [{ "open": { "receive": ["Stop"] }, "as": "stop" }, go(), { "await": "stop" }] });
     start_at(host, "idle", &script, "receive Go");
-    assert_eq!(progress(host, "idle")["waitingFor"], json!(["receive Go"]));
-    assert_eq!(host.get("/api/workflows/counts?waiting_for=Stop")["total"], 0);
-    send(host, "idle", "Go", "idle-go", "{}");
-    until("it waits for Stop", PATIENCE, || host.items("/api/workflows?waiting_for=Stop").pop());
+    assert_eq!(progress(host, "idle")["waitingFor"], json!(["receive Stop", "receive Go"]));
+    assert_eq!(host.get("/api/workflows/counts?waiting_for=Stop")["total"], 1);
+    send(host, "idle", "Stop", "idle-stop", "{}");
+    until("it has taken Stop", PATIENCE, || host.items("/api/workflows?waiting_for=Stop").is_empty().then_some(()));
 }
 
 fn repair_workflows(engine: Engine) {
@@ -160,7 +160,7 @@ fn repair_workflows(engine: Engine) {
     a_failed_compensation_is_not_cancelled(&project, &host);
     previews_name_the_work_that_runs_again(&project, &host);
     an_earlier_signal_can_be_dropped(&project, &host);
-    a_wait_that_nothing_awaits_selects_no_workflow(&host);
+    a_wait_that_nothing_awaits_selects_its_workflow(&host);
 }
 
 #[test]

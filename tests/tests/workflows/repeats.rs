@@ -129,6 +129,7 @@ fn shared_rows_on_the_embedded_engine() {
 fn a_small_pool_on_postgresql() {
     let project = Project::new(Engine::Postgres, RUST, "");
     project.configure("kind = 'postgres',", "kind = 'postgres', pool = 6,");
+    project.configure("handler.work = {", "handler.work = { allow_requests_after_writes = true,");
     project.configure("endpoint = [", "endpoint = [{ name = 'other', inbox.mode = 'transaction' }, ");
     execute(&project, &format!("{TABLE}; GRANT ALL ON stock TO PUBLIC"));
     let host = project.run();

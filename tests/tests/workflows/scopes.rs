@@ -1,21 +1,20 @@
-//! Cancellations, deadlines and failures of edition 2027 while real tries run, in each language and on both engines.
+//! Cancellations, deadlines and failures while real tries run, in each language and on both engines.
 
 use serde_json::{Value, json};
 use sprag_tests::host::{Host, PATIENCE, until};
 
 use super::fixture::{
-    Engine, JAVASCRIPT_2027, PYTHON_2027, Project, RUST_2027, answer, call, count, go, message, signal, sprag,
-    start_at, until_status,
+    Engine, JAVASCRIPT, PYTHON, Project, RUST, answer, call, count, go, message, signal, sprag, start_at, until_status,
 };
 
 #[test]
 fn rust_on_postgresql() {
-    check_scopes(Engine::Postgres, RUST_2027);
+    check_scopes(Engine::Postgres, RUST);
 }
 
 #[test]
 fn the_timeline_shows_each_cancellation_and_its_scope() {
-    let project = Project::new(Engine::Embedded, RUST_2027, "host.mask = ['$.reason']");
+    let project = Project::new(Engine::Embedded, RUST, "host.mask = ['$.reason']");
     let host = project.run();
     let timed_out = ignoring_errors(&json!({ "scope": { "receive": ["Stop"] }, "timeout": 1 }));
     start_at(&host, "s", &json!({ "seq": [timed_out, { "scope": go() }] }), "receive Go");
@@ -44,6 +43,31 @@ fn the_timeline_shows_each_cancellation_and_its_scope() {
     let masked = host.api().with_token(token.trim()).get("/api/workflows/detail?session=s").expect("it responds").ok();
     assert_eq!(masked["cancellations"][1]["reason"], "***");
     assert!(!masked.to_string().contains("withdrawn"), "{masked}");
+}
+
+#[test]
+fn an_unshielded_compensation_is_reported() {
+    let project = Project::new(Engine::Embedded, RUST, "");
+    let host = project.run();
+    let undo =
+        json!({ "seq": [{ "step": "release", "cancellable": false }, { "step": "refund", "count": "refunds" }] });
+    start_at(&host, "s", &json!({ "try": go(), "finally": undo }), "receive Go");
+    sprag(&project, "workflows cancel --session s --reason withdrawn --yes").done();
+    until_status(&host, "s", "cancelled");
+    assert_eq!(count(&host, "refunds"), 0);
+
+    let listed = &host.items("/api/workflows?session=s")[0];
+    assert_eq!((&listed["unshielded"], &listed["unshielded_count"]), (&json!(["step refund"]), &json!(1)));
+    let detail = host.get("/api/workflows/detail?session=s");
+    let marked = detail["timeline"].as_array().unwrap().iter().filter(|operation| operation["unshielded"] == true);
+    assert_eq!(Vec::from_iter(marked.map(|operation| &operation["name"])), ["step refund"]);
+    let shown = sprag(&project, "workflows show s").done().stdout;
+    assert!(shown.lines().any(|line| line.starts_with("unshielded") && line.ends_with("step refund")), "{shown}");
+    let warning = "a workflow opened an unshielded operation after its cancellation";
+    let line = until("the host logs the step", PATIENCE, || {
+        host.log().lines().find(|line| line.contains(warning)).map(str::to_owned)
+    });
+    assert!(line.contains("refund"), "{line}");
 }
 
 /// These members of each item of a list.
@@ -366,26 +390,26 @@ mod variants {
 
     #[test]
     fn javascript_on_the_embedded_engine() {
-        check_scopes(Engine::Embedded, JAVASCRIPT_2027);
+        check_scopes(Engine::Embedded, JAVASCRIPT);
     }
 
     #[test]
     fn javascript_on_postgresql() {
-        check_scopes(Engine::Postgres, JAVASCRIPT_2027);
+        check_scopes(Engine::Postgres, JAVASCRIPT);
     }
 
     #[test]
     fn python_on_the_embedded_engine() {
-        check_scopes(Engine::Embedded, PYTHON_2027);
+        check_scopes(Engine::Embedded, PYTHON);
     }
 
     #[test]
     fn python_on_postgresql() {
-        check_scopes(Engine::Postgres, PYTHON_2027);
+        check_scopes(Engine::Postgres, PYTHON);
     }
 
     #[test]
     fn rust_on_the_embedded_engine() {
-        check_scopes(Engine::Embedded, RUST_2027);
+        check_scopes(Engine::Embedded, RUST);
     }
 }

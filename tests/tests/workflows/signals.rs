@@ -25,7 +25,7 @@ fn check_signals(engine: Engine) {
     let project = Project::new(engine, RUST, "");
     let host = project.run();
     a_signal_during_the_last_step_becomes_a_dead_letter(&project, &host);
-    an_early_signal_is_kept_for_the_second_workflow(&host);
+    an_early_signal_is_kept_for_each_workflow(&host);
     a_resubmitted_signal_reaches_only_the_workflow_that_rejected_it(&project, &host);
     a_large_dead_letter_keeps_its_body_and_headers(&project, &host);
     large_kept_signals_are_limited_and_not_loaded_at_once(&host);
@@ -56,11 +56,11 @@ fn resubmit(project: &Project, letter: &Value, flags: &[&str]) {
 
 fn a_signal_during_the_last_step_becomes_a_dead_letter(project: &Project, host: &Host) {
     project.provider.hold("last/ship");
-    call(host, "last", &json!({ "seq": [{ "open": go(), "as": "change" }, project.step("last", "ship")] }), "1ms");
+    call(host, "last", &project.step("last", "ship"), "1ms");
     project.provider.wait_for_requests("last/ship", 1);
     send_with_header(host, "last", "Go", "1");
     project.provider.accept("last/ship");
-    assert_eq!(answer(host, "last").ok(), json!([null, null]));
+    assert_eq!(answer(host, "last").ok(), Value::Null);
     let letter = dead_letters(host, "last", 1).remove(0);
     assert_eq!(letter["reason"], "not-received");
     assert_is_unchanged(host, &letter, "1");
@@ -70,8 +70,8 @@ fn two_items() -> Value {
     json!({ "seq": [{ "receive": ["Item"] }, { "receive": ["Item"] }] })
 }
 
-fn an_early_signal_is_kept_for_the_second_workflow(host: &Host) {
-    let messages = [("Script", two_items()), ("Item", json!(1)), ("Other", two_items()), ("Item", json!(2))];
+fn an_early_signal_is_kept_for_each_workflow(host: &Host) {
+    let messages = [("Item", json!(1)), ("Script", two_items()), ("Other", two_items()), ("Item", json!(2))];
     host.send("work", &messages.map(|(event_type, body)| message("early", event_type, body)));
     assert_eq!(["Script", "Other"].map(|event_type| output(host, "early", event_type)), ["[1,2]"; 2]);
 }

@@ -15,7 +15,7 @@ fn on_postgresql() {
     let setup = client.batch_execute("CREATE TABLE sales (n bigint); GRANT ALL ON sales TO PUBLIC");
     project.runtime.block_on(setup).unwrap();
     let host = project.run();
-    it_loses_races(&project, &host);
+    it_lets_signals_timers_and_steps_pass(&project, &host);
     it_commits_once_after_other_work(&project, &host);
     it_commits_nothing_from_an_outdated_row(&project, &host);
 }
@@ -29,7 +29,7 @@ fn slow_step(project: &Project, name: &str) -> Value {
     json!({ "step": name, "actions": actions })
 }
 
-fn it_loses_races(project: &Project, host: &Host) {
+fn it_lets_signals_timers_and_steps_pass(project: &Project, host: &Host) {
     project.provider.hold("step/rival");
     let timer = json!({ "seq": [go(), { "sleep": 1 }] });
     let step = json!({ "step": "rival", "post": project.provider.url("step/rival") });
@@ -38,16 +38,21 @@ fn it_loses_races(project: &Project, host: &Host) {
         if name == "step" {
             slow["actions"][0] = json!({ "get": "setting" });
         }
-        let script = json!({ "seq": [{ "race": [slow, rival] }, project.step(name, "fallback")] });
+        let script = json!({ "all": [slow, { "seq": [rival, project.step(name, "next")] }] });
         call(host, name, &script, "1ms");
         project.provider.wait_for_requests(name, 1);
         match name {
             "timer" => signal(host, name, "Go", "1"),
             _ => project.provider.accept("step/rival"),
         }
+        let next = format!("{name}/next");
+        project.provider.wait_for_requests(&next, 1);
+        assert_eq!(count(host, name), 0, "{name}");
+        project.provider.accept(name);
         answer(host, name).ok();
-        assert_eq!((count(host, name), count(host, &format!("{name}/fallback"))), (0, 1), "{name}");
+        assert_eq!((count(host, name), count(host, &next)), (1, 1), "{name}");
     }
+    call(host, "cleaner", &json!({ "step": "clear", "actions": [{ "execute": "DELETE FROM sales" }] }), "50s").ok();
 }
 
 fn it_commits_once_after_other_work(project: &Project, host: &Host) {
@@ -92,7 +97,7 @@ mod variants {
         let host = project.run();
         let setup = json!({ "step": "setup", "actions": [{ "execute": "CREATE TABLE sales (n bigint)" }] });
         call(&host, "setup", &setup, "50s").ok();
-        it_loses_races(&project, &host);
+        it_lets_signals_timers_and_steps_pass(&project, &host);
         it_commits_once_after_other_work(&project, &host);
         it_commits_nothing_from_an_outdated_row(&project, &host);
     }

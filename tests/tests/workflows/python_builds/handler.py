@@ -8,9 +8,8 @@ from enum import Enum
 from string import Template
 from typing import Any
 
-from sprag import Message, WitWorld, on, reply  # noqa: F401 (WitWorld is the export)
-from sprag.workflow import Workflow, workflow, workflow_progress
-from test_cancellation_cases import CASES
+from sprag import Message, WitWorld  # noqa: F401 (WitWorld is the export)
+from sprag.workflow import Workflow, workflow
 
 ITEMS = ["lamp", "desk", "chair", "shelf", "rug", "sofa", "vase", "bed"]
 Kind = Enum("Kind", ITEMS)
@@ -46,10 +45,11 @@ def describe(member: Any) -> str:
 
 
 async def visit(w: Workflow, members: set[Any]) -> list[list[str]]:
-    """Pairs each member with the one that its step has seen. Without arguments, only the order keeps them equal."""
+    """Pairs each member with the one that its step has seen. A build with another order would not fit the journal."""
     pairs = []
     for member in members:
-        pairs.append([describe(member), await w.step("pay", lambda _: describe(member))])  # noqa: B023 (awaited at once)
+        name = describe(member)
+        pairs.append([name, await w.step("pay", lambda _, paid: paid, name)])
         if len(pairs) == len(members) // 2:
             await w.receive("Go")
     return pairs
@@ -59,7 +59,7 @@ def count_lines(_key: str, lines: set[Line], sellers: dict[Kind, Seller], messag
     return [len(lines), sellers[Kind.lamp].item, message.session_id]
 
 
-@workflow("Script", receives=["Go", "Stop"])
+@workflow("Script", receives=["Go"])
 async def script(w: Workflow, message: Message) -> Any:
     match message.json():
         case {"set": name}:
@@ -68,14 +68,4 @@ async def script(w: Workflow, message: Message) -> Any:
             result = await w.step("count", count_lines, SETS["dataclasses"](), {Kind.lamp: Seller("lamp")}, message)
             await w.receive("Go")
             return result
-        case {"closures": accounts}:
-            steps = [w.step(f"pay {account}", lambda _: account) for account in accounts]  # noqa: B023 (the mistake)
-            return await asyncio.gather(*steps)
-        case {"cancel": name}:
-            return await CASES[name][0](w, message)
-    return {name: steps for name, (_, steps) in CASES.items()}
-
-
-@on("Progress")
-def report_progress(_: Message) -> None:
-    reply("Reply", json=workflow_progress("Script"))
+    raise ValueError(f"unknown request: {message.text()}")

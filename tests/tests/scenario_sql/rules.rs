@@ -1,6 +1,5 @@
-//! Database addresses, refused statements and requests after writes, in both editions and on both engines.
+//! Database addresses, refused statements, requests after writes and the transactions of drivers, on both engines.
 
-use sprag_runtime::Edition;
 use sprag_tests::host::guest;
 
 use super::*;
@@ -12,20 +11,14 @@ const EMPTY: &str = "expect.sql = [{ query = 'SELECT n FROM item', rows = [] }]\
 const REFUSED: &str = "expect.reply = { error = 'sql-refused' }";
 
 /// Each case is a script and the expectations for its call. `settings` are further keys of the handler.
-fn project_in(edition: Edition, config: &str, settings: &str, cases: &[(&str, &str)]) -> Place {
+fn project_with_cases(config: &str, settings: &str, cases: &[(&str, &str)]) -> Place {
     let config = config.replace("limits.time", &format!("{settings}\nlimits.time"));
     let scenario = |(script, expected): &(&str, &str)| {
         "faults = []\n[[http]]\nurl = '*'\n".to_owned()
             + &step("call", script, expected).replace("call = {", "call = { to = 'shop',")
     };
     let scenarios = Vec::from_iter(cases.iter().map(scenario));
-    let place = project(&config, TABLE, &Vec::from_iter(scenarios.iter().map(String::as_str)));
-    let module = fs::read(place.handler("script")).expect("the guest is built");
-    let encoder = wit_component::ComponentEncoder::default().module(&module);
-    let mut component = encoder.and_then(|mut encoder| encoder.encode()).expect("the guest has its types");
-    edition.write_into(&mut component);
-    fs::write(place.handler("script"), component).expect("the directory is writable");
-    place
+    project(&config, TABLE, &Vec::from_iter(scenarios.iter().map(String::as_str)))
 }
 
 fn reply(lines: &str) -> String {
@@ -43,7 +36,7 @@ fn pass_on_both_engines(place: &Place) {
 }
 
 #[test]
-fn edition_2027_refuses_requests_after_writes_and_fails_after_caught_refusals() {
+fn requests_after_writes_are_refused_and_caught_refusals_fail_the_run() {
     let after_write = failure("request-after-write");
     let sent = "expect.http = [{ url = 'https://api.invalid/' }]";
     let cases = [
@@ -56,6 +49,7 @@ fn edition_2027_refuses_requests_after_writes_and_fails_after_caught_refusals() 
         (&format!("driver {INSERT}\ndriver COMMIT"), &failure("sql-refused")),
         (&format!("sql other SELECT 1\n{POST}"), &failure("sql-refused")),
         ("driver SELECT * FROM generate_series(1, 11)", &failure("sql-too-much")),
+        ("driver SELECT * FROM generate_series(1, 11)\nfail own Failed query", &failure("sql-too-much")),
         (
             "driver SELECT '' || array_to_string(ARRAY(SELECT * FROM generate_series(1, 999)), '')",
             &failure("sql-too-much"),
@@ -70,15 +64,10 @@ fn edition_2027_refuses_requests_after_writes_and_fails_after_caught_refusals() 
             &reply("ok\nok\n23505\n25P02\nok\nok"),
         ),
     ];
-    pass_on_both_engines(&project_in(
-        Edition::E2027,
-        CONFIG,
-        "limits.sql_rows = 10\nlimits.sql_bytes = '1KiB'",
-        &cases,
-    ));
+    pass_on_both_engines(&project_with_cases(CONFIG, "limits.sql_rows = 10\nlimits.sql_bytes = '1KiB'", &cases));
 
     let allowed = [(cases[0].0, sent)];
-    project_in(Edition::E2027, CONFIG, "allow_requests_after_writes = true", &allowed).sprag(&["test"]).done();
+    project_with_cases(CONFIG, "allow_requests_after_writes = true", &allowed).sprag(&["test"]).done();
 }
 
 #[test]
@@ -98,29 +87,18 @@ fn a_step_sends_no_request_after_its_own_write_but_may_follow_another_steps() {
         "expect.http = [{ headers.Idempotency-Key = '1' }]",
     );
     let place = project(&CONFIG.replace("queries = [\"Read\"]", ""), TABLE, &[&one_step, &two_steps]);
-    let mut component = fs::read(guest("workflows-rust")).unwrap();
-    Edition::E2027.write_into(&mut component);
-    fs::write(place.handler("script"), component).unwrap();
+    fs::write(place.handler("script"), fs::read(guest("workflows-rust")).unwrap()).unwrap();
     pass_on_both_engines(&place);
 }
 
 #[test]
-fn a_caught_statement_timeout_fails_the_run_in_2027() {
+fn a_caught_statement_timeout_fails_the_run() {
     let endless = "driver WITH RECURSIVE up (n) AS (SELECT 1 UNION ALL SELECT n FROM up) SELECT count(*) FROM up";
     // Scenarios raise `sql_time`.
-    let place = project_in(Edition::E2027, CONFIG, "limits.sql_time = '200ms'", &[]);
+    let place = project_with_cases(CONFIG, "limits.sql_time = '200ms'", &[]);
     let ended = place.sprag(&["invoke", "script", "--type", "Write", "--body", endless]);
     assert_fails(&ended, "timeout: ");
     assert_fails(&ended, "limits.sql_time");
-}
-
-#[test]
-fn edition_2026_keeps_caught_refusals_and_lets_no_wrapper_hide_a_limit() {
-    let cases = [
-        ("driver COMMIT", &*reply("refused")),
-        ("driver SELECT * FROM generate_series(1, 11)\nfail own Failed query", &failure("sql-too-much")),
-    ];
-    pass_on_both_engines(&project_in(Edition::E2026, CONFIG, "limits.sql_rows = 10", &cases));
 }
 
 #[test]
@@ -131,12 +109,12 @@ fn a_driver_reaches_only_the_addresses_of_its_endpoints_store() {
         "[[endpoint]]\nname = 'reports'\nstore = 'reports'\ninbox.mode = 'transaction'\n[handler.script]",
     ) + "[store.main]\nkind = 'postgres'\nurl = 'file:db'\nsql_role = 'handlers'\n\
          [store.reports]\nkind = 'postgres'\nurl = 'file:reports'\nsql_role = 'handlers'";
-    let test = |edition, cases: &[(&str, &str)]| {
-        let place = project_in(edition, &config, "sql_aliases = ['pooler.invalid:6432/shop']", cases);
+    let test = |cases: &[(&str, &str)]| {
+        let place = project_with_cases(&config, "sql_aliases = ['pooler.invalid:6432/shop']", cases);
         for host in ["db", "reports"] {
             fs::write(place.path().join(host), format!("postgres://me:hush@{host}.invalid/shop")).unwrap();
         }
-        place.sprag(&["test"]).done()
+        place.sprag(&["test"])
     };
     let connected = reply("ISO, MDY\nUTC");
     let cases = [
@@ -147,11 +125,11 @@ fn a_driver_reaches_only_the_addresses_of_its_endpoints_store() {
         ("connect db.invalid:5433/shop", REFUSED),
         ("connect db.invalid:5432/other", REFUSED),
     ];
-    test(Edition::E2027, &cases);
+    test(&cases).done();
 
-    let cases = [("connect one.invalid:1/a only", &*connected), ("connect two.invalid:1/a", &reply("refused"))];
-    let ended = test(Edition::E2026, &cases);
-    assert!(ended.stderr.contains("[handler.script] sql_aliases = [\"one.invalid:1/a\"]"), "{ended:?}");
+    let ended = test(&[("connect one.invalid:1/a only", &connected)]);
+    assert_fails(&ended, "[handler.script] sql_aliases = [");
+    assert_fails(&ended, "one.invalid:1/a");
     assert!(!format!("{ended:?}").contains("hush"), "{ended:?}");
 }
 
@@ -162,7 +140,7 @@ fn a_driver_gets_the_servers_own_settings() {
     let settings =
         format!("ALTER DATABASE {name} SET DateStyle = 'SQL, DMY'; ALTER DATABASE {name} SET TimeZone = 'Asia/Tokyo'");
     flow::execute(&server.runtime, &server.client, &settings);
-    let place = project_in(Edition::E2027, CONFIG, "", &[("connect", &reply("SQL, DMY\nAsia/Tokyo"))]);
+    let place = project_with_cases(CONFIG, "", &[("connect", &reply("SQL, DMY\nAsia/Tokyo"))]);
     server.test(&place, server.database.url(), &[]).done();
 }
 
@@ -189,15 +167,15 @@ fn the_host_keeps_a_savepoint_for_each_level_of_a_drivers_transaction() {
         ),
     ];
     let cases = Vec::from_iter(cases.iter().map(|(script, expected)| (&**script, &**expected)));
-    pass_on_both_engines(&project_in(Edition::E2027, CONFIG, "", &cases));
+    pass_on_both_engines(&project_with_cases(CONFIG, "", &cases));
 }
 
 #[test]
 fn a_driver_gets_the_catalog_only_on_postgresql() {
-    project_in(Edition::E2027, CONFIG, "", &[("catalog", &reply("none"))]).sprag(&["test"]).done();
+    project_with_cases(CONFIG, "", &[("catalog", &reply("none"))]).sprag(&["test"]).done();
 
     let expected = reply("true set_tenant,set_zone app.tenant,timezone");
-    let place = project_in(Edition::E2027, CONFIG, "", &[("catalog", &expected)]);
+    let place = project_with_cases(CONFIG, "", &[("catalog", &expected)]);
     let schema = "CREATE TABLE pin (n bigint UNIQUE DEFERRABLE);
         CREATE FUNCTION set_tenant() RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.tenant', 'a', true) $$;
         CREATE FUNCTION set_zone() RETURNS void LANGUAGE plpgsql AS $$ BEGIN SET timezone = 'UTC'; END $$;
