@@ -227,7 +227,6 @@ impl SchemaKey {
             "embedded" => &["websockets"],
             "queue" | "topic" => &["auto_delete_on_idle", "partitioned"],
             "subscriptions" => &["auto_delete_on_idle"],
-            "handler" => &["env"],
             _ => &[],
         }
     }

@@ -9,7 +9,7 @@ pub(super) const GROUPS: [(&str, &str); 7] = [
     ("Send", "send call query export import"),
     ("Inspect", "console events flow tail sessions workflows parked peek scheduled offsets state inbox jobs audit"),
     ("Resolve failures", "replay resubmit skip skip-session repair-session handoff dead-letters outbox"),
-    ("Deploy", "run deploy promote rollback check topology schema migrate"),
+    ("Deploy", "run deploy promote rollback check upgrade topology schema migrate"),
     ("Administer", "endpoints entities handlers schedules token backup restore move purge-inbox purge-events forget"),
     ("Get help", "doctor explain completions man"),
 ];
