@@ -56,11 +56,11 @@ fn resubmit(project: &Project, letter: &Value, flags: &[&str]) {
 
 fn a_signal_during_the_last_step_becomes_a_dead_letter(project: &Project, host: &Host) {
     project.provider.hold("last/ship");
-    call(host, "last", &project.step("last", "ship"), "1ms");
+    call(host, "last", &json!({ "seq": [project.step("last", "ship")] }), "1ms");
     project.provider.wait_for_requests("last/ship", 1);
     send_with_header(host, "last", "Go", "1");
     project.provider.accept("last/ship");
-    assert_eq!(answer(host, "last").ok(), Value::Null);
+    assert_eq!(answer(host, "last").ok(), json!([null]));
     let letter = dead_letters(host, "last", 1).remove(0);
     assert_eq!(letter["reason"], "not-received");
     assert_is_unchanged(host, &letter, "1");
