@@ -132,9 +132,8 @@ fn old_versions_are_purged_with_their_components() {
 
     let database = rusqlite::Connection::open(place.database()).unwrap();
     let is_stored = |number: u32| -> bool {
-        let setting = format!("@behaviour=round-up v{number} ").into_bytes();
-        let sql = "SELECT EXISTS (SELECT 1 FROM state WHERE instr(value, ?1))";
-        database.query_row(sql, [setting], |row| row.get(0)).unwrap()
+        let sql = "SELECT EXISTS (SELECT 1 FROM sprag_component WHERE instr(id, ?1) = 1)";
+        database.query_row(sql, [digest(&format!("round-up v{number}"))], |row| row.get(0)).unwrap()
     };
     until("the purged component is deleted", PATIENCE, || (!is_stored(3)).then_some(()));
     assert!(is_stored(4));

@@ -79,7 +79,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
         Ok((config, proxy_warnings)) => {
             let mut found: Vec<Found> = components(&config, args.deployed)?;
             found.extend(elsewhere(&config)?);
-            found.extend(stored_data(&config)?);
+            found.extend(stored_data(&config, &found)?);
             found.extend(config.warnings().into_iter().chain(proxy_warnings).map(Found::warning));
             if !args.json {
                 for one in &found {
@@ -174,7 +174,7 @@ fn components(config: &Config, are_deployed: bool) -> Result<Vec<Found>, Failure
 }
 
 /// Whether the stores need an upgrade, and whether the versions that would serve can load.
-fn stored_data(config: &Config) -> Result<Vec<Found>, Failure> {
+fn stored_data(config: &Config, earlier: &[Found]) -> Result<Vec<Found>, Failure> {
     let unloadable = |handler: &HandlerFinding| {
         Found::coded("error", "SPR0405", format!("handler {}: {}", handler.name, handler.detail))
     };
@@ -184,7 +184,10 @@ fn stored_data(config: &Config) -> Result<Vec<Found>, Failure> {
         if report.status == Status::UpToDate {
             return Ok(upgrade::unloadable_versions(config).await?.iter().map(unloadable).collect());
         }
-        let mut found = Vec::from_iter(report.handlers_with(HandlerVerdict::NeedsRebuild).map(unloadable));
+        // `components` has reported the refused files.
+        let is_new = |handler: &&HandlerFinding| earlier.iter().all(|found| found.text != handler.detail);
+        let mut found =
+            Vec::from_iter(report.handlers_with(HandlerVerdict::NeedsRebuild).filter(is_new).map(unloadable));
         let (level, advice) = match config.stores.is_empty() && !report.needs_decision() {
             true => ("warning", "the host will copy and upgrade it when it starts; see `sprag upgrade`"),
             false => ("error", "run `sprag upgrade`"),
