@@ -83,6 +83,7 @@ def test_a_receive_that_is_polled_or_has_a_callback_gets_its_signal() -> None:
 
 @pytest.mark.parametrize("wrapper", ["bare", "task"])
 @pytest.mark.parametrize("then", [lambda sleep: sleep, lambda sleep: asyncio.wait([sleep])])
+@pytest.mark.filterwarnings("ignore:workflow .* after it had received its cancellation")
 def test_a_cancellation_that_nothing_reads_is_raised_at_the_next_wait(wrapper: str, then: Callable[..., Any]) -> None:
     async def function(w: Workflow, _: Message) -> None:
         await asyncio.wait([WRAPPERS[wrapper](it) for it in (w.sleep(HOUR), w.receive("Go"))])
@@ -132,6 +133,7 @@ def test_a_background_task_can_pass_a_cancellation_on() -> None:
 
 
 @pytest.mark.parametrize("name", CASES)
+@pytest.mark.filterwarnings("ignore:workflow .* after it had received its cancellation")
 def test_a_cancelled_workflow_runs_only_its_compensation(name: str) -> None:
     function, steps = CASES[name]
     host = start(function)

@@ -168,6 +168,7 @@ def test_a_missing_sprag_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.filterwarnings("ignore:workflow .* after it had received its cancellation")
 def test_scenario(name: str) -> None:
     """The server checks the expectations, with the effects that this host reports."""
     scenario = tomllib.loads((SUITE / name).read_text(encoding="utf-8"))

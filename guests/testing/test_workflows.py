@@ -260,6 +260,7 @@ def test_a_cancellation_is_raised_at_all_open_and_later_operations_except_shield
     assert flow(host).output == [["why"] * 4, "refunded"]
 
 
+@pytest.mark.filterwarnings("ignore:workflow .* after it had received its cancellation")
 def test_a_cancellation_passes_over_a_shielded_step_and_stops_the_next_step_and_call() -> None:
     async def function(w: Workflow, _: Message) -> None:
         await w.step("must", lambda _: 1 / (context.attempt() - 1), cancellable=False)
