@@ -119,7 +119,13 @@ fn build_edition_2027(language: Language, flags: &[&str]) {
 }
 
 fn add_entry(place: &Place, project: &str, language: Language) {
-    replace_in(place, &format!("{project}/{}", language.manifest), language.entry[0], language.entry[1]);
+    let (manifest, [part, with_entry]) = (format!("{project}/{}", language.manifest), language.entry);
+    if place.path().join(&manifest).exists() {
+        replace_in(place, &manifest, part, with_entry);
+    } else {
+        // A Python project of 0.5.0 has no manifest.
+        fs::write(place.path().join(manifest), with_entry.replace(part, "")).expect("a writable directory");
+    }
 }
 
 /// The source of edition 2027 differs only in its shield.
