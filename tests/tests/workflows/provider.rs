@@ -20,7 +20,7 @@ use tokio::{net::TcpListener, runtime::Runtime, sync::watch};
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {
     Hold,
-    Status(StatusCode),
+    Refuse,
 }
 
 /// The maps are by path, without the leading slash.
@@ -61,12 +61,7 @@ impl Provider {
 
     /// Responds with 503 until [`Provider::accept`].
     pub(crate) fn refuse(&self, path: &str) {
-        self.set_fault(path, Fault::Status(StatusCode::SERVICE_UNAVAILABLE));
-    }
-
-    /// Responds with 402 until [`Provider::accept`].
-    pub(crate) fn decline(&self, path: &str) {
-        self.set_fault(path, Fault::Status(StatusCode::PAYMENT_REQUIRED));
+        self.set_fault(path, Fault::Refuse);
     }
 
     fn set_fault(&self, path: &str, fault: Fault) {
@@ -102,8 +97,8 @@ async fn respond(State(shared): State<Arc<Shared>>, uri: Uri, headers: HeaderMap
     // Decided before the request is recorded, so that a test which has seen it cannot change its response.
     let fault = faults.borrow().get(path).copied();
     shared.keys.lock().entry(path.to_owned()).or_default().push(key.to_owned());
-    if let Some(Fault::Status(status)) = fault {
-        return status;
+    if fault == Some(Fault::Refuse) {
+        return StatusCode::SERVICE_UNAVAILABLE;
     }
     faults.wait_for(|faults| faults.get(path) != Some(&Fault::Hold)).await.unwrap();
     StatusCode::OK

@@ -29,17 +29,18 @@ fn slow_step(project: &Project, name: &str) -> Value {
     json!({ "step": name, "actions": actions })
 }
 
+/// These slow steps write nothing. Otherwise the host would learn to lock what they read, and nothing passes a lock.
 fn it_lets_signals_timers_and_steps_pass(project: &Project, host: &Host) {
     project.provider.hold("step/rival");
     let timer = json!({ "seq": [go(), { "sleep": 1 }] });
     let step = json!({ "step": "rival", "post": project.provider.url("step/rival") });
-    for (name, rival) in [("timer", timer), ("step", step)] {
-        let mut slow = slow_step(project, name);
-        if name == "step" {
-            slow["actions"][0] = json!({ "get": "setting" });
-        }
-        let script = json!({ "all": [slow, { "seq": [rival, project.step(name, "next")] }] });
-        call(host, name, &script, "1ms");
+    for (name, read, rival) in
+        [("timer", json!({ "query": SELECT }), timer), ("step", json!({ "get": "setting" }), step)]
+    {
+        project.provider.hold(name);
+        let actions = json!([read, { "get": name }, { "post": project.provider.url(name) }]);
+        let slow = json!({ "step": name, "actions": actions, "value": name });
+        call(host, name, &json!({ "all": [slow, { "seq": [rival, project.step(name, "next")] }] }), "1ms");
         project.provider.wait_for_requests(name, 1);
         match name {
             "timer" => signal(host, name, "Go", "1"),
@@ -47,12 +48,10 @@ fn it_lets_signals_timers_and_steps_pass(project: &Project, host: &Host) {
         }
         let next = format!("{name}/next");
         project.provider.wait_for_requests(&next, 1);
-        assert_eq!(count(host, name), 0, "{name}");
         project.provider.accept(name);
-        answer(host, name).ok();
-        assert_eq!((count(host, name), count(host, &next)), (1, 1), "{name}");
+        assert_eq!(answer(host, name).ok()[0], name);
+        assert_eq!((project.provider.keys(name).len(), count(host, &next)), (1, 1), "{name}");
     }
-    call(host, "cleaner", &json!({ "step": "clear", "actions": [{ "execute": "DELETE FROM sales" }] }), "50s").ok();
 }
 
 fn it_commits_once_after_other_work(project: &Project, host: &Host) {
