@@ -10,7 +10,8 @@ use super::{fixtures::Postgres, upgrading::assert_start_refused};
 const APPLY: [&str; 4] = ["upgrade", "--apply", "--hold", "--yes"];
 /// More than the page cache, so that SQLite writes the transaction's earlier changes to its log.
 const BALLAST_MIB: u64 = 48;
-const SPILLED_BYTES: u64 = 12 << 20;
+/// A part of the ballast. The log's size does not show the stall, because the upgrade also stores components.
+const SPILLED: [u8; 1024] = [b'~'; 1024];
 const STALLED: &str = "FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'";
 /// The record of a workflow that is neither the first nor the last to be converted.
 const RECORD: &str = "'$sprag/call/workflow/retrying/%'";
@@ -29,7 +30,7 @@ fn kill_embedded_write(place: &Place, event: &str, condition: &str) {
     let trigger = format!(
         "CREATE TABLE ballast (bytes);
          CREATE TRIGGER stall AFTER {event} WHEN {condition} BEGIN
-           INSERT INTO ballast SELECT zeroblob(1 << 20) FROM {numbers} LIMIT {BALLAST_MIB};
+           INSERT INTO ballast SELECT printf('%.*c', 1 << 20, '~') FROM {numbers} LIMIT {BALLAST_MIB};
            SELECT count(*) FROM {numbers};
          END"
     );
@@ -38,7 +39,7 @@ fn kill_embedded_write(place: &Place, event: &str, condition: &str) {
     let log = place.database().with_extension("db-wal");
     until(&format!("the upgrade stalls after {event}"), PATIENCE, || {
         assert!(upgrade.ended().is_none(), "{}", upgrade.log());
-        fs::metadata(&log).ok().filter(|file| file.len() > SPILLED_BYTES)
+        fs::read(&log).ok()?.chunks(SPILLED.len()).any(|chunk| chunk == SPILLED).then_some(())
     });
     upgrade.kill();
     open_embedded(place).execute_batch("DROP TRIGGER stall; DROP TABLE ballast").expect("the trigger is dropped");
