@@ -88,6 +88,9 @@ pub(crate) async fn at_start(plan: &Plan, runtime: &Runtime) -> Result<(), Failu
     if matches!(report.status, Status::Ready | Status::Blocked) {
         return Err(report.start_failure(&config.host.data.join(sprag_embedded::FILE)));
     }
+    if report.count_held() > 0 {
+        tracing::warn!("the upgrade has held {} workflows; see `sprag workflows --status failed`", report.count_held());
+    }
     if let Some(backup) = &report.backup {
         tracing::warn!("upgraded the database; delete its old copy {} once you no longer need it", backup.display());
     }
@@ -121,14 +124,14 @@ async fn run(installation: Installation<'_>, may_proceed: impl FnOnce(&mut Repor
     tracing::info!("migrating the schema; a large database can take minutes");
     let opened = stores::migrate(config, embedded, outdated).await.map_err(unfinished)?;
     let converted = async {
-        conversions::run(&survey, &opened).await?;
-        opened.complete(config).await
+        let workflows = conversions::run(&survey, &opened).await?;
+        opened.complete(config).await.map(|()| workflows)
     };
     let converted = converted.await;
     opened.close().await;
-    converted.map_err(unfinished)?;
+    let workflows = converted.map_err(unfinished)?;
     tracing::info!("upgrade complete");
-    Ok(Report { status: Status::Upgraded, backup, ..survey.report })
+    Ok(Report { status: Status::Upgraded, workflows, backup, ..survey.report })
 }
 
 /// Returns the copy's path. Once the schema is migrated, the data may be partly converted, so an existing copy stays.

@@ -6,7 +6,7 @@
 //!
 //! A message belongs to a webhook or a schedule if it has that header and no sender wrote it. Each path by which a
 //! producer's message enters an engine calls [`mark_unverified`]. A signature would not do, because messages that an
-//! earlier release has queued, or is still sending during a rolling upgrade, have none.
+//! earlier release has queued have none.
 
 use std::sync::Arc;
 

@@ -25,6 +25,10 @@ pub(crate) const MARK_SECTION: &str = "sprag:edition";
 /// The mark's text, and the result of `context.edition`.
 pub(crate) const EDITION: u32 = 2027;
 
+/// What changes for a component that [`is_unmarked`].
+pub const UNMARKED_NOTICE: &str = "it was built for edition 2026, and gets the current rules: a caught refusal fails \
+    the run, an unsafe request after a SQL write is refused, and the statuses 401 and 409 are transient";
+
 const WORKFLOW_INTERFACE: &str = "sprag:handler/workflow@0.1.7";
 /// Every JavaScript and Python component of contract 0.1.6 imports these. One with the mark never calls them.
 const REMOVED_FUNCTIONS: [&str; 4] = ["next", "report", "end-step", "get-preview"];
@@ -66,7 +70,7 @@ pub(crate) fn check(outside: &Outside, component: &[u8]) -> Result<(), LoadError
     Ok(())
 }
 
-fn has_current_rules(outside: &Outside, component: &[u8]) -> Result<bool, LoadError> {
+pub(crate) fn has_current_rules(outside: &Outside, component: &[u8]) -> Result<bool, LoadError> {
     if outside.contract_versions().filter_map(patch).min().is_some_and(|patch| patch >= UNAMBIGUOUS_PATCH) {
         return Ok(true);
     }

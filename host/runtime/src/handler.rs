@@ -165,6 +165,9 @@ impl Runtime {
         let whole = component::from_file(bytes)?;
         let outside = component::outside(&whole)?;
         contract::check(&outside, &whole)?;
+        if !contract::has_current_rules(&outside, &whole)? {
+            tracing::warn!("handler {name}: {}; check it, and rebuild it (docs/upgrade.md)", contract::UNMARKED_NOTICE);
+        }
         check(&outside, &name, &config)?;
         let http = outside.imports_http().then(|| Outbound::of(&config)).transpose()?;
         let redactor = Redactor::for_handler(&config);

@@ -63,7 +63,7 @@ pub use self::{
     cache::default_cache_dir,
     component::LoadError,
     config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig, ServiceConfig, ServiceTarget},
-    contract::{check_contract, is_unmarked, mark_rules},
+    contract::{UNMARKED_NOTICE, check_contract, is_unmarked, mark_rules},
     convert::body_bytes,
     engine::{Error, Mode, Runtime},
     environment::Environment,

@@ -10,6 +10,7 @@ use crate::{
     recording::{Redactor, SecretMask},
 };
 
+/// The bytes that a guest may pass in one call in addition to a body: properties, ids, or a state value of 1 MiB.
 const CALL_EXTRA: usize = 2 << 20;
 
 pub(crate) struct Shared {

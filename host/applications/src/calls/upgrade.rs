@@ -13,11 +13,18 @@ use sprag_transport::{Error, MessageBrowser, Part};
 
 const PAGE: u16 = 500;
 
-/// Converts the calls of an endpoint whose `source` is in `engine`. No host may be running.
-pub async fn convert_calls(records: CallRecords<'_>, engine: &dyn MessageBrowser, source: &EntityName) -> Result<()> {
-    // In the order in which messages move, so that one that expires meanwhile is found in its next place.
-    for part in [Part::Active, Part::Parked, Part::DeadLetters] {
-        record_acceptances(records, engine, source, part).await?;
+/// Converts the calls of an endpoint, and those that wait in its `source` in `engine` if that is known. No host may be
+/// running.
+pub async fn convert_calls(
+    records: CallRecords<'_>,
+    engine: &dyn MessageBrowser,
+    source: Option<&EntityName>,
+) -> Result<()> {
+    if let Some(source) = source {
+        // In the order in which messages move, so that one that expires meanwhile is found in its next place.
+        for part in [Part::Active, Part::Parked, Part::DeadLetters] {
+            record_acceptances(records, engine, source, part).await?;
+        }
     }
     // The rest of a record's key is hexadecimal.
     for digit in "0123456789abcdef".chars() {

@@ -37,7 +37,7 @@ const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct SourceModes(Vec<EndpointMode>);
 
 /// The source of the last host that started. The store and the engine each have a copy, which reveals that the other
-/// was replaced together with the mode. Hosts of 0.4.0 record nothing.
+/// was replaced together with the mode. Release 0.4.0 recorded nothing.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct LastSource {
     mode: SourceMode,
@@ -183,9 +183,7 @@ impl EndpointMode {
         }
         self.change = Some(self.stored.begin_change().await?);
         self.update_inbound_status().await?;
-        let work = self.find_unfinished(previous).await?;
-        // Hosts of 0.4.0 ignore the fence, and one may have started during the search.
-        Ok(if announced_hosts(&self.endpoint).await?.is_empty() { work } else { Some(self.still_served()) })
+        self.find_unfinished(previous).await
     }
 
     /// Lets the engine's queue accept messages only in connector mode. The mode can be in another database, so this

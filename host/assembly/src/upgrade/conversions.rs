@@ -11,18 +11,21 @@ use sprag_store::{calls::CallRecords, shared::SharedState};
 use sprag_worker::InboxConfig;
 
 use super::{
+    report::WorkflowFinding,
     stores::{WritableStore, WritableStores, store_failure},
-    survey::Survey,
+    survey::{Survey, finding},
 };
 use crate::{backup::TOKEN_FILE, failure::Failure, host_group::group_namespaces};
 
-pub(super) async fn run(survey: &Survey, stores: &WritableStores) -> Result<(), Failure> {
+/// Returns what has become of the workflows. A replay that exceeds a limit can make that differ from the survey.
+pub(super) async fn run(survey: &Survey, stores: &WritableStores) -> Result<Vec<WorkflowFinding>, Failure> {
     tracing::info!("converting stored data");
     convert_token_file(&survey.config)?;
     for store in stores.all.iter().filter(|store| store.is_outdated()) {
         convert_shared_values(store, stores).await.map_err(|error| store_failure(store.server.as_deref(), error))?;
     }
     convert_calls(&survey.config, stores).await?;
+    convert_calls_of_other_endpoints(survey, stores).await?;
     // Before the workflows, which are then pinned to these versions.
     switch_versions(survey, stores).await?;
     tracing::info!("converting workflows");
@@ -83,8 +86,21 @@ async fn convert_calls(config: &Config, stores: &WritableStores) -> Result<(), F
         let Some(WritableStore { store, .. }) = stores.get(server) else { continue };
         let retention = endpoint.inbox.as_ref().map_or(InboxConfig::default().retention, |inbox| inbox.retention);
         let records = CallRecords { store: &**store, endpoint: &endpoint.name, retention };
-        let converted = sprag_applications::convert_calls(records, queues, &endpoint.source).await;
+        let converted = sprag_applications::convert_calls(records, queues, Some(&endpoint.source)).await;
         converted.map_err(|error| store_failure(server, error))?;
+    }
+    Ok(())
+}
+
+/// The engine is marked as complete for the endpoints that the configuration lacks, too.
+async fn convert_calls_of_other_endpoints(survey: &Survey, stores: &WritableStores) -> Result<(), Failure> {
+    for endpoint in survey.endpoints.iter().filter(|endpoint| endpoint.source.is_none()) {
+        let server = endpoint.server.as_deref();
+        let store = surveyed(stores, server)?;
+        let Some(queues) = store.outdated_queues() else { continue };
+        let retention = InboxConfig::default().retention;
+        let records = CallRecords { store: &*store.store, endpoint: &endpoint.name, retention };
+        sprag_applications::convert_calls(records, queues, None).await.map_err(|error| store_failure(server, error))?;
     }
     Ok(())
 }
@@ -96,15 +112,17 @@ async fn switch_versions(survey: &Survey, stores: &WritableStores) -> Result<(),
     survey.versions.commit(state).await.map_err(|error| store_failure(server, error))
 }
 
-async fn convert_workflows(survey: &Survey, stores: &WritableStores) -> Result<(), Failure> {
+async fn convert_workflows(survey: &Survey, stores: &WritableStores) -> Result<Vec<WorkflowFinding>, Failure> {
+    let mut findings = Vec::new();
     for endpoint in &survey.endpoints {
         let server = endpoint.server.as_deref();
         let store = &*surveyed(stores, server)?.store;
         let now = store.now().await.map_err(|error| store_failure(server, error))?;
-        let converted = endpoint.workflows(store).convert(store, endpoint.source.as_ref(), now, &mut drop).await;
+        let mut note = |assessment| findings.push(finding(&endpoint.name, assessment));
+        let converted = endpoint.workflows(store).convert(store, endpoint.source.as_ref(), now, &mut note).await;
         converted.map_err(|error| store_failure(server, error))?;
     }
-    Ok(())
+    Ok(findings)
 }
 
 /// A store that the survey has read.

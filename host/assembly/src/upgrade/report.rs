@@ -112,12 +112,7 @@ impl Report {
     pub fn needs_decision(&self) -> bool {
         // An interrupted upgrade began with that decision.
         let has_begun = self.stores.iter().all(OutdatedStore::is_migrated);
-        !self.obstacles().is_empty() || !has_begun && self.changed_handlers().next().is_some()
-    }
-
-    /// The handlers that load, but would behave differently without a change by their author.
-    fn changed_handlers(&self) -> impl Iterator<Item = &HandlerFinding> {
-        self.handlers_with(HandlerVerdict::EarlierVersion).chain(self.handlers_with(HandlerVerdict::CurrentRules))
+        !self.obstacles().is_empty() || !has_begun && self.handlers_with(HandlerVerdict::CurrentRules).next().is_some()
     }
 
     /// The names of the outdated stores on database servers.
@@ -145,7 +140,10 @@ impl Report {
         } else if self.count_held() > 0 {
             format!("{} of its running workflows cannot continue on these handlers", self.count_held())
         } else {
-            format!("handlers would behave differently:{}", String::from_iter(self.changed_handlers().map(line)))
+            format!(
+                "handlers would behave differently:{}",
+                String::from_iter(self.handlers_with(HandlerVerdict::CurrentRules).map(line))
+            )
         };
         Failure::needs_upgrade(format!("{} was not upgraded to this release, because {cause}", file.display()))
             .help(help)

@@ -207,7 +207,10 @@ fn describe_endpoint(
     }
 }
 
-fn finding(endpoint: &EndpointName, Assessment { session, event_type, verdict }: Assessment) -> WorkflowFinding {
+pub(super) fn finding(
+    endpoint: &EndpointName,
+    Assessment { session, event_type, verdict }: Assessment,
+) -> WorkflowFinding {
     let (status, reason) = match verdict {
         Verdict::Continues => (WorkflowVerdict::Continues, None),
         Verdict::NeedsReview(reason) => (WorkflowVerdict::NeedsReview, Some(reason)),

@@ -1,7 +1,7 @@
 //! Works out what a host would serve at its next start, without changing anything.
 //!
-//! An upgrade goes further than a start in two ways. A file replaces a deployed version that needs a rebuild, even if a
-//! deployment has superseded that file, and a trial ends if its candidate needs a rebuild.
+//! An upgrade goes further than a start in two ways. A file that is no earlier version replaces a deployed version that
+//! needs a rebuild, and a trial ends if its candidate needs a rebuild.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use serde::Serialize;
 use sprag_api::{Error, Result, releases::Component};
 use sprag_core::ids::{Digest, HandlerName};
 use sprag_runtime::{
-    Handler, Registry, Runtime, is_unmarked,
+    Handler, Registry, Runtime, UNMARKED_NOTICE, is_unmarked,
     registry::{Deployment, NotReady},
     watch::Configs,
 };
@@ -31,16 +31,11 @@ use crate::{
     store::{RECORD, ReleaseStore, version_of},
 };
 
-const NEW_RULES: &str = "it was built without an edition, and gets the current rules: a caught refusal fails the run, \
-    an unsafe request after a SQL write is refused, and the statuses 401 and 409 are transient";
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HandlerVerdict {
     /// The file in the folder becomes the live version.
     Replaced,
-    /// That file is no rebuild: a deployment had superseded it.
-    EarlierVersion,
     /// A version that would serve cannot load.
     NeedsRebuild,
     TrialEnds,
@@ -170,11 +165,10 @@ impl Planner<'_> {
         let live = match (self.load(name, release, number).await?, file) {
             (Ok(live), _) => live,
             (Err(error), Some(file)) if self.is_obsolete(&error) => {
-                let earlier = release.number_of(&file.digest().to_string());
-                let earlier = earlier.map_or("an earlier version".to_owned(), |it| format!("the earlier version {it}"));
-                let detail = format!("its file is {earlier}, and not a rebuild of version {number}");
-                self.note(name, HandlerVerdict::EarlierVersion, detail);
-                return self.serve_file(file);
+                let Some(earlier) = release.number_of(&file.digest().to_string()) else { return self.serve_file(file) };
+                let detail = format!("live: {error}; its file is the earlier version {earlier}, and not a rebuild");
+                self.note(name, HandlerVerdict::NeedsRebuild, detail);
+                return Ok(Deployment::NotLoaded);
             }
             (Err(error), file) => {
                 let folder = if file.is_some() { String::new() } else { format!("; {}", self.describe_file(name)) };
@@ -252,7 +246,7 @@ impl Planner<'_> {
     fn note_rules(&mut self, name: &HandlerName, component: &[u8]) {
         let is_noted = |it: &HandlerFinding| it.name == *name && it.status == HandlerVerdict::CurrentRules;
         if self.is_upgrade && is_unmarked(component) && !self.plan.findings.iter().any(is_noted) {
-            self.note(name, HandlerVerdict::CurrentRules, NEW_RULES.to_owned());
+            self.note(name, HandlerVerdict::CurrentRules, UNMARKED_NOTICE.to_owned());
         }
     }
 

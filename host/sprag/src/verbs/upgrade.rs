@@ -96,7 +96,6 @@ fn print_findings(report: &Report) -> Result<(), Failure> {
     for handler in &report.handlers {
         let (style, label) = match handler.status {
             HandlerVerdict::Replaced => (GOOD, "replaced"),
-            HandlerVerdict::EarlierVersion => (WAITING, "rolls back"),
             HandlerVerdict::NeedsRebuild => (BAD, "needs rebuild"),
             HandlerVerdict::TrialEnds => (WAITING, "trial ends"),
             HandlerVerdict::CurrentRules => (WAITING, "current rules"),

@@ -37,6 +37,10 @@ impl TurnRun {
         let workflow = &mut self.turn.workflow;
         let was_held = workflow.upgrade_hold.take().is_some();
         let was_reordered = workflow.reordered_until.take_if(|_| is_order_confirmed).is_some();
+        if was_held {
+            // The hold's failure has replaced any earlier one, which this resubmission should still repair.
+            self.earlier_failure = None;
+        }
         if was_held || was_reordered {
             self.progress = self.progress.max(Progress::Repeatable);
             self.turn.note("an operator has confirmed that the workflow continues after the upgrade".to_owned());

@@ -92,7 +92,7 @@ async fn an_id_that_two_calls_of_an_earlier_release_share_answers_neither(bench:
         ("bob", "B4", "contested"),
     ];
     world.send(calls.map(|(session, name, id)| earlier_call(session, name, id)).into()).await;
-    let upgrade = sprag_applications::convert_calls(world.endpoint.call_records(), &*world.transport, &source);
+    let upgrade = sprag_applications::convert_calls(world.endpoint.call_records(), &*world.transport, Some(&source));
     upgrade.await.expect("the calls are converted");
 
     // This rival arrives after the upgrade.
