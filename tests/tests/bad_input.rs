@@ -68,7 +68,7 @@ fn bodies_and_ids_that_cannot_be_taken() {
         fs::write(place.path().join(name), bytes).expect("written");
         format!("@{name}")
     };
-    let binary = file("binary", &[0xff, 0xfe, 0x00, b'a']);
+    let binary = file("binary", &[0xff, 0x00, 0xfe, b'a']);
     let send = ["send", "work", "--session", "s", "--type", "T", "--id"];
     let with = |rest: &[&str]| place.sprag(&[&send[..], rest].concat());
     refused(&with(&["a", "--body", &binary]), 2, "--binary");
@@ -76,7 +76,7 @@ fn bodies_and_ids_that_cannot_be_taken() {
     with(&["bytes", "--binary", "--body", &binary]).done();
     host.outcome("bytes", "failed");
     let shown = place.sprag(&["events", "show", "bytes", "--json"]).done().json();
-    assert_eq!(shown["message"]["body_base64"], "//4AYQ==", "{shown}");
+    assert_eq!(shown["message"]["body_base64"], "/wD+YQ==", "{shown}");
 
     let large = file("large", &vec![b'x'; 10 << 20]);
     refused(&with(&["large", "--body", &large]), 2, "1");

@@ -71,8 +71,10 @@ fn schedule(name: &str, cron: &str, entity: &str, rest: &str) -> String {
 
 /// A cursor as a host of `endpoint` left it at `time`.
 fn cursor(name: &str, cron: &str, time: &str, endpoint: &str) -> StateWrite {
+    let timetable = format!("{cron} UTC");
     let value = json!({
-        "through": time, "since": time, "next": time, "timetable": format!("{cron} UTC"),
+        "through": time, "since": time, "next": time, "timetable": timetable,
+        "timetables": [{ "timetable": timetable, "since": time, "through": time }],
         "endpoints": [endpoint], "is_removed": false,
     });
     StateWrite { key: format!("schedule/{name}"), value: Some(value.to_string().into()), ttl: None }
@@ -346,7 +348,7 @@ fn check_describes_each_schedule_with_its_next_times() {
     assert_eq!(months.len(), 3, "{report}");
 
     let refused = Place::new(&config("0 0 10 ? * 2"), &[]).sprag(&["check"]);
-    assert!(refused.code == Some(78) && refused.stderr.contains(r#""0 0 10 * * mon" if 1 is Sunday"#), "{refused:?}");
+    assert!(refused.code == Some(78) && refused.stderr.contains("weekday 1 is Sunday in Quartz"), "{refused:?}");
 }
 
 mod variants {

@@ -24,7 +24,7 @@ use sprag_embedded::Upgrade;
 pub use sprag_releases::{HandlerFinding, HandlerVerdict};
 use sprag_runtime::Runtime;
 
-pub use self::report::{Obstacle, OutdatedStore, Report, Status, WorkflowFinding, WorkflowVerdict};
+pub use self::report::{Obstacle, OutdatedStore, REFUSED, Report, Status, WorkflowFinding, WorkflowVerdict};
 use self::survey::{Installation, Survey};
 use crate::{
     backup,
@@ -34,9 +34,6 @@ use crate::{
     plan::Plan,
     resources,
 };
-
-/// The code with which [`apply`] refuses.
-pub const REFUSED: &str = "SPR0410";
 
 /// What the user has allowed.
 #[derive(Debug, Clone, Copy)]

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::files::{read, remove, toml_at, toml_file, write};
 use crate::shared_sdk::{PACKAGE as SDK, SharedSdk, without_workspace};
 use crate::workspace::{Kind, Workspace};
-use crate::{Error, Language, Project, edit, guard, sdk};
+use crate::{Error, Language, Project, edit};
 
 /// How the template depends on the project's own copy.
 const OWN_PATH: &str = "path = \"sprag-handler\"";
@@ -49,7 +49,7 @@ pub(crate) fn path_dependencies(directory: &Path) -> Result<BTreeSet<PathBuf>, E
 }
 
 /// The directory that `[workspace.dependencies]` gives for a package.
-fn inherited_path(member: &Path, name: &str) -> Result<Option<PathBuf>, Error> {
+pub(crate) fn inherited_path(member: &Path, name: &str) -> Result<Option<PathBuf>, Error> {
     let root = enclosing_workspace(member)?.map_or_else(|| member.to_owned(), |workspace| workspace.root);
     let manifest = toml_file(&root.join("Cargo.toml"))?;
     let path = toml_at(&manifest, &["workspace", "dependencies", name, "path"]).and_then(toml::Value::as_str);
@@ -139,7 +139,7 @@ pub(crate) fn reject_second_sdk(project: &Project) -> Result<(), Error> {
 }
 
 /// A workspace cannot contain two packages with one name, so each member's copy of the SDK is named after the member.
-fn rename_sdk(directory: &Path, handler: &str) -> Result<(), Error> {
+pub(crate) fn rename_sdk(directory: &Path, handler: &str) -> Result<(), Error> {
     let file = directory.join("Cargo.toml");
     let manifest = toml_file(&file)?;
     let package = match toml_at(&manifest, &["dependencies", SDK, "package"]).and_then(toml::Value::as_str) {
@@ -158,29 +158,10 @@ fn rename_sdk(directory: &Path, handler: &str) -> Result<(), Error> {
 }
 
 /// Makes a fresh copy of the SDK an ordinary member, whose own tests do not run with the workspace's.
-fn fit_sdk(sdk: &Path, package: &str) -> Result<(), Error> {
+pub(crate) fn fit_sdk(sdk: &Path, package: &str) -> Result<(), Error> {
     let file = sdk.join("Cargo.toml");
     let text = read(&file)?.replacen(&format!("name = {SDK:?}"), &format!("name = {package:?}"), 1);
     write(&file, &without_workspace(&text))
-}
-
-pub(crate) fn update_sdk(project: &Project) -> Result<(), Error> {
-    let Some(workspace) = enclosing_workspace(&project.folder)? else { return sdk::update_sdk(project) };
-    let shared = inherited_path(&project.folder, SDK)?.and_then(|path| fs::canonicalize(path).ok());
-    let own = sdk::own_copy(project);
-    let shared = shared.filter(|path| path.ends_with(SDK) && path.starts_with(&workspace.root) && !own.exists());
-    // The other members can also depend on a member's own copy.
-    let copy = shared.as_ref().unwrap_or(&own);
-    let is_copy = |path: PathBuf| fs::canonicalize(path).is_ok_and(|path| path == *copy);
-    let is_user = |it: &Project| sdk_path(&it.folder).ok().flatten().is_some_and(|path| is_copy(it.folder.join(path)));
-    guard::check_users(&workspace.root, copy, Language::Rust, is_user)?;
-    match shared {
-        Some(shared) => {
-            sdk::install(shared.parent().expect("the path ends with the SDK's name"), Language::Rust)?;
-            fit_sdk(&shared, SDK)
-        }
-        None => sdk::update_sdk(project).and_then(|()| rename_sdk(&project.folder, &project.name)),
-    }
 }
 
 /// Adds the fix to Cargo's errors about standalone handlers that were moved into a workspace.

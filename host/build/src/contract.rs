@@ -1,9 +1,16 @@
 //! Reads and replaces the contract's version where a text names it, as in `sprag:handler/state@0.1.7`.
 
+use std::fs;
 use std::ops::Range;
+use std::path::Path;
+
+use crate::Language;
+use crate::embedded::contract_file;
 
 /// The last number of the version of `wit/handler.wit`. The others are always 0.1.
 pub(crate) const PATCH: u32 = 7;
+/// From this contract on, there is only one set of rules, and the entry is not read.
+pub(crate) const UNAMBIGUOUS_PATCH: u32 = 7;
 
 /// The last number of each version of the contract in the text, with its position.
 fn patches(text: &str) -> impl Iterator<Item = (Range<usize>, u32)> {
@@ -30,6 +37,18 @@ pub(crate) fn update(text: &str) -> String {
         copied = range.end;
     }
     updated + &text[copied..]
+}
+
+/// The last number of the contract's version that the SDK in `directory` was written for. None if there is no SDK.
+pub(crate) fn patch_of(directory: &Path, language: Language) -> Option<u32> {
+    let text = fs::read_to_string(directory.join(contract_file(language))).ok()?;
+    // The first Python SDK names no version.
+    Some(first_patch(&text).unwrap_or(0))
+}
+
+/// Whether `sdk` holds an SDK from before contract 0.1.7.
+pub(crate) fn predates_current_rules(sdk: &Path, language: Language) -> bool {
+    patch_of(sdk, language).is_some_and(|patch| patch < UNAMBIGUOUS_PATCH)
 }
 
 #[cfg(test)]

@@ -7,14 +7,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::contract::{UNAMBIGUOUS_PATCH, predates_current_rules};
 use crate::discover::discover;
 use crate::files::{json_file, read, toml_at, toml_file, write};
 use crate::{Error, Language, Project, contract, edit, embedded, sdk, sdk_use};
 
 /// The oldest contract whose SDKs build without an update.
 const MIN_PATCH: u32 = 6;
-/// From this contract on, there is only one set of rules, and the entry is not read.
-const UNAMBIGUOUS_PATCH: u32 = 7;
 const EDITION: &str = "2027";
 
 pub(crate) fn check_build(project: &Project) -> Result<(), Error> {
@@ -64,11 +63,6 @@ pub(crate) fn check_users(
     )))
 }
 
-/// Whether `sdk` holds an SDK from before contract 0.1.7.
-pub(crate) fn predates_current_rules(sdk: &Path, language: Language) -> bool {
-    sdk_use::patch_of(sdk, language).is_some_and(|patch| patch < UNAMBIGUOUS_PATCH)
-}
-
 /// Gives a new handler the entry if it joins an earlier SDK, whose test host also reads the entry.
 pub(crate) fn admit_new_handler(project: &Project) -> Result<(), Error> {
     if !needs_entry(project) {
@@ -88,7 +82,7 @@ pub(crate) fn admit_new_handler(project: &Project) -> Result<(), Error> {
 
 fn needs_entry(project: &Project) -> bool {
     let own = sdk::own_copy(project);
-    let has_own_copy = !own.is_symlink() && sdk_use::patch_of(&own, project.language).is_some();
+    let has_own_copy = !own.is_symlink() && contract::patch_of(&own, project.language).is_some();
     // Any other SDK can have been replaced without this project, or have taken the place of its deleted copy.
     let world = world_patch(project).filter(|_| !has_own_copy);
     sdk_use::sdk_patch(project).into_iter().chain(world).any(|patch| patch < UNAMBIGUOUS_PATCH)

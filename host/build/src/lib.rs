@@ -11,6 +11,7 @@
 
 mod c;
 mod cargo;
+mod cargo_sdk;
 mod component;
 mod contract;
 mod discover;
@@ -181,7 +182,7 @@ pub fn update_sdk(project: &Project) -> Result<(), Error> {
         return Ok(());
     }
     match project.language {
-        Language::Rust => cargo::update_sdk(project),
+        Language::Rust => cargo_sdk::update_sdk(project),
         Language::Python => sdk::update_sdk(project).and_then(|()| scaffold::add_conftest(&project.folder)),
         Language::JavaScript | Language::C => sdk::update_sdk(project),
     }

@@ -24,14 +24,7 @@ pub(crate) fn sources(project: &Project) -> Option<PathBuf> {
     shared(project).map(|shared| shared.sources())
 }
 
-/// The last number of the contract's version that the SDK in `directory` was written for. None if there is no SDK.
-pub(crate) fn patch_of(directory: &Path, language: Language) -> Option<u32> {
-    let text = fs::read_to_string(directory.join(contract_file(language))).ok()?;
-    // The first Python SDK names no version.
-    Some(contract::first_patch(&text).unwrap_or(0))
-}
-
-/// The same for the project's SDK. None if it has none, or one that the build cannot see.
+/// As [`contract::patch_of`], for the project's SDK. None if it has none, or one that the build cannot see.
 pub(crate) fn sdk_patch(project: &Project) -> Option<u32> {
     let directory = sources(project).or_else(|| match project.language {
         Language::JavaScript => installed_npm_package(&project.folder),
@@ -39,7 +32,7 @@ pub(crate) fn sdk_patch(project: &Project) -> Option<u32> {
         Language::Rust => cargo::sdk_path(&project.folder).ok()?.map(|path| project.folder.join(path)),
         Language::Python | Language::C => None,
     });
-    patch_of(&directory?, project.language)
+    contract::patch_of(&directory?, project.language)
 }
 
 /// Adds the fix to a JavaScript or Python build error about an interface that the project's world does not import.

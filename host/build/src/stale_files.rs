@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::files::{mentions, remove};
-use crate::{Error, Language, guard};
+use crate::{Error, Language, contract};
 
 /// Up to release 0.5.0, the JavaScript SDK had `workflow-NAME.js` in place of `workflow/NAME.js`.
 const MOVED_MODULES: &str = "arguments attention backlog cancellation chains closures combinators errors execution \
@@ -34,7 +34,7 @@ fn removed_paths(language: Language) -> &'static str {
 
 /// Call this before the SDK in `directory` is overwritten.
 pub(crate) fn remove_stale_files(directory: &Path, language: Language) -> Result<(), Error> {
-    if !guard::predates_current_rules(directory, language) {
+    if !contract::predates_current_rules(directory, language) {
         return Ok(());
     }
     remove_moved_modules(directory)?;

@@ -34,6 +34,7 @@ mod settings;
 mod tests;
 mod tries;
 mod turn;
+mod unconverted;
 mod unshielded;
 pub mod upgrade;
 
@@ -52,7 +53,10 @@ pub use self::{
         Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, ErrorDetails, Membership, Operation,
         OperationId, Resolution, RunningStep, StepLimits, StoredMessage, WORKFLOW_SCOPE, kind,
     },
-    record::{Caller, OpenOperation, Phase, PinnedVersion, ScopeWait, StoredWorkflow, Wait, Workflow, WorkflowStatus},
+    record::{
+        Caller, OpenOperation, Phase, PinnedVersion, ScopeWait, StoredWorkflow, UnshieldedOperations, Wait, Workflow,
+        WorkflowStatus,
+    },
     recovery::{CALL_REMOVED, answered_call},
     run::{
         Action, Event, FunctionError, InputBacklog, JournalPart, Repair, Replayed, RunningSteps, StepTicket, Trial,
@@ -61,6 +65,5 @@ pub use self::{
     settings::Settings,
     tries::FAILING_TRIES,
     turn::Turn,
-    unshielded::UnshieldedOperations,
 };
 pub use crate::problem::Problem;

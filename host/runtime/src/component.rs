@@ -9,7 +9,12 @@ use sprag_core::ids::HandlerName;
 use wasmparser::{ComponentTypeRef, Encoding, Parser, Payload};
 use wit_component::ComponentEncoder;
 
-use crate::{config::HandlerConfig, contract::VERSIONS};
+use crate::config::HandlerConfig;
+
+/// The versions of the contract that this host supports.
+pub(crate) const VERSIONS: &str = "sprag:handler@0.1.6 to 0.1.7";
+/// The custom section that tells which rules a component of contract 0.1.6 was built for.
+pub(crate) const MARK_SECTION: &str = "sprag:edition";
 
 /// Why a file does not become a handler. Each is one line that names what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

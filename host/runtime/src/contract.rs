@@ -8,20 +8,17 @@ use wasm_encoder::{ComponentSection as _, CustomSection};
 use wasmtime::component::Linker;
 
 use crate::{
-    component::{self, LoadError, Outside},
+    component::{self, LoadError, MARK_SECTION, Outside},
     ends::Stop,
     run_state::RunState,
     snapshot::binary::{custom_section, find_nested},
 };
 
-/// The versions that this host supports.
-pub(crate) const VERSIONS: &str = "sprag:handler@0.1.6 to 0.1.7";
-/// The last number of the oldest of them.
+/// The last number of the oldest version that this host supports.
 const MIN_PATCH: u32 = 6;
 /// From this version on, the contract has only one set of rules, so a component needs no mark.
 const UNAMBIGUOUS_PATCH: u32 = 7;
 
-pub(crate) const MARK_SECTION: &str = "sprag:edition";
 /// The mark's text, and the result of `context.edition`.
 pub(crate) const EDITION: u32 = 2027;
 
@@ -98,6 +95,7 @@ pub(crate) fn add_removed_functions(linker: &mut Linker<RunState>) -> wasmtime::
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::component::VERSIONS;
 
     #[test]
     fn the_constants_name_the_version_of_the_wit_file() {

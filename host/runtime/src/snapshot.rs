@@ -27,7 +27,7 @@ use self::{
     binary::{WASM_PAGE, constant, custom_section, memory_type, sections},
     reset::CoreModule,
 };
-use crate::{contract::MARK_SECTION, initialization::mark_in};
+use crate::{component::MARK_SECTION, initialization::mark_in};
 
 /// The custom section that maps the lines of a JavaScript bundle to those of its sources.
 pub(crate) const LINES_SECTION: &str = "sprag:componentize-js-0.23-lines";

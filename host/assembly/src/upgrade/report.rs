@@ -8,6 +8,9 @@ use sprag_releases::{HandlerFinding, HandlerVerdict};
 
 use crate::failure::Failure;
 
+/// The error code of a refused upgrade.
+pub const REFUSED: &str = "SPR0410";
+
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
     pub status: Status,

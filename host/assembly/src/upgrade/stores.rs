@@ -11,7 +11,7 @@ use sprag_store::{State, Store};
 use sprag_transport::MessageBrowser;
 use tokio::time::{Instant, sleep};
 
-use super::{REFUSED, report::OutdatedStore};
+use super::report::{OutdatedStore, REFUSED};
 use crate::{
     databases::{Problem, not_opened, postgres_options, sqlserver_options},
     engine::{self, blocking},

@@ -158,7 +158,7 @@ mod tests {
         let cron = |cron| VALID.replace("0 2 * * *", cron);
         for (text, key, cause) in [
             (cron("0 2 * *"), "`cron`", "expected 5 fields"),
-            (cron("0 0 2 * * * 2030"), "`cron`", "write \"0 0 2 * * *\""),
+            (cron("0 0 2 * * * 2030"), "`cron`", "or 6 with seconds first"),
             (cron("0 24 * * *"), "`cron`", "hour 0-23"),
             (cron("*/0 * * * *"), "`cron`", "not a cron expression"),
             (cron("@reboot"), "`cron`", "@daily"),

@@ -11,8 +11,7 @@ use super::{
     keys::DataKeys,
     protocol::{Document, Membership, OperationId},
     settings::SettingsLog,
-    unshielded::UnshieldedOperations,
-    upgrade::{self, UpgradeHold},
+    unconverted::is_unconverted,
 };
 use crate::{
     call,
@@ -104,6 +103,23 @@ pub struct Cancellation {
     /// The function has ended with an error, so the workflow only waits for its callees.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_concluding: bool,
+}
+
+/// The steps and calls that the function has opened without a shield after it had received its cancellation.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnshieldedOperations {
+    /// The first 20 different ones, such as `step refund`.
+    pub names: Vec<String>,
+    /// Of all such operations.
+    pub count: u32,
+}
+
+/// Fails a converted workflow's wakes until an operator confirms it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct UpgradeHold {
+    pub(super) reason: String,
+    /// A wake has failed with that reason, so a resubmission confirms it.
+    pub(super) is_reported: bool,
 }
 
 /// When a signal, an answer or a cancellation arrived.
@@ -448,7 +464,7 @@ impl Workflow {
     /// Refuses a workflow that the upgrade has not converted, because a turn would apply the wrong rules to it.
     pub fn decode(value: &[u8]) -> Result<Self, serde_json::Error> {
         let workflow: Self = serde_json::from_slice(value)?;
-        if workflow.format < FORMAT && upgrade::needs_conversion(value) {
+        if workflow.format < FORMAT && is_unconverted(value) {
             return Err(serde_json::Error::custom("it has not been converted; stop all hosts and run `sprag upgrade`"));
         }
         Ok(Self { format: FORMAT, ..workflow })

@@ -5,21 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
-use super::{protocol::OperationId, record::OpenOperation, turn::Turn};
+use super::{
+    protocol::OperationId,
+    record::{OpenOperation, UnshieldedOperations},
+    turn::Turn,
+};
 
 /// Every turn rewrites these names. The timeline marks all of the operations.
 const KEPT_NAMES: usize = 20;
-
-/// This is a stored format.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnshieldedOperations {
-    /// The first 20 different ones, such as `step refund`.
-    pub names: Vec<String>,
-    /// Of all such operations.
-    pub count: u32,
-}
 
 impl Turn {
     /// The names of the unshielded operations that the function has opened in this turn.

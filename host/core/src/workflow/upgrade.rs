@@ -12,17 +12,16 @@ mod tests;
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use self::old_record::OldRecord;
-pub use self::old_record::needs_conversion;
 use super::{
     history::History,
     journal::{Details, Entry},
     protocol::{OperationId, Resolution, kind},
-    record::{FORMAT, PinnedVersion, StoredWorkflow, Wait, Workflow},
+    record::{FORMAT, PinnedVersion, StoredWorkflow, UpgradeHold, Wait, Workflow},
     run::Replayed,
     turn::Turn,
+    unconverted::is_unconverted,
 };
 use crate::{
     ids::EntityName,
@@ -44,14 +43,6 @@ pub enum Verdict {
     DoesNotFit(String),
 }
 
-/// Fails a converted workflow's wakes until an operator confirms it. This is a stored format.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct UpgradeHold {
-    reason: String,
-    /// A wake has failed with that reason, so a resubmission confirms it.
-    pub(super) is_reported: bool,
-}
-
 impl UpgradeHold {
     pub(super) fn failure(&self) -> Failure {
         let text = format!(
@@ -68,6 +59,11 @@ impl Workflow {
     pub fn upgrade_hold(&self) -> Option<&str> {
         self.upgrade_hold.as_ref().map(|hold| hold.reason.as_str())
     }
+}
+
+/// A workflow that has ended or has not started needs no conversion, and an unreadable one is left as it is.
+pub fn needs_conversion(record: &[u8]) -> bool {
+    is_unconverted(record) && OldWorkflow::decode(record).is_ok()
 }
 
 /// A running workflow as an earlier release has stored it.

@@ -5,7 +5,7 @@ use std::{fs, io, path::Path};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::{Deserialize, Serialize};
 
-use super::{credentials::CreatedToken, hash::TokenHash, upgrade, views::TokenLine};
+use super::{credentials::CreatedToken, hash::TokenHash, views::TokenLine};
 
 /// Why a token file cannot be read, or copied into the database.
 #[derive(Debug, thiserror::Error)]
@@ -52,13 +52,18 @@ pub(super) fn is_group_copy(path: &Path) -> Result<bool, TokenFileError> {
     Ok(read_entries(path)?.iter().any(|entry| entry.group_copy))
 }
 
+/// Whether an earlier release has stored the token.
+pub(super) fn is_outdated(token: &serde_json::Value) -> bool {
+    token.get("created_by").is_some() && token.get("entities").is_none()
+}
+
 fn read_entries(path: &Path) -> Result<Vec<FileEntry>, TokenFileError> {
     let text = match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         text => text?,
     };
     // Such a token would be read with another role.
-    if serde_json::from_str::<Vec<serde_json::Value>>(&text)?.iter().any(upgrade::is_outdated) {
+    if serde_json::from_str::<Vec<serde_json::Value>>(&text)?.iter().any(is_outdated) {
         return Err(TokenFileError::Outdated);
     }
     Ok(serde_json::from_str(&text)?)

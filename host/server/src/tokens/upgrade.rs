@@ -10,7 +10,10 @@ use serde_json::{Value, json};
 use sprag_core::ids::EntityName;
 use sprag_store::{Error, shared::SharedState};
 
-use super::{credentials::KEY, file::TokenFileError};
+use super::{
+    credentials::KEY,
+    file::{TokenFileError, is_outdated},
+};
 use crate::access::Role;
 
 /// Precedes the JSON of an [`Extension`]. Names of tokens and OIDC users have no spaces, so they cannot forge one.
@@ -52,10 +55,6 @@ pub async fn convert_shared(state: &SharedState) -> Result<(), Error> {
         Ok(has_changed.then_some(credentials))
     };
     state.convert(KEY, convert).await
-}
-
-pub(super) fn is_outdated(token: &Value) -> bool {
-    token.get("created_by").is_some() && token.get("entities").is_none()
 }
 
 /// Returns whether any token was outdated.

@@ -263,6 +263,7 @@ mod tests {
     #[test]
     fn utf16_without_a_byte_order_mark_is_refused_by_naming_utf8() {
         let bytes: Vec<u8> = "{\"id\":1}".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert_eq!(read_all(&bytes), ["line 1: not UTF-8 text; save it as UTF-8"]);
+        let record = MessageReader::new(&bytes[..]).read().unwrap().unwrap();
+        assert_eq!(record.message.unwrap_err().to_string(), "not UTF-8 text; save it as UTF-8");
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn template<C: Subcommand>() -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::{CommandFactory as _, Parser as _};
+    use clap::CommandFactory as _;
 
     use super::*;
     use crate::cli::Cli;

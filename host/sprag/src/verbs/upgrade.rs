@@ -46,7 +46,8 @@ pub(crate) struct UpgradeArgs {
 pub(crate) fn run(args: &UpgradeArgs) -> Outcome {
     let folder = args.config.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
     let settings = HostSettings::of_project(load(&args.config, folder)?, folder);
-    start_log(LogFormat::Human, "warn,sprag_assembly::upgrade=info")?;
+    // The report has what the runtime would say about the handlers.
+    start_log(LogFormat::Human, "warn,sprag_runtime=error,sprag_assembly::upgrade=info")?;
     let consent = Consent { holds_workflows: args.hold, has_backup: args.yes };
     let report = resources::executor()?.block_on(async {
         match args.apply {

@@ -2,35 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, de::IgnoredAny};
+use serde::Deserialize;
 
-use super::OldWorkflow;
 use crate::workflow::{
     journal::Entry,
     protocol::{OperationId, Resolution},
-    record::{Phase, Workflow},
+    record::Workflow,
 };
-
-#[derive(Deserialize)]
-struct Marks {
-    format: Option<IgnoredAny>,
-    phase: Phase,
-    version: Option<VersionMarks>,
-}
-
-#[derive(Deserialize)]
-struct VersionMarks {
-    /// Release 0.6.0 wrote it for edition 2027 only.
-    edition: Option<IgnoredAny>,
-}
-
-/// Whether the record is that of a running workflow of edition 2026. One that has ended or has not started needs no
-/// conversion, and an unreadable one is left as it is.
-pub fn needs_conversion(record: &[u8]) -> bool {
-    serde_json::from_slice(record).is_ok_and(|Marks { format, phase, version }| {
-        format.is_none() && phase == Phase::Running && version.is_some_and(|version| version.edition.is_none())
-    }) && OldWorkflow::decode(record).is_ok()
-}
 
 #[derive(Deserialize)]
 pub(super) struct OldRecord {

@@ -58,8 +58,8 @@ async fn a_migration_yields_to_a_transaction_that_needs_its_locks_and_retries() 
         until_blocking(&client).await;
         guarded("the migration releases its locks", client.batch_execute("DELETE FROM sprag_staged; COMMIT")).await
     };
-    let (opened, committed) = tokio::join!(PostgresStore::open(options(database.url())), deadlock);
-    opened.unwrap();
+    let (migrated, committed) = tokio::join!(PostgresStore::migrate_schema(options(database.url())), deadlock);
+    migrated.unwrap();
     committed.unwrap();
     let version: i32 = client.query_one("SELECT version FROM sprag_schema", &[]).await.unwrap().get(0);
     assert_eq!(version, SCHEMA_VERSION);

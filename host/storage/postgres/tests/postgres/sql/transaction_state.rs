@@ -97,7 +97,7 @@ async fn a_handlers_lock_delays_no_write_to_state() {
 #[tokio::test]
 async fn settings_end_with_the_run_or_a_reset_however_they_were_made() {
     const SETTINGS: &str = "SELECT current_user, concat(current_setting('app.a', true)), \
-        current_setting('sprag.indexes_workflows'), array_agg(name || setting) FROM pg_settings WHERE name !~ '\\.'";
+        current_setting('sprag.store_path'), array_agg(name || setting) FROM pg_settings WHERE name !~ '\\.'";
     let schema = "CREATE SCHEMA tenant; GRANT USAGE ON SCHEMA tenant TO PUBLIC; CREATE TABLE tenant.item (id int); \
         CREATE PROCEDURE enter() LANGUAGE sql AS 'SET LOCAL app.a = 1; SET search_path = tenant'";
     let mut fixture = Fixture::new(schema).await;
