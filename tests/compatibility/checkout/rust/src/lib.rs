@@ -59,7 +59,7 @@ async fn perform(w: &Context, session: &str, operation: &str) -> Result<Value, E
             Ok(signal) => signal.json()?,
             Err(error) => {
                 w.step("refund", |key| request(session, "refund", key)).cancellable(false).await?;
-                return Err(error.into());
+                return Err(error);
             }
         },
         "draw" => {
