@@ -22,8 +22,25 @@ internal static class HttpClients
         // Picks up DNS changes.
         PooledConnectionLifetime = TimeSpan.FromMinutes(2),
         UseProxy = useProxy,
+        Proxy = useProxy ? new DefaultProxy() : null,
         ConnectCallback = ConnectAsync,
     });
+
+    /// <summary>.NET's own, without the password in its address, which .NET quotes in errors.</summary>
+    private sealed class DefaultProxy : IWebProxy
+    {
+        public ICredentials? Credentials
+        {
+            get => HttpClient.DefaultProxy.Credentials;
+            set => throw new NotSupportedException();
+        }
+
+        public Uri? GetProxy(Uri destination) => HttpClient.DefaultProxy.GetProxy(destination) is { } address
+            ? new UriBuilder(address) { UserName = "", Password = "" }.Uri
+            : null;
+
+        public bool IsBypassed(Uri host) => HttpClient.DefaultProxy.IsBypassed(host);
+    }
 
     /// <summary>Refuses a client that would send a plain request through a proxy.</summary>
     public static HttpClient Check(HttpClient http, Uri url)
