@@ -14,7 +14,7 @@ use serde_json::json;
 use sprag_tests::host::{Ended, Host, PATIENCE, Place, until};
 
 use super::{
-    fixtures::{Release, fixture, read, replace_in},
+    fixtures::{Release, fixture, read},
     upgrading::{apply, report, sessions_with},
     workflows::{approve, provider::Provider, wait_for_status},
 };
@@ -24,7 +24,7 @@ struct Language {
     name: &'static str,
     source: &'static str,
     manifest: &'static str,
-    /// A part of a recorded manifest, and its replacement with the entry that the build asks for.
+    /// A part of the manifest, and its replacement with the entry that the build asks for.
     entry: [&'static str; 2],
 }
 
@@ -32,7 +32,7 @@ const RUST: Language = Language {
     name: "rust",
     source: "src/lib.rs",
     manifest: "Cargo.toml",
-    entry: ["[lib]", "[package.metadata.sprag]\nedition = \"2027\"\n\n[lib]"],
+    entry: ["[package.metadata.sprag]", "[package.metadata.sprag]\nedition = \"2027\""],
 };
 const JAVASCRIPT: Language = Language {
     name: "javascript",
@@ -44,7 +44,7 @@ const PYTHON: Language = Language {
     name: "python",
     source: "handler.py",
     manifest: "pyproject.toml",
-    entry: ["[project]", "[tool.sprag]\nedition = \"2027\"\n\n[project]"],
+    entry: ["[tool.sprag]", "[tool.sprag]\nedition = \"2027\""],
 };
 
 fn unpack(release: Release, language: Language) -> Place {
@@ -119,13 +119,12 @@ fn build_edition_2027(language: Language, flags: &[&str]) {
 }
 
 fn add_entry(place: &Place, project: &str, language: Language) {
-    let (manifest, [part, with_entry]) = (format!("{project}/{}", language.manifest), language.entry);
-    if place.path().join(&manifest).exists() {
-        replace_in(place, &manifest, part, with_entry);
-    } else {
-        // A Python project of 0.5.0 has no manifest.
-        fs::write(place.path().join(manifest), with_entry.replace(part, "")).expect("a writable directory");
-    }
+    let manifest = place.path().join(project).join(language.manifest);
+    let [part, with_entry] = language.entry;
+    // A project of 0.5.0 has no TOML table for the entry, and in Python no manifest.
+    let text = if manifest.exists() { read(&manifest) } else { String::new() };
+    let text = if text.contains(part) { text.replacen(part, with_entry, 1) } else { format!("{text}\n{with_entry}\n") };
+    fs::write(manifest, text).expect("a writable directory");
 }
 
 /// The source of edition 2027 differs only in its shield.
