@@ -26,6 +26,7 @@ mod query;
 mod replay;
 mod reserved_ids;
 mod retried_sends;
+mod safe_defaults;
 mod saved_input;
 mod scenario_sql;
 mod schedules;

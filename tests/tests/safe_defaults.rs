@@ -1,0 +1,10 @@
+//! With default settings, the real binary does the right thing, or refuses and names the remedy.
+
+mod commands;
+mod configuration;
+mod identity;
+mod order;
+mod requests;
+mod scripts;
+mod stores;
+mod workflows;

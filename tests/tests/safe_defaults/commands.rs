@@ -1,0 +1,1 @@
+//! Commands refuse to guess where a wrong guess cannot be undone.

@@ -1,0 +1,1 @@
+//! Ids and names never make Sprag drop, reset or share data silently.

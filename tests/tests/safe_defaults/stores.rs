@@ -1,0 +1,1 @@
+//! Serials, row-level security and locked keys.

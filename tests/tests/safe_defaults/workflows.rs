@@ -1,0 +1,1 @@
+//! A workflow repeats neither an id nor finished work.
