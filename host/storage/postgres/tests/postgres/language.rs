@@ -54,7 +54,16 @@ async fn a_server_that_speaks_german() {
          WHEN (NEW.message_id = '{second}' AND current_setting('application_name') = 'sprag') EXECUTE FUNCTION gate()"
     );
     gate.batch_execute(&close).await.unwrap();
-    client.batch_execute("BEGIN").await.unwrap();
+    // The server does not hand the key of an ended transaction to its waiter. So the repeat waits for the client's end,
+    // or it could take its first row again before the client wakes, and lose every attempt.
+    let hold_repeat = format!(
+        "CREATE SEQUENCE attempts; CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+         IF nextval('attempts') > 1 THEN PERFORM pg_advisory_xact_lock(2); END IF; RETURN NEW; END $$; \
+         CREATE TRIGGER hold BEFORE INSERT ON sprag_inbox FOR EACH ROW \
+         WHEN (NEW.message_id = '{first}' AND current_setting('application_name') = 'sprag') EXECUTE FUNCTION hold()"
+    );
+    gate.batch_execute(&hold_repeat).await.unwrap();
+    client.batch_execute("BEGIN; SELECT pg_advisory_xact_lock(2)").await.unwrap();
     client.batch_execute(&copy(&second)).await.unwrap();
     let call = tokio::spawn({
         let store = Arc::clone(&store);
@@ -70,6 +79,7 @@ async fn a_server_that_speaks_german() {
     client.batch_execute("ROLLBACK").await.unwrap();
     assert_eq!(call.await.unwrap().unwrap(), Written::Done);
     assert!(server.log().contains("Verklemmung"), "there was a deadlock: {}", server.log());
+    assert_eq!(client.query_one("SELECT last_value FROM attempts", &[]).await.unwrap().get::<_, i64>(0), 2);
 
     // 40001: the server ends the store's transaction twice, whatever becomes of it, and the third one stands.
     let lose = "CREATE SEQUENCE lost; CREATE FUNCTION lose() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
