@@ -83,14 +83,17 @@ name = "orders"
 
 [[endpoint]]
 name = "desk"
+handlers = ["h"]
 source = { topic = "hall", subscription = "desk" }
 
 [[endpoint]]
 name = "box"
+handlers = ["h"]
 source = { queue = "box" }
 
 [[endpoint]]
 name = "orders"
+handlers = ["h"]
 source = { queue = "orders" }
 "#;
         let config = Config::parse(text, ".".as_ref()).unwrap();

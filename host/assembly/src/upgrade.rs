@@ -9,10 +9,11 @@
 //! 4. It writes each store's completion mark.
 //!
 //! To add a change of tables, give the store a schema step. To convert stored values, add a function to `conversions`.
-//! To make the user decide on a changed default, add its findings to the [`Report`] in `survey`, and name them in
-//! [`Report::obstacles`] or [`Report::needs_decision`].
+//! To make the user state a changed default of the configuration, add it to `defaults`. For another decision, add its
+//! findings to the [`Report`] in `survey`, and name them in [`Report::obstacles`] or [`Report::needs_decision`].
 
 mod conversions;
+mod defaults;
 mod report;
 mod stores;
 mod survey;
@@ -24,7 +25,7 @@ use sprag_embedded::Upgrade;
 pub use sprag_releases::{HandlerFinding, HandlerVerdict};
 use sprag_runtime::Runtime;
 
-pub use self::report::{Obstacle, OutdatedStore, REFUSED, Report, Status, WorkflowFinding, WorkflowVerdict};
+pub use self::report::{ChangedDefault, Obstacle, OutdatedStore, REFUSED, Report, Section, Status, WorkflowFinding, WorkflowVerdict};
 use self::survey::{Installation, Survey};
 use crate::{
     backup,

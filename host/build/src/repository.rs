@@ -181,16 +181,17 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_that_may_run_other_components_is_not_restricted() {
+    fn an_endpoint_that_may_run_other_components_must_list_them_first() {
         for more in ["source = { queue = 'q' }\n", "[handler.audit]\n"] {
             let root = folder(&[]);
             add(root.path(), "apps/a", Language::Python).unwrap();
             let file = root.path().join("apps/a/sprag.toml");
             let configuration = format!("[[endpoint]]\nname = \"a\"\n{more}");
             write(&file, &configuration).unwrap();
-            let notes = add(root.path(), "apps/a/b", Language::Python).unwrap().notes;
-            assert!(read(&file).unwrap().starts_with(&configuration), "{more}");
-            assert!(notes.iter().any(|note| note.contains("has no `handlers` list")), "{notes:?}");
+            let error = add(root.path(), "apps/a/b", Language::Python).unwrap_err().to_string();
+            assert!(error.contains("needs a `handlers` list"), "{error}");
+            assert_eq!(read(&file).unwrap(), configuration);
+            assert!(!root.path().join("apps/a/b").exists());
         }
     }
 

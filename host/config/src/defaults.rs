@@ -19,8 +19,7 @@ use crate::{
 
 /// A topic, an endpoint with an inbox and a handler, with every other key at its default.
 static DEFAULTS: LazyLock<Config> = LazyLock::new(|| {
-    let text = "queue = [{ name = 'q' }]\ntopic = [{ name = 't' }]\nhandler.h = {}\n\
-                endpoint = [{ name = 'e', source.queue = 'q', inbox = {} }]";
+    let text = "topic = [{ name = 't' }]\nendpoint = [{ name = 'e' }]\nhandler.h = {}";
     Document::new(text, Path::new("."), &[]).parse().expect("the defaults are valid")
 });
 

@@ -287,10 +287,11 @@ mod tests {
         rabbitmq.main.exchanges = [{ name = 'Shop:Paid' }]
         queue = [{ name = 'jobs' }]
         endpoint = [
-            { name = 'a', single_host = true, inbox = true, source = { transport = 'eu', queue = 'orders' } },
-            { name = 'b', inbox = true, source = { transport = 'us', queue = 'orders', mode = 'connector' } },
-            { name = 'c', single_host = true, source = { transport = 'eu', topic = 'shop', subscription = 'c' } },
-            { name = 'd', single_host = true, inbox = true, source = { transport = 'us', topology = 'nimbus' } },
+            { name = 'a', handlers = ['h'], single_host = true, source = { transport = 'eu', queue = 'orders' } },
+            { name = 'b', handlers = ['h'], source = { transport = 'us', queue = 'orders', mode = 'connector' } },
+            { name = 'c', handlers = ['h'], single_host = true, source = { transport = 'eu', topology = 'nimbus' } },
+            { name = 'd', handlers = ['h'], single_host = true, inbox = true, source = { transport = 'us', topology = 'nimbus' } },
+            { name = 'e', handlers = ['h'], single_host = true, source = { transport = 'eu', topic = 'shop', subscription = 'e' } },
         ]
     ";
 
@@ -302,10 +303,10 @@ mod tests {
             kafka.main = { brokers = ['kafka:9092'], topics = ['audit'] }
             rabbitmq.mq = {}
             endpoint = [
-                { name = 'orders', source = { transport = 'main', topic = 'orders', start = 'latest' } },
-                { name = 'billing', source = { transport = 'main', topic = 'orders', start = 'latest' } },
-                { name = 'audit', source = { transport = 'main', topic = 'changes', start = 'latest' } },
-                { name = 'mail', inbox = true, source = { transport = 'mq', queue = 'letters' } },
+                { name = 'orders', handlers = ['h'], source = { transport = 'main', topic = 'orders', start = 'latest' } },
+                { name = 'billing', handlers = ['h'], source = { transport = 'main', topic = 'orders', start = 'latest' } },
+                { name = 'audit', handlers = ['h'], source = { transport = 'main', topic = 'changes', start = 'latest' } },
+                { name = 'mail', handlers = ['h'], source = { transport = 'mq', queue = 'letters', session_from = false } },
             ]
         ";
         std::fs::write(&file, text).unwrap();
@@ -332,7 +333,8 @@ mod tests {
             ("d", Ok("us:d/d")),
             ("us:d", Ok("us:d/d")),
             ("orders", Err("is ambiguous")),
-            ("shop", Err("add `inbox = true`")),
+            ("shop", Ok("eu:shop")),
+            ("c", Err("add `inbox = true`")),
             ("engine:orders", Err("the engine has no queue or topic")),
             ("asia:totals", Err("eu:totals")),
             ("eu:", Err("cannot be a queue or topic")),

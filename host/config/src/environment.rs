@@ -191,6 +191,8 @@ impl<'i> Override<'i> {
             Kind::Secret if is_reference(text) => DeValue::String(text.into()),
             // The tree holds a reference to the variable, never the secret.
             Kind::Secret => DeValue::String(format!("env:{}", self.name).into()),
+            Kind::Bool if key.accepts_both() && text == "both" => DeValue::String(text.into()),
+            Kind::Text if key.accepts_false() && text.eq_ignore_ascii_case("false") => DeValue::Boolean(false),
             Kind::Bool => DeValue::Boolean(text.to_ascii_lowercase().parse().map_err(|_| self.invalid(key))?),
             Kind::Duration | Kind::Size | Kind::Choice | Kind::Address | Kind::AddressOrOff => {
                 // Docker's environment files keep the quotes around a value.

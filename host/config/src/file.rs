@@ -41,7 +41,7 @@ pub(crate) struct File {
     kafka: BTreeMap<String, Kafka>,
     /// A database. Endpoints select it with `store`.
     store: BTreeMap<String, store::StoreSection>,
-    /// An endpoint receives messages from one source and runs handlers on them. Only `name` is required.
+    /// An endpoint receives messages from one source and runs handlers on them. A single one needs only a `name`.
     endpoint: Vec<endpoint::EndpointSection>,
     /// Optional settings for the handler with this file name.
     handler: BTreeMap<String, handler::HandlerSection>,
@@ -114,11 +114,13 @@ impl File {
             let endpoint = section.resolve(node, root, &mut config);
             config.endpoints.push(endpoint);
         }
+        endpoint::check_handler_lists(root, &config);
         for (node, endpoint) in root.get("endpoint").items().iter().zip(&config.endpoints) {
             endpoint.check_destinations(node, &config);
         }
         for (node, section) in root.get("ingress").items().iter().zip(self.ingress) {
-            config.ingresses.extend(section.resolve(node, &config));
+            let ingress = section.resolve(node, &mut config);
+            config.ingresses.extend(ingress);
         }
         for (name, section) in self.handler {
             let handler = section.resolve(&root.get("handler").entry(&name), &name, &config);

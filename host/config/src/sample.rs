@@ -15,7 +15,7 @@ const INTRODUCTION: &str = "\
 ";
 
 /// Optional keys that the sample sets to their examples.
-const ENABLED: [&str; 5] = ["requires_session", "subscriptions", "source", "inbox", "retry"];
+const ENABLED: [&str; 3] = ["subscriptions", "source", "retry"];
 
 /// The text of `docs/sprag.toml`.
 pub fn sample() -> String {

@@ -86,10 +86,24 @@ pub(crate) fn one_or_more(schema: &mut Schema) {
     }
 }
 
-/// Lets an optional table also be `true`, for its defaults, or `false`, for none.
+/// Lets a table also be `true`, for its defaults, or `false`, for none.
 pub(crate) fn table_or_bool(schema: &mut Schema) {
-    schema.insert("type".into(), json!(["object", "boolean", "null"]));
+    schema.insert("type".into(), json!(["object", "boolean"]));
     schema.insert("x-kind".into(), json!("table-or-bool"));
+}
+
+/// Lets an optional string also be `false`, which is read as `None`.
+pub(crate) fn text_or_false(schema: &mut Schema) {
+    schema.insert("type".into(), json!(["string", "boolean", "null"]));
+    schema.insert("not".into(), json!({ "const": true }));
+    schema.insert("x-kind".into(), json!("text-or-false"));
+}
+
+/// Lets an optional boolean also be `"both"`, which is read as `None`.
+pub(crate) fn bool_or_both(schema: &mut Schema) {
+    schema.insert("type".into(), json!(["boolean", "string", "null"]));
+    schema.insert("pattern".into(), json!("^both$"));
+    schema.insert("x-kind".into(), json!("bool-or-both"));
 }
 
 /// Lets an optional integer also be `"auto"`.
@@ -175,14 +189,14 @@ impl SchemaKey {
         let has = |keyword| self.schema.get(keyword).is_some();
         match self.schema["x-kind"].as_str().or(self.schema["type"].as_str()) {
             Some("string") if has("enum") => Kind::Choice,
-            Some("string") => Kind::Text,
+            Some("string" | "text-or-false") => Kind::Text,
             Some("name") => Kind::Name,
             Some("secret") => Kind::Secret,
             Some("duration") => Kind::Duration,
             Some("size") => Kind::Size,
             Some("address") => Kind::Address,
             Some("address-or-off") => Kind::AddressOrOff,
-            Some("boolean") => Kind::Bool,
+            Some("boolean" | "bool-or-both") => Kind::Bool,
             Some("integer" | "integer-or-auto") => Kind::Integer,
             Some("number") => Kind::Ratio,
             Some("array" | "one-or-more") => Kind::List,
@@ -201,6 +215,16 @@ impl SchemaKey {
     /// Whether `true` or `false` may stand for this table.
     pub(crate) fn accepts_bool(self) -> bool {
         self.schema["x-kind"] == "table-or-bool"
+    }
+
+    /// Whether `false` may stand for this string.
+    pub(crate) fn accepts_false(self) -> bool {
+        self.schema["x-kind"] == "text-or-false"
+    }
+
+    /// Whether `"both"` may stand for this boolean.
+    pub(crate) fn accepts_both(self) -> bool {
+        self.schema["x-kind"] == "bool-or-both"
     }
 
     /// Whether `"auto"` may stand for this integer.

@@ -1,7 +1,6 @@
-//! An `[[endpoint]]` without `source` receives from the session queue of its own name, and has an inbox.
+//! An `[[endpoint]]` without `source` receives from the queue of its own name.
 //!
-//! The omitted keys are written into the TOML tree, so later steps cannot tell the short form from the long one. An
-//! endpoint with a `source` is left as it is: it has an inbox only if it asks for one.
+//! The source and the queue are written into the TOML tree, so later steps treat them like declared ones.
 
 use std::ops::Range;
 
@@ -11,7 +10,7 @@ use toml::{
 };
 
 use super::{
-    document::{DUPLICATE, Document, MISSING},
+    document::{DUPLICATE, Document, MISSING, Node},
     validate::check_name,
 };
 
@@ -40,6 +39,12 @@ pub(super) fn expand<'i>(document: &Document<'i>, root: &mut DeTable<'i>) {
     }
 }
 
+/// Whether [`expand`] wrote the endpoint's source, which then has the position of the name.
+pub(super) fn is_used(endpoint: &Node<'_>) -> bool {
+    let source = endpoint.get("source");
+    !source.is_override() && source.span == endpoint.get("name").span
+}
+
 /// Returns the name of an endpoint that was in the short form. Validation reports an invalid name.
 fn expand_endpoint<'i>(endpoint: &mut DeTable<'i>) -> Option<Spanned<DeValue<'i>>> {
     let name = endpoint.get("name")?.clone();
@@ -49,7 +54,6 @@ fn expand_endpoint<'i>(endpoint: &mut DeTable<'i>) -> Option<Spanned<DeValue<'i>
     let mut source = DeTable::new();
     set_default(&mut source, "queue", name.get_ref().clone(), name.span());
     set_default(endpoint, "source", DeValue::Table(source), name.span());
-    set_default(endpoint, "inbox", DeValue::Boolean(true), name.span());
     Some(name)
 }
 
@@ -68,7 +72,7 @@ fn differing_in_case(root: &mut DeTable<'_>, name: &str) -> Option<String> {
     names.into_iter().find(|other| other.to_lowercase() == name.to_lowercase())
 }
 
-/// A declared queue keeps its settings, but requires sessions unless it says otherwise.
+/// A declared queue keeps its settings.
 fn add_queue<'i>(root: &mut DeTable<'i>, name: &Spanned<DeValue<'i>>) {
     let text = name.get_ref().as_str().unwrap_or_default();
     set_default(root, "queue", DeValue::Array(DeArray::new()), name.span());
@@ -77,9 +81,6 @@ fn add_queue<'i>(root: &mut DeTable<'i>, name: &Spanned<DeValue<'i>>) {
         let mut queue = DeTable::new();
         set_default(&mut queue, "name", name.get_ref().clone(), name.span());
         queues.push(Spanned::new(name.span(), DeValue::Table(queue)));
-    }
-    for queue in tables_mut(root, "queue").filter(|queue| is_named(queue, text)) {
-        set_default(queue, "requires_session", DeValue::Boolean(true), name.span());
     }
 }
 
@@ -116,6 +117,7 @@ mod tests {
 
     const SHORT: &str = "[[endpoint]]\nname = 'orders'\n";
     const SOURCE: &str = "source = { queue = 'orders' }\n";
+    const LIST: &str = "handlers = ['a']\n";
     const QUEUE: &str = "[[queue]]\nname = 'orders'\n";
 
     fn parse_with(text: &str, variables: &[(&str, &str)]) -> Result<Config, String> {
@@ -133,8 +135,9 @@ mod tests {
     fn the_short_form_equals_the_long_one_on_both_engines() {
         for engine in ["", "host.engine = 'db'\nstore.db = { kind = 'postgres', url = 'env:URL' }\n"] {
             let short = parse_with(&format!("{engine}{SHORT}"), &[]).unwrap();
-            let long = format!("{engine}{SHORT}{SOURCE}inbox = {{ mode = 'record' }}\n{QUEUE}requires_session = true");
-            assert_eq!(format!("{short:?}"), format!("{:?}", parse_with(&long, &[]).unwrap()));
+            let mut long = parse_with(&format!("{engine}{SHORT}{SOURCE}{QUEUE}"), &[]).unwrap();
+            assert!(std::mem::take(&mut long.endpoints[0].has_source_key));
+            assert_eq!(format!("{short:?}"), format!("{long:?}"));
             assert_eq!(short.warnings(), [""; 0]);
         }
     }
@@ -166,16 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_with_a_source_gets_neither_and_is_warned_about() {
-        let config = parse(&format!("{SHORT}{SOURCE}{QUEUE}"));
-        assert_eq!(has_sessions_and_inbox(&config), (false, false));
-        assert!(config.warnings()[0].starts_with("endpoint \"orders\" has no inbox"));
-        assert_eq!(parse(&format!("{SHORT}{SOURCE}inbox = false\n{QUEUE}")).warnings(), [""; 0]);
+    fn a_named_source_must_be_declared_and_can_come_from_a_variable() {
         assert!(parse_with(&format!("{SHORT}{SOURCE}"), &[]).unwrap_err().contains("there is no queue \"orders\""));
-
-        // Earlier releases accepted a source that comes only from the environment.
         let source = [("SPRAG_ENDPOINT__ORDERS__SOURCE__QUEUE", "orders")];
-        assert_eq!(has_sessions_and_inbox(&parse_with(&format!("{SHORT}{QUEUE}"), &source).unwrap()), (false, false));
+        let config = parse_with(&format!("{SHORT}{QUEUE}"), &source).unwrap();
+        assert_eq!(has_sessions_and_inbox(&config), (true, true));
+        assert!(config.endpoints[0].has_source_key);
     }
 
     #[test]
@@ -197,7 +196,10 @@ mod tests {
         let text = "
             queue = [{ name = 'q', forward_to = 'last', forward_dead_letters_to = 'first' }]
             topic = [{ name = 't', subscriptions = [{ name = 's', forward_to = 'last' }] }]
-            endpoint = [{ name = 'first', publish = ['last'], resolver = 'last' }, { name = 'last' }]
+            endpoint = [
+                { name = 'first', handlers = ['a'], publish = ['last'], resolver = 'last' },
+                { name = 'last', handlers = ['b'] },
+            ]
             schedule = [{ name = 's', cron = '0 2 * * *', entity = 'last', type = 'Due' }]
             ingress = [{ name = 'i', entity = 'last', verify = 'github', secret = 'env:PATH', session_from = 'text:s' }]
             webhook = [{ name = 'w', queue = 'last', endpoints = ['first'] }]
@@ -217,7 +219,7 @@ mod tests {
             ("[[endpoint]]", "needs `name`"),
             (&*format!("{SHORT}source = 'orders'"), "expected a table such as"),
             (&*format!("{SHORT}inbox = 'off'"), "expected true, false or a table such as"),
-            (&*format!("{SHORT}[[endpoint]]\nname = 'b'\n{SOURCE}"), "two endpoints read \"orders\""),
+            (&*format!("{SHORT}{LIST}[[endpoint]]\nname = 'b'\n{LIST}{SOURCE}"), "two endpoints read \"orders\""),
         ] {
             let errors = parse_with(text, &[]).unwrap_err();
             assert!(errors.contains(expected) && errors.lines().count() == 1, "{text}\n{errors}");

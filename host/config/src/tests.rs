@@ -372,9 +372,7 @@ fn the_sample_can_be_used() {
         })
         .collect();
     // A webhook has an address or a queue, not both.
-    let all = all.replace("queue = \"operations\"\n", "").replace("transport = \"prod\"\n", "");
-    // The sample's queue has sessions.
-    let mut all = all.replace("forward_to = \"invoices\"\n", "");
+    let mut all = all.replace("queue = \"operations\"\n", "").replace("transport = \"prod\"\n", "");
     // What the sample's examples point to.
     all.push_str("\n[[queue]]\nname = \"invoices\"\n[[queue]]\nname = \"Resolver\"\n");
     right(&all);
@@ -603,6 +601,10 @@ fn a_source_on_nimbus_s_topology() {
     let folder = secrets();
     let config = parse_in(&on_nimbus(), folder.path()).unwrap();
     assert_eq!(config.endpoints[0].source.as_str(), "billing/billing");
+    assert!(config.endpoints[0].inbox.is_some());
+    let config = parse_in(&on_nimbus().replace("inbox = {}", ""), folder.path()).unwrap();
+    assert!(config.endpoints[0].inbox.is_none(), "NimBus's ids derive from the payload");
+    assert_eq!(config.warnings(), [""; 0]);
 }
 
 #[test]
@@ -667,10 +669,13 @@ fn what_a_source_on_service_bus_needs() {
 #[test]
 fn an_inbox_with_leases() {
     let text = |inbox: &str| {
-        format!("[[queue]]\nname = \"q\"\n[[endpoint]]\nname = \"e\"\nsource = {{ queue = \"q\" }}\ninbox = {inbox}\n")
+        format!("queue = [{{ name = 'q', requires_session = false }}]\n[[endpoint]]\nname = 'q'\ninbox = {inbox}\n")
     };
     for (written, mode, lease) in [
-        ("{}", Mode::Record, 30),
+        ("{}", Mode::Lease, 30),
+        ("{ lease = \"90s\" }", Mode::Lease, 90),
+        ("{ mode = \"record\" }", Mode::Record, 30),
+        ("{ store = \"memory\" }", Mode::Record, 30),
         ("{ mode = \"lease\" }", Mode::Lease, 30),
         ("{ mode = \"lease\", lease = \"90s\" }", Mode::Lease, 90),
     ] {

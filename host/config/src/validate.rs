@@ -132,6 +132,8 @@ fn convert(node: &Node<'_>, value: &DeValue<'_>, key: SchemaKey) -> Result<Value
     match (key.kind(), value) {
         (Kind::Any, _) => Ok(Value::Null),
         (Kind::Bool, DeValue::Boolean(flag)) => Ok(json!(flag)),
+        (Kind::Bool, DeValue::String(text)) if key.accepts_both() && text == "both" => Ok(Value::Null),
+        (Kind::Bool, _) if key.accepts_both() => Err(format!("expected true, false or \"both\", not {found}")),
         (Kind::Bool, _) => Err(format!("expected true or false, not {found}")),
         (Kind::Integer, DeValue::Integer(digits)) => {
             let number = i64::from_str_radix(digits.as_str(), digits.radix()).ok();
@@ -172,6 +174,8 @@ fn convert(node: &Node<'_>, value: &DeValue<'_>, key: SchemaKey) -> Result<Value
             address(text).map_err(|_| format!("{text:?} is neither an address such as {} nor \"off\"", key.example()))
         }
         (_, DeValue::String(text)) => check_text(text, key).map(|()| json!(text)),
+        (Kind::Text, DeValue::Boolean(false)) if key.accepts_false() => Ok(Value::Null),
+        (Kind::Text, _) if key.accepts_false() => Err(format!("expected a quoted string or false, not {found}")),
         (Kind::TextOrTable, _) => Err(format!("expected a string such as {}, or a table, not {found}", key.example())),
         _ => Err(format!("expected a quoted string, not {found}")),
     }

@@ -16,7 +16,6 @@ impl Config {
         let mut warnings = self.source_warnings.clone();
         for endpoint in &self.endpoints {
             warnings.extend(volatile_store(endpoint));
-            warnings.extend(self.omitted_inbox(endpoint));
             warnings.extend(self.short_retention(endpoint));
             warnings.extend(remote_backlog(endpoint, self.keep.history));
         }
@@ -33,20 +32,6 @@ impl Config {
             }
         }
         warnings
-    }
-
-    /// Adding a `source` to the short form turns its inbox off, which must not go unnoticed.
-    fn omitted_inbox(&self, endpoint: &Endpoint) -> Option<String> {
-        // On RabbitMQ, the window is the documented alternative to an inbox.
-        let has_window = self.source_of(endpoint).is_some_and(|queue| queue.duplicate_window.is_some());
-        if endpoint.has_inbox_key || (endpoint.rabbitmq.is_some() && has_window) {
-            return None;
-        }
-        Some(format!(
-            "endpoint {:?} has no inbox, so duplicate messages run again; an endpoint with a `source` needs \
-             `inbox = true`, or `inbox = false` to accept this",
-            endpoint.name
-        ))
     }
 
     fn short_retention(&self, endpoint: &Endpoint) -> Option<String> {
@@ -83,7 +68,7 @@ fn volatile_store(endpoint: &Endpoint) -> Option<String> {
 /// history detects a duplicate for as long as it outlasts the inbox record.
 fn remote_backlog(endpoint: &Endpoint, history: Duration) -> Option<String> {
     let retention = endpoint.inbox.as_ref()?.retention.max(history);
-    if endpoint.service_bus_entity().is_none() || endpoint.has_retention_key {
+    if endpoint.service_bus_entity().is_none() || endpoint.has_inbox_key("retention") {
         return None;
     }
     Some(format!(

@@ -1,6 +1,9 @@
 //! What an upgrade has found, and whether it may go ahead. The JSON of `sprag upgrade` has this form.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
 
 use serde::Serialize;
 use sprag_core::ids::{EndpointName, EventType, SessionId};
@@ -16,6 +19,8 @@ pub struct Report {
     pub status: Status,
     /// Only those that need the upgrade.
     pub stores: Vec<OutdatedStore>,
+    /// Those that the configuration has yet to state.
+    pub defaults: Vec<ChangedDefault>,
     pub handlers: Vec<HandlerFinding>,
     /// The running workflows that need a conversion.
     pub workflows: Vec<WorkflowFinding>,
@@ -54,6 +59,40 @@ impl OutdatedStore {
     }
 }
 
+/// A default of this release that would change a stored endpoint or entity.
+#[derive(Debug, Serialize)]
+pub struct ChangedDefault {
+    pub section: Section,
+    /// A subscription's is `TOPIC/SUBSCRIPTION`.
+    pub name: String,
+    /// What it would do.
+    pub change: String,
+    /// The line for its section that keeps the earlier behaviour.
+    pub line: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Section {
+    Endpoint,
+    Queue,
+    Topic,
+    Subscription,
+}
+
+impl fmt::Display for ChangedDefault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { section, name, change, line } = self;
+        let section = match section {
+            Section::Endpoint => "[[endpoint]]",
+            Section::Queue => "[[queue]]",
+            Section::Topic => "[[topic]]",
+            Section::Subscription => "subscription",
+        };
+        write!(f, "{section} {name:?} would {change}; to keep it as it is, set {line}")
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub struct WorkflowFinding {
     pub endpoint: EndpointName,
@@ -74,6 +113,7 @@ pub enum WorkflowVerdict {
 /// A reason not to apply the upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Obstacle {
+    Defaults,
     Handlers,
     /// `--hold` overrides this one.
     Workflows,
@@ -85,6 +125,9 @@ pub enum Obstacle {
 impl Obstacle {
     pub fn remedy(&self) -> String {
         match self {
+            Self::Defaults => "state each new default in the configuration: set the line that is shown, or give its \
+                               key another value"
+                .to_owned(),
             Self::Handlers => "rebuild the handlers that cannot load, into the handlers folder".to_owned(),
             Self::Workflows => "some workflows cannot continue: finish them on the old release, change the build, or \
                                 add --hold to keep them for an operator"
@@ -100,6 +143,9 @@ impl Obstacle {
 impl Report {
     pub fn obstacles(&self) -> Vec<Obstacle> {
         let mut obstacles = Vec::new();
+        if !self.defaults.is_empty() {
+            obstacles.push(Obstacle::Defaults);
+        }
         if self.handlers_with(HandlerVerdict::NeedsRebuild).next().is_some() {
             obstacles.push(Obstacle::Handlers);
         }
@@ -137,7 +183,12 @@ impl Report {
         let line = |handler: &HandlerFinding| format!("\n  {}: {}", handler.name, handler.detail);
         let unloadable = String::from_iter(self.handlers_with(HandlerVerdict::NeedsRebuild).map(line));
         let mut help = "run `sprag upgrade` for the details, and `sprag upgrade --apply` once you have decided";
-        let cause = if !unloadable.is_empty() {
+        let cause = if !self.defaults.is_empty() {
+            help = "set these lines, or give their keys other values, and start again; `sprag upgrade` reports what \
+                    else the upgrade needs";
+            let lines = String::from_iter(self.defaults.iter().map(|default| format!("\n  {default}")));
+            format!("defaults have changed that the configuration does not state:{lines}")
+        } else if !unloadable.is_empty() {
             help = "rebuild these handlers and start again; `sprag upgrade` reports what the host will then do";
             format!("handlers cannot load:{unloadable}")
         } else if self.count_held() > 0 {

@@ -1,9 +1,9 @@
 //! Opens each kind of store for an upgrade: first for reading, and after its migration for the conversions.
 
-use std::{fmt::Display, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
 use sprag_config::{Config, Database, StoreKind};
-use sprag_core::ids::EndpointName;
+use sprag_core::ids::{EndpointName, EntityName};
 use sprag_embedded::{Engine, StateReader, Upgrade};
 use sprag_postgres::{PostgresEngine, PostgresStore};
 use sprag_sqlserver::SqlServerStore;
@@ -145,6 +145,22 @@ pub(super) async fn outdated(config: &Config) -> Result<Vec<OutdatedStore>, Fail
         }));
     }
     Ok(stores)
+}
+
+/// The entities of the host's engine if it is among `outdated`, and whether each requires sessions.
+pub(super) async fn outdated_entities(
+    config: &Config,
+    outdated: &[OutdatedStore],
+) -> Result<BTreeMap<EntityName, bool>, Failure> {
+    if outdated.iter().all(|store| store.server != config.host.engine) {
+        return Ok(BTreeMap::new());
+    }
+    if let Some(name) = &config.host.engine {
+        let options = postgres_options(config, name, &config.stores[name]);
+        return PostgresStore::stored_entities(&options).await.map_err(refused(name));
+    }
+    let entities = read_embedded(config)?.map(|reader| reader.entities()).transpose();
+    Ok(entities.map_err(|error| store_failure(None, error))?.unwrap_or_default())
 }
 
 /// The embedded engine first, and then the others by name. Leaves out those without state of hosts.

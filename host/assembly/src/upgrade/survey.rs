@@ -19,6 +19,7 @@ use sprag_worker::{
 };
 
 use super::{
+    defaults::{self, OldData},
     report::{OutdatedStore, Report, Status, WorkflowFinding, WorkflowVerdict},
     stores::{self, ReadableStore, store_failure},
 };
@@ -83,7 +84,10 @@ impl Survey {
         let releases = read_releases(record.as_ref(), &stores).await?;
         let (config, registry, versions) = plan_start(installation, &stores, &releases, true).await?;
 
-        let mut report = Report { handlers: versions.findings.clone(), stores: outdated, ..Report::default() };
+        let entities = stores::outdated_entities(&config, &outdated).await?;
+        let defaults = defaults::changed(&config, &OldData { stores: &outdated, entities });
+        let handlers = versions.findings.clone();
+        let mut report = Report { defaults, handlers, stores: outdated, ..Report::default() };
         let mut endpoints = Vec::new();
         // A separate store of this host can be the engine of others.
         for store in stores.iter().filter(|store| report.stores.iter().any(|it| it.server == store.server)) {

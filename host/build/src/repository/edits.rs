@@ -68,7 +68,11 @@ impl Edits {
                 self.edit(file, "a `handlers` list", |text| Some(with_own_handler(text, &endpoint)))?;
                 self.notes.push(format!("{endpoint:?} now runs only its own handler; add any other to its `handlers`"));
             } else {
-                self.notes.push(format!("the endpoint {endpoint:?} has no `handlers` list, so it also runs {name}"));
+                return Err(Error::Unsupported(format!(
+                    "the endpoint {endpoint:?} in {} needs a `handlers` list before another is added; list the handlers \
+                     that it runs, and try again",
+                    file.display()
+                )));
             }
         }
         let has_handlers = existing.contains_key("handler") || !projects.is_empty();

@@ -1,5 +1,7 @@
 //! `[[endpoint]]`, and whether an endpoint's source and stores fit together.
 
+use std::{collections::BTreeSet, fs};
+
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
@@ -27,6 +29,7 @@ use crate::{
         source::{Remote, Topology},
         store::{StoreKind, StoreRef},
     },
+    short_form,
 };
 
 #[derive(Deserialize, JsonSchema)]
@@ -82,8 +85,12 @@ impl EndpointSection {
             store,
             retry: self.retry.map(|retry| retry.resolve(&node.get("retry"))),
             has_publish_format: node.has("publish_format"),
-            has_inbox_key: node.has("inbox"),
-            has_retention_key: node.get("inbox").has("retention"),
+            has_source_key: !short_form::is_used(node),
+            inbox_keys: node.has("inbox").then(|| {
+                let inbox = node.get("inbox");
+                let entry = |key: &str| Some((key.to_owned(), inbox.get(key).text()?.to_owned()));
+                inbox.names().into_iter().filter_map(entry).collect()
+            }),
             formats: FormatConfig {
                 format: parse(&node.get("format"), Some(self.format).filter(|format| format != "auto")),
                 publish_format: parse(&node.get("publish_format"), Some(self.publish_format)).unwrap_or_default(),
@@ -113,6 +120,8 @@ impl EndpointSection {
                 Source::RabbitMq(source) => endpoint.rabbitmq = Some(source),
                 Source::Kafka(source) => endpoint.kafka = Some(source),
             }
+            endpoint.default_to_sessions(config);
+            endpoint.complete_inbox(&node.get("inbox"), config);
             endpoint.check_entities(node, root, config);
             endpoint.check_connector(&node.get("source"), root, config);
             endpoint.check_history_dropping(node);
@@ -132,9 +141,6 @@ impl EndpointSection {
 
 impl Inbox {
     fn resolve(self, node: &Node<'_>, root: &Node<'_>, endpoint_store: &StoreRef) -> Self {
-        if node.has("lease") && self.mode != Mode::Lease {
-            node.reject("lease", "`lease` of an inbox requires `mode = \"lease\"`");
-        }
         let store = if node.has("store") { self.store.resolve(root) } else { endpoint_store.clone() };
         if store != *endpoint_store && self.mode != Mode::Record {
             let text = "an inbox of mode \"transaction\" or \"lease\" must use its endpoint's own store, because both \
@@ -145,7 +151,50 @@ impl Inbox {
     }
 }
 
+/// An endpoint without a list takes every handler, so a message that reaches two such endpoints would run twice.
+pub(crate) fn check_handler_lists(root: &Node<'_>, config: &Config) {
+    let nodes = root.get("endpoint").items();
+    let unlisted = Vec::from_iter(nodes.iter().filter(|node| !node.has("handlers")));
+    if nodes.len() < 2 || unlisted.is_empty() {
+        return;
+    }
+    // The names only complete the error's text, so an unreadable folder adds none.
+    let files = fs::read_dir(&config.host.handlers).into_iter().flatten().flatten();
+    let built = files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(".wasm")?.to_owned()));
+    let known = BTreeSet::from_iter(built.chain(root.get("handler").names().into_iter().map(str::to_owned)));
+    let example = if known.is_empty() { vec!["NAME".to_owned()] } else { Vec::from_iter(known) };
+    for node in unlisted {
+        let fix = format!("add handlers = {example:?}, with only the handlers that it should run");
+        node.report(MISSING, format!("{} needs `handlers`, because there are several endpoints; {fix}", node.label));
+    }
+}
+
 impl Endpoint {
+    /// Its queue or subscription in the engine requires sessions, unless the configuration says otherwise.
+    fn default_to_sessions(&self, config: &mut Config) {
+        let subscriptions = config.topics.iter_mut().flat_map(|topic| &mut topic.subscriptions);
+        let mut queues = config.queues.iter_mut().chain(subscriptions);
+        if let Some(queue) = queues.find(|queue| self.remote.is_none() && queue.name == self.source) {
+            queue.requires_session |= !queue.has_sessions_key;
+        }
+    }
+
+    /// Applies the inbox's defaults that depend on the source.
+    fn complete_inbox(&mut self, node: &Node<'_>, config: &Config) {
+        // NimBus derives an id from the payload, so two distinct events can have the same one.
+        if self.inbox_keys.is_none() && self.remote.as_ref().is_some_and(|it| it.topology == Topology::Nimbus) {
+            self.inbox = None;
+        }
+        let needs_lease = !config.has_sessions(self) && self.inbox_beside().is_none();
+        let Some(inbox) = &mut self.inbox else { return };
+        if needs_lease && !node.has("mode") {
+            inbox.mode = Mode::Lease;
+        }
+        if node.has("lease") && inbox.mode != Mode::Lease {
+            node.reject("lease", "`lease` of an inbox requires `mode = \"lease\"`");
+        }
+    }
+
     fn check_queries(&self, node: &Node<'_>, config: &Config) {
         if self.queries.iter().any(|name| name.as_str() == "*") {
             node.reject("queries", "`queries` has no wildcard; list each type");
@@ -292,8 +341,8 @@ impl Endpoint {
             _ => {}
         }
         if self.inbox.as_ref().is_some_and(|inbox| inbox.mode == Mode::Lease) && config.has_sessions(self) {
-            let text = "has a source with sessions, which already prevent concurrent duplicates; replace \
-                        `mode = \"lease\"` with \"record\"";
+            let text = "has a source with sessions, which already prevent concurrent duplicates; remove \
+                        `mode = \"lease\"`, or turn the sessions off with `requires_session = false`";
             report(BAD_VALUE, text);
         }
         let Some(Remote { topology, transport, .. }) = &self.remote else { return };

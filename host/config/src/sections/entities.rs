@@ -24,7 +24,7 @@ pub(crate) struct QueueSection {
     /// Discard a message if the same message id was sent within this window. Default: off.
     #[schemars(transform = duration("20s", "7d"), example = &"10m")]
     duplicate_window: Option<Duration>,
-    /// Maximum body size.
+    /// Maximum body size. The preset of an [[ingress]] raises the default to its provider's limit.
     #[schemars(transform = size("1KiB", "100MiB"), extend("default" = "1MiB"))]
     max_message_size: u64,
 }
@@ -34,7 +34,7 @@ pub(crate) struct TopicSection {
     #[serde(flatten)]
     topic: Topic,
     /// The topic's subscriptions.
-    #[schemars(example = json!([{ "name": "billing", "requires_session": true, "filter": SQL_EXAMPLE }]))]
+    #[schemars(example = json!([{ "name": "billing", "filter": SQL_EXAMPLE }]))]
     subscriptions: Vec<SubscriptionSection>,
 }
 
@@ -136,7 +136,13 @@ impl QueueSection {
             let reason = "which separates a topic from its subscription";
             node.reject("name", format!("the queue name {:?} must not contain `/`, {reason}", self.queue.name));
         }
-        Queue { duplicate_window: self.duplicate_window, max_message_size: self.max_message_size, ..self.queue }
+        Queue {
+            duplicate_window: self.duplicate_window,
+            max_message_size: self.max_message_size,
+            has_sessions_key: node.has("requires_session"),
+            has_size_key: node.has("max_message_size"),
+            ..self.queue
+        }
     }
 }
 
@@ -145,7 +151,7 @@ impl TopicSection {
         for (node, section) in node.get("subscriptions").items().iter().zip(self.subscriptions) {
             self.topic.subscriptions.push(section.resolve(node, &self.topic.name));
         }
-        self.topic
+        Topic { has_size_key: node.has("max_message_size"), ..self.topic }
     }
 }
 
@@ -166,7 +172,8 @@ impl SubscriptionSection {
             rules.push(RuleSpec { name, filter: filter.map_or(FilterSpec::All, |it| it.resolve(item)), ..rule });
         }
         let name = format!("{topic}/{}", self.queue.name).into();
-        Queue { name, filter: self.filter.map(|filter| filter.resolve(node)), rules, ..self.queue }
+        let filter = self.filter.map(|filter| filter.resolve(node));
+        Queue { name, filter, rules, has_sessions_key: node.has("requires_session"), ..self.queue }
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) struct Variables {
 pub(super) fn read_variables(handler: &Node<'_>, file: Option<&Path>) -> Variables {
     let mut variables = Variables::default();
     if let Some(file) = file.filter(|_| !handler.document.is_offline) {
-        variables.values = read_file(&handler.get("env_file"), file).unwrap_or_default();
+        variables.values = read_file(handler, file).unwrap_or_default();
         variables.secrets = variables.values.keys().cloned().collect();
     }
     let table = handler.get("env");
@@ -38,9 +38,8 @@ pub(super) fn read_variables(handler: &Node<'_>, file: Option<&Path>) -> Variabl
             variables.secrets.remove(name);
         }
     }
-    for (name, value) in &variables.values {
-        let is_resolved = table.entry(name).text().is_some_and(secrets::is_reference);
-        if !is_resolved && has_reference(value, &variables.values) {
+    for name in table.names().into_iter().filter(|name| !table.entry(name).text().is_some_and(secrets::is_reference)) {
+        if variables.values.get(name).is_some_and(|value| has_reference(value, &variables.values)) {
             handler.document.warn(format!(
                 "the variable {name} of {} looks like a reference, but is not expanded; write its whole value, or \
                  put {name} = \"env:NAME\" into `env`",
@@ -77,7 +76,8 @@ fn read_entry(table: &Node<'_>, name: &str) -> Option<String> {
     Some(value)
 }
 
-fn read_file(node: &Node<'_>, file: &Path) -> Option<BTreeMap<String, String>> {
+fn read_file(handler: &Node<'_>, file: &Path) -> Option<BTreeMap<String, String>> {
+    let node = handler.get("env_file");
     let path = node.document.base.join(file);
     let unreadable = |error| format!("cannot read {}: {error}", path.display());
     let text = node.check(SECRET, read_text(&path).map_err(unreadable))?;
@@ -88,9 +88,17 @@ fn read_file(node: &Node<'_>, file: &Path) -> Option<BTreeMap<String, String>> {
         error => format!("{}: {error}", path.display()),
     };
     let values = BTreeMap::from_iter(node.check(BAD_VALUE, loaded.map_err(invalid))?);
-    for (name, written) in text.lines().filter_map(|line| line.split_once('=')) {
-        let name = name.trim().trim_start_matches("export ").trim();
-        if let Some(difference) = values.get(name).and_then(|value| describe_difference(written.trim(), value)) {
+    let assignments = text.lines().filter_map(|line| line.split_once('='));
+    let assignments = assignments.map(|(name, value)| (name.trim().trim_start_matches("export ").trim(), value.trim()));
+    // As in the loader, the last assignment to a name counts.
+    let assignments = BTreeMap::from_iter(assignments);
+    for (name, value) in values.iter().filter(|(name, _)| !handler.get("env").has(name)) {
+        let written = assignments.get(name.as_str()).copied().unwrap_or_default();
+        if !written.starts_with('\'') && has_reference(value, &values) {
+            let fix = format!("write its whole value, set {name} in `env`, or use single quotes to keep the text");
+            let problem = "refers to another value, but Sprag expands nothing in an `env_file`";
+            node.report(BAD_VALUE, format!("{name} in {} {problem}; {fix}", path.display()));
+        } else if let Some(difference) = describe_difference(written, value) {
             node.document.warn(format!("{name} in {}: {difference}, but not by every dotenv loader", path.display()));
         }
     }
@@ -191,9 +199,6 @@ mod tests {
     #[test]
     fn values_that_another_loader_would_change_get_a_warning_without_the_value() {
         for (handler, file, expected) in [
-            ("env_file = '.env'", "URL=pg://${DB_HOST}/hunter2", "URL of [handler.a] looks like a reference"),
-            ("env_file = '.env'", "HOST=a\nURL=pg://$HOST/hunter2", "URL of [handler.a] looks like a reference"),
-            ("env_file = '.env'", "KEY=env:OTHER", "KEY of [handler.a] looks like a reference"),
             ("env = { KEY = '$OTHER' }", "", "KEY of [handler.a] looks like a reference"),
             ("env_file = '.env'", "KEY=hunter2#3", "the `#` is kept"),
             ("env_file = '.env'", "NAME=hunter2's # a comment", "the `#` is kept"),
@@ -204,6 +209,23 @@ mod tests {
             let warnings = load(handler, file.as_bytes(), &[]).unwrap().warnings();
             assert!(matches!(&warnings[..], [only] if only.contains(expected)), "{file}: {warnings:?}");
             assert!(!warnings[0].contains("hunter2"), "{warnings:?}");
+        }
+    }
+
+    #[test]
+    fn a_reference_in_a_file_is_refused_unless_it_is_in_single_quotes_or_replaced() {
+        let values = ["pg://${DB_HOST}/hunter2", "${PORT:-80}", "pg://$HOST/hunter2", "$OTHER", "$(date)", "env:OTHER"];
+        for value in values {
+            for written in [value.to_owned(), format!("\"{value}\""), format!("\"{value}\n${{HOST}}\"")] {
+                let file = format!("HOST=a\nURL='first'\nexport URL = {written}");
+                let error = load("env_file = '.env'", file.as_bytes(), &[]).unwrap_err();
+                assert!(error.contains("URL in ") && !error.contains("hunter2"), "{written}: {error}");
+                let replaced = load("env_file = '.env'\nenv.URL = 'pg://a'", file.as_bytes(), &[]).unwrap();
+                assert_eq!(replaced.warnings(), [""; 0]);
+            }
+            let config = load("env_file = '.env'", format!("HOST=a\nURL='{value}' # ${{A}}").as_bytes(), &[]).unwrap();
+            assert_eq!(config.handler(&"a".into()).env["URL"], value);
+            assert_eq!(config.warnings(), [""; 0]);
         }
     }
 

@@ -24,7 +24,7 @@ use self::{
 use crate::{
     config::Config,
     document::{BAD_VALUE, DUPLICATE, MISSING, Node},
-    schema::{duration, name, one_of, one_or_more, secret},
+    schema::{bool_or_both, duration, name, one_of, one_or_more, secret},
 };
 
 /// Leaves room for a hashed id in a message id of 128 characters.
@@ -73,8 +73,8 @@ pub(crate) struct IngressSection {
     /// Conditions that an event must all meet to be stored: `SELECTOR`, `SELECTOR == TEXT` or `SELECTOR != TEXT`.
     #[schemars(length(min = 1), transform = one_or_more, example = &"json:/data/object/currency == eur")]
     filter: Option<Vec<String>>,
-    /// For Stripe: store only live events (true), or only test events (false). Default: both.
-    #[schemars(example = true)]
+    /// Required for Stripe: store only live events (true), only test events (false), or "both".
+    #[schemars(transform = bool_or_both, example = true)]
     livemode: Option<bool>,
     /// Request headers that handlers receive as properties, with names in lower case.
     #[schemars(example = ["X-Shopify-Shop-Domain"])]
@@ -107,8 +107,9 @@ pub(crate) struct IngressSection {
 }
 
 impl IngressSection {
-    /// `config` holds the entities, the endpoints and the ingresses that precede this one.
-    pub(crate) fn resolve(mut self, node: &Node<'_>, config: &Config) -> Option<IngressSettings> {
+    /// `config` holds the entities, the endpoints and the ingresses that precede this one. The preset can raise the
+    /// limits of the first two.
+    pub(crate) fn resolve(mut self, node: &Node<'_>, config: &mut Config) -> Option<IngressSettings> {
         if let Ok(destination) = config.destination(&self.entity) {
             let name = destination.name();
             // Such an endpoint's transport takes the sends to this name, also those that were meant for the engine.
@@ -121,6 +122,7 @@ impl IngressSection {
         let provider = self.verify.clone().resolve(&node.get("verify"), self.tolerance);
         let preset = provider.as_ref().map_or(&presets::CUSTOM, |provider| provider.preset);
         let has_sessions = node.has("session_from") || !preset.session_from.is_empty();
+        destination::raise_limits(&self.entity, preset, config);
         let max_body_bytes = destination::check(node, &self.entity, has_sessions, config);
         let provider = provider?;
         if node.has("tolerance") && !provider.has_timestamp() {
@@ -263,16 +265,17 @@ impl IngressSection {
 
     fn resolve_filter(&self, node: &Node<'_>, preset: &Preset) -> Vec<Condition> {
         let mut filter = parse_list(node, "filter", self.filter.as_deref(), &[]);
-        match self.livemode {
-            Some(is_live) if preset.has_livemode => {
-                let condition = format!("bool:/livemode != {}", !is_live);
-                filter.extend(node.get("livemode").check(BAD_VALUE, condition.parse::<Condition>()));
-            }
-            Some(_) => node.reject(
-                "livemode",
-                "`livemode` requires verify = \"stripe\"; otherwise set filter = \"bool:/livemode == true\"",
-            ),
-            None => {}
+        if !preset.has_livemode {
+            node.forbid(&["livemode"], |key| {
+                format!("`{key}` requires verify = \"stripe\"; otherwise set filter = \"bool:/livemode == true\"")
+            });
+        } else if let Some(is_live) = self.livemode {
+            let condition = format!("bool:/livemode != {}", !is_live);
+            filter.extend(node.get("livemode").check(BAD_VALUE, condition.parse::<Condition>()));
+        } else if !node.has("livemode") {
+            let choices = "livemode = true for live events, livemode = false for test events, or livemode = \"both\"";
+            let cause = "Stripe signs test events too";
+            node.report(MISSING, format!("{} needs `livemode`, because {cause}; set {choices}", node.label));
         }
         filter
     }

@@ -266,10 +266,12 @@ sasl = { mechanism = 'plain', username = 'app', password = 'file:password' }
 [[endpoint]]
 name = 'billing'
 source = { transport = 'main', topic = 'orders', start = 'latest', partitions = '4, 0-1' }
+handlers = ['billing']
 publish = ['invoices']
 inbox = {}
 [[endpoint]]
 name = 'audit'
+handlers = ['audit']
 source = { transport = 'main', topic = 'orders', start = '2026-11-29T12:00:00Z', session_from = '$.id' }
 ";
 
@@ -337,6 +339,7 @@ source = { transport = 'main', topic = 'orders', start = '2026-11-29T12:00:00Z',
             ("'main', topic", "'mian', topic", "there is no [kafka.mian]; did you mean \"main\"?"),
             ("transport = 'main', ", "", "`start` of a source is for Kafka only"),
             ("session_from = '$.id'", "group = 'billing'", "two endpoints read \"orders\""),
+            ("session_from = '$.id'", "session_from = false", "always has sessions"),
             ("session_from = '$.id'", "subscription = 'a'", "a source on Kafka has no `subscription`"),
             ("session_from = '$.id'", "duplicate_window = '1h'", "use the endpoint's `inbox`"),
             ("'kafka-1:9092'", "'kafka-1'", "HOST:PORT"),

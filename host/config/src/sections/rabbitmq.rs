@@ -112,7 +112,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{ConfigError, FILE, StoreRef, document::Document};
+    use crate::{ConfigError, FILE, Mode, StoreRef, document::Document};
 
     const TEXT: &str = "
 [host]
@@ -126,11 +126,13 @@ exchanges = [{ name = 'orders', type = 'fanout' }, { name = 'replies', exchange 
 [[endpoint]]
 name = 'orders'
 source = { queue = 'orders', transport = 'main', session_from = '$.id', bindings = [{ exchange = 'orders' }] }
+handlers = ['orders']
 publish = ['orders', 'audit.inbound']
 inbox = {}
 [[endpoint]]
 name = 'audit'
-source = { queue = 'log', transport = 'main', lock_duration = '2s' }
+source = { queue = 'log', transport = 'main', lock_duration = '2s', session_from = false }
+handlers = ['log']
 ";
 
     fn parse(text: &str, is_offline: bool) -> Result<Config, String> {
@@ -152,7 +154,7 @@ source = { queue = 'log', transport = 'main', lock_duration = '2s' }
             assert_eq!(config.source_of(audit).unwrap().lock_duration, Duration::from_secs(2));
             assert_eq!(orders.rabbitmq.as_ref().unwrap().bindings[0].kind, "fanout");
             assert!(config.source_of(audit).unwrap().dead_letter_on_expiry);
-            assert!(config.warnings()[0].starts_with("endpoint \"audit\" has no inbox"));
+            assert_eq!(audit.inbox.as_ref().unwrap().mode, Mode::Lease);
             let routes = config.rabbitmq["main"].exchanges.iter().map(|it| (&*it.exchange, it.routing_key.clone()));
             assert!(routes.eq([("orders", "{type}".parse().unwrap()), ("", "replies".parse().unwrap())]));
             assert!(!format!("{config:?}").contains("hunter2"));
@@ -189,6 +191,8 @@ source = { queue = 'log', transport = 'main', lock_duration = '2s' }
             ("'main', lock", "'mian', lock", "there is no [rabbitmq.mian]; did you mean \"main\"?"),
             ("transport = 'main', session", "session", "`session_from` of a source is for RabbitMQ and Kafka only"),
             ("lock_duration = '2s'", "requires_session = true", "set `session_from`"),
+            (", session_from = false", "", "a source on RabbitMQ needs `session_from`"),
+            ("session_from = false", "session_from = true", "expected a quoted string or false, not true"),
             ("queue = 'log'", "topic = 'log'", "needs `queue`"),
             ("'log'", "'orders'", "two endpoints read \"orders\""),
             ("'log'", long.as_str(), "at most 255 bytes"),

@@ -110,7 +110,7 @@ impl ScheduleSection {
                     reject(node, "body", format!("it has {body_size} bytes, but {entity:?} accepts at most {limit}"));
                 }
                 let readers = config.remote_readers(&destination);
-                if let Some(reader) = readers.iter().find(|it| it.inbox.is_none() && !it.has_inbox_key) {
+                if let Some(reader) = readers.iter().find(|it| it.inbox.is_none() && it.inbox_keys.is_none()) {
                     let fix = format!("add `inbox = true` to endpoint {:?}", reader.name);
                     reject(node, "entity", format!("a crash can repeat a message to a remote broker; {fix}"));
                 }

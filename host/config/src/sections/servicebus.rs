@@ -72,7 +72,7 @@ mod tests {
         std::fs::write(dir.path().join("bus"), "Endpoint=sb://h;SharedAccessKeyName=a;SharedAccessKey=b").unwrap();
         std::fs::write(dir.path().join("db"), "postgres://u@h/d").unwrap();
         let text = "servicebus.prod.connection = 'file:bus'\nstore.db = { kind = 'postgres', url = 'file:db' }\n\
-                    [[endpoint]]\nname = 'a'\n\
+                    [[endpoint]]\nname = 'a'\nhandlers = ['a']\n\
                     source = { transport = 'prod', queue = 'q', mode = 'connector', max_backlog = 5 }\n";
         let config = parse(text, dir.path()).unwrap_or_else(|findings| panic!("{findings:?}"));
         let inbound = config.source_of(&config.endpoints[0]).unwrap();

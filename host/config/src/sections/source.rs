@@ -7,6 +7,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use sprag_core::ids::{EndpointName, EntityName};
+use toml::de::DeValue;
 
 use super::{entities::default_queue, kafka, rabbitmq::SOURCE_KEYS};
 use crate::{
@@ -163,7 +164,12 @@ impl SourceSection {
             node.report(MISSING, "a source on RabbitMQ needs `queue`");
             return None;
         };
-        let name = self.add_inbound_queue(node, endpoint, node.has("session_from"), config);
+        if !node.has("session_from") {
+            let choices = "the header or JSON path that holds the session id, as in session_from = \"session-id\" for \
+                           messages that Sprag publishes, or session_from = false to process messages in any order";
+            node.report(MISSING, format!("a source on RabbitMQ needs `session_from`: {choices}"));
+        }
+        let name = self.add_inbound_queue(node, endpoint, self.rabbitmq.selector.is_some(), config);
         Some((name, Source::RabbitMq(self.rabbitmq.resolve(node, self.remote.transport, queue.as_str(), config))))
     }
 
@@ -179,6 +185,10 @@ impl SourceSection {
         node.forbid(&["duplicate_window"], |key| {
             format!("a source on Kafka has no `{key}`; use the endpoint's `inbox`")
         });
+        if matches!(node.get("session_from").value, Some(DeValue::Boolean(false))) {
+            let fix = "remove `session_from = false` to use the records' keys";
+            node.reject("session_from", format!("a source on Kafka always has sessions; {fix}"));
+        }
         let topics = self.kafka.resolve_topics(node, self.topic.as_ref())?;
         let name = self.add_inbound_queue(node, endpoint, true, config);
         let source = self.kafka.resolve(node, (self.remote.transport, topics), endpoint, self.rabbitmq, config);
@@ -208,6 +218,9 @@ impl SourceSection {
             max_delivery_count,
             duplicate_window,
             max_message_size: self.rabbitmq.max_message_size,
+            // The source's keys decide both.
+            has_sessions_key: true,
+            has_size_key: true,
             ..default_queue(&name)
         });
         name.into()

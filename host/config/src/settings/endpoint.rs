@@ -1,6 +1,6 @@
 //! An endpoint and its inbox.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -35,13 +35,13 @@ pub struct Endpoint {
     /// Maximum messages of one session that are fetched and committed together. 1 turns batching off.
     #[schemars(range(min = 1, max = 1_000), extend("default" = 256))]
     pub max_batch: u32,
-    /// Handlers to use. Default: any handler that declares the event type.
+    /// Handlers to use. Required if there are several endpoints. Default: all handlers.
     #[serde(default)]
     #[schemars(with = "Option<Vec<String>>", length(min = 1), transform = name, example = ["payment"])]
     pub handlers: Vec<HandlerName>,
-    /// Deduplication: record processed messages so that duplicates are skipped. A table, `true` or `false`. Default:
-    /// true without `source`, and false with it.
-    #[schemars(transform = table_or_bool, example = json!({ "retention": "7d" }))]
+    /// Deduplication: record processed messages so that duplicates are skipped. A table, `true` or `false`. With the
+    /// NimBus topology, the default is false.
+    #[schemars(transform = table_or_bool, example = json!({ "retention": "7d" }), extend("default" = true))]
     pub inbox: Option<Inbox>,
     /// Store for event history, actions, outbox and handler state: `embedded`, `memory` (see `allow_volatile`) or the
     /// NAME of a [store.NAME]. Default: the host's `engine`.
@@ -106,11 +106,12 @@ pub struct Endpoint {
     pub retry: Option<RetryPolicy>,
     #[serde(skip)]
     pub has_publish_format: bool,
-    /// False if `inbox` was omitted from an endpoint with a `source`.
+    /// False in the short form.
     #[serde(skip)]
-    pub has_inbox_key: bool,
+    pub has_source_key: bool,
+    /// The keys that the configuration states in `inbox`, with their text. `None` if it omits `inbox`.
     #[serde(skip)]
-    pub has_retention_key: bool,
+    pub inbox_keys: Option<BTreeMap<String, String>>,
     #[serde(skip)]
     pub formats: FormatConfig,
     #[serde(skip)]
@@ -133,13 +134,16 @@ pub struct Inbox {
     #[schemars(with = "Option<String>", transform = name, example = &"embedded")]
     pub store: StoreRef,
     /// `record` checks before a run and records after success. `transaction` also commits the handler's SQL with the
-    /// record. `lease` also prevents concurrent runs of duplicates on sources without sessions.
-    #[schemars(extend("default" = "record"))]
+    /// record. `lease` also prevents concurrent runs of duplicates on sources without sessions. Default: `lease`
+    /// on such a source, unless the inbox has a separate `store`; otherwise `record`.
+    #[serde(default)]
+    #[schemars(with = "Option<Mode>", example = &"record")]
     pub mode: Mode,
     /// Mode `lease` only: how long a crashed host's lease delays other hosts. Running handlers renew it.
     #[schemars(transform = duration("1s", "1d"), extend("default" = "30s"))]
     pub lease: Duration,
-    /// How long after a message's success its duplicates may arrive and still be detected.
+    /// How long after a message's success its duplicates may arrive and still be detected. The preset of an [[ingress]]
+    /// raises the default to the period in which its provider can resend an event.
     #[schemars(transform = duration("1m", "3650d"), extend("default" = "7d"))]
     pub retention: Duration,
     /// Longest time between purges of old records. They are also purged ten times per `retention`.
@@ -147,9 +151,10 @@ pub struct Inbox {
     pub cleanup_interval: Duration,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
+    #[default]
     Record,
     Transaction,
     Lease,
@@ -175,6 +180,11 @@ impl Endpoint {
     /// The inbox's store, if it differs from the endpoint's.
     pub fn inbox_beside(&self) -> Option<&StoreRef> {
         self.inbox.as_ref().map(|inbox| &inbox.store).filter(|store| **store != self.store)
+    }
+
+    /// Whether the configuration states this key of `inbox`.
+    pub fn has_inbox_key(&self, key: &str) -> bool {
+        self.inbox_keys.as_ref().is_some_and(|keys| keys.contains_key(key))
     }
 
     /// Describes the data that is held only in memory.

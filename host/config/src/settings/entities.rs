@@ -17,9 +17,10 @@ pub struct Queue {
     /// Name of the queue, or of the subscription within its topic.
     #[schemars(transform = name, example = &"orders")]
     pub name: EntityName,
-    /// Require a session id on every message. Each session is processed in order. Default: false, but true for the
-    /// queue of an endpoint without `source`.
-    #[schemars(example = true, extend("default" = false))]
+    /// Require a session id on every message. Each session is processed in order. Default: true if an endpoint reads
+    /// it, otherwise false.
+    #[serde(default)]
+    #[schemars(with = "Option<bool>", example = false)]
     pub requires_session: bool,
     /// How long a message or session stays locked without renewal.
     #[schemars(transform = duration("1s", "5m"), extend("default" = "30s"))]
@@ -56,6 +57,12 @@ pub struct Queue {
     pub filter: Option<FilterSpec>,
     #[serde(skip)]
     pub rules: Vec<RuleSpec>,
+    /// Whether the configuration states `requires_session`.
+    #[serde(skip)]
+    pub has_sessions_key: bool,
+    /// Whether the configuration states `max_message_size`.
+    #[serde(skip)]
+    pub has_size_key: bool,
 }
 
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
@@ -69,7 +76,7 @@ pub struct Topic {
     /// Maximum message time to live for all subscriptions. Default: unlimited.
     #[schemars(transform = duration("1s", "3650d"), example = &"14d")]
     pub ttl: Option<Duration>,
-    /// Maximum body size.
+    /// Maximum body size. The preset of an [[ingress]] raises the default to its provider's limit.
     #[schemars(transform = size("1KiB", "100MiB"), extend("default" = "1MiB"))]
     pub max_message_size: u64,
     /// Total message size at which new messages are rejected. Default: only the host's `max_size` applies.
@@ -83,4 +90,7 @@ pub struct Topic {
     pub user_metadata: Option<String>,
     #[serde(skip)]
     pub subscriptions: Vec<Queue>,
+    /// Whether the configuration states `max_message_size`.
+    #[serde(skip)]
+    pub has_size_key: bool,
 }

@@ -9,7 +9,7 @@ use sprag_core::{format::Selector, ids::EntityName};
 use sprag_rabbitmq::mapping::RoutingKey;
 
 use crate::{
-    schema::{duration, name, one_of, secret, size},
+    schema::{duration, name, one_of, secret, size, text_or_false},
     secrets::SecretFile,
 };
 
@@ -75,10 +75,10 @@ pub struct RabbitSource {
     pub transport: String,
     #[serde(skip)]
     pub queue: String,
-    /// RabbitMQ and Kafka: a header, `rabbitmq.routing_key` or a JSON path that holds the session id. Default: no
-    /// sessions on RabbitMQ, and the record's key on Kafka.
+    /// RabbitMQ and Kafka: a header, `rabbitmq.routing_key` or a JSON path that holds the session id. Required on
+    /// RabbitMQ, where `false` means no sessions. Default on Kafka: the record's key.
     #[serde(rename = "session_from")]
-    #[schemars(example = &"$.customerId")]
+    #[schemars(transform = text_or_false, example = &"$.customerId")]
     pub(crate) selector: Option<String>,
     #[serde(skip)]
     pub session_from: Option<Selector>,

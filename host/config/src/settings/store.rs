@@ -28,8 +28,8 @@ pub struct Database {
     #[serde(skip)]
     pub kind: StoreKind,
     /// Connection string. PostgreSQL: postgres://USER:PASSWORD@HOST/DATABASE?sslmode=verify-full, libpq or Npgsql
-    /// syntax. SQL Server: mssql://USER:PASSWORD@HOST/DATABASE or ADO.NET syntax. Cosmos DB:
-    /// AccountEndpoint=...;AccountKey=...
+    /// syntax; a server on another machine requires `sslmode`. SQL Server: mssql://USER:PASSWORD@HOST/DATABASE or
+    /// ADO.NET syntax. Cosmos DB: AccountEndpoint=...;AccountKey=...
     #[serde(default)]
     #[schemars(with = "Option<String>", transform = secret, example = &"env:DATABASE_URL")]
     pub url: String,

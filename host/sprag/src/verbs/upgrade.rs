@@ -94,6 +94,9 @@ fn print_findings(report: &Report) -> Result<(), Failure> {
         };
         line(GOOD, "store", text)?;
     }
+    for default in &report.defaults {
+        line(BAD, "new default", default.to_string())?;
+    }
     for handler in &report.handlers {
         let (style, label) = match handler.status {
             HandlerVerdict::Replaced => (GOOD, "replaced"),

@@ -1,6 +1,7 @@
 //! Reads a data directory of any schema version without changing it, whether or not a host is using it.
 
 use std::{
+    collections::BTreeMap,
     fmt::Write as _,
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
@@ -9,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rusqlite::{Connection, OpenFlags, OptionalExtension as _};
-use sprag_core::ids::EndpointName;
+use sprag_core::ids::{EndpointName, EntityName};
 use sprag_macros::async_trait;
 use sprag_store::{Error, State, Versioned, components::Components};
 
@@ -50,6 +51,14 @@ impl StateReader {
         self.read(|connection| {
             let sql = "SELECT name FROM endpoint e WHERE EXISTS (SELECT 1 FROM state WHERE endpoint = e.id) ORDER BY 1";
             connection.prepare(sql)?.query_map([], |row| row.get::<_, String>(0).map(Into::into))?.collect()
+        })
+    }
+
+    /// The queues, topics and subscriptions, and whether each requires sessions.
+    pub fn entities(&self) -> Result<BTreeMap<EntityName, bool>, Error> {
+        self.read(|connection| {
+            let sql = "SELECT spec ->> 'name', spec ->> 'requires_session' FROM entity";
+            connection.prepare(sql)?.query_map([], |row| Ok((row.get::<_, String>(0)?.into(), row.get(1)?)))?.collect()
         })
     }
 

@@ -275,7 +275,11 @@ impl EntitySpec {
     pub fn check_change(&self, new: &Self, backlog: u64) -> Result<(), DeclareError> {
         let invalid = |problem: String| Err(DeclareError::Invalid { entity: self.name.clone(), problem });
         if self.requires_session != new.requires_session && backlog > 0 {
-            return invalid(format!("requires_session cannot change while it holds messages ({backlog})"));
+            return invalid(format!(
+                "requires_session cannot change while it holds messages ({backlog}); set requires_session = {} on it \
+                 until it is empty",
+                self.requires_session
+            ));
         }
         // Only a backlog without sessions is moved to the target; this one would become unreachable.
         if new.requires_session && self.forward_to.is_none() && new.forward_to.is_some() && backlog > 0 {

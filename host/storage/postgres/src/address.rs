@@ -48,6 +48,8 @@ const EXPECTED: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE wit
 pub(crate) struct Address {
     pub(crate) config: tokio_postgres::Config,
     pub(crate) mode: TlsMode,
+    /// Neither `sslmode` nor another setting has chosen `mode`.
+    has_default_mode: bool,
     pub(crate) roots: Vec<PathBuf>,
     /// Whether the system's CAs are trusted as well as `roots`.
     pub(crate) system_roots: bool,
@@ -67,6 +69,17 @@ impl Target {
     pub(crate) fn includes(&self, other: &Self) -> bool {
         self.host == other.host && self.port == other.port && (self.ip.is_none() || self.ip == other.ip)
     }
+
+    /// Whether a connection stays on this machine. A name is not resolved, because its addresses can change.
+    fn is_local(&self) -> bool {
+        let is_loopback = |ip: IpAddr| ip.to_canonical().is_loopback();
+        match (&self.host, self.ip) {
+            (_, Some(ip)) => is_loopback(ip),
+            (Host::Tcp(name), None) => name.eq_ignore_ascii_case("localhost") || name.parse().is_ok_and(is_loopback),
+            #[cfg(unix)]
+            (Host::Unix(_), None) => true,
+        }
+    }
 }
 
 impl fmt::Display for Target {
@@ -83,14 +96,14 @@ impl fmt::Display for Target {
 impl Options {
     /// The server and database, without credentials. `None` if the URL is malformed.
     pub fn target(&self) -> Option<String> {
-        let address = Address::read(self).ok()?;
+        let address = Address::parse(self).ok()?;
         Some(format!("{}/{}", address.at(), address.database()))
     }
 }
 
 /// The host, port and database of each server in a connection string. `None` if it is malformed.
 pub fn addresses(connection_string: &str) -> Option<Vec<(String, u16, String)>> {
-    let address = Address::read(&Options::new(connection_string)).ok()?;
+    let address = Address::parse(&Options::new(connection_string)).ok()?;
     let mut addresses = Vec::new();
     for Target { host, port, ip } in address.hosts() {
         let name = match host {
@@ -105,12 +118,21 @@ pub fn addresses(connection_string: &str) -> Option<Vec<(String, u16, String)>> 
 }
 
 impl Address {
+    /// The address to connect to.
     pub(crate) fn read(options: &Options) -> Result<Self, OpenError> {
-        Self::parse(options.url.reveal().trim(), options)
-            .map_err(|cause| OpenError::Options(format!("invalid PostgreSQL connection string: {cause}")))
+        let invalid = |cause: &str| OpenError::Options(format!("invalid PostgreSQL connection string: {cause}"));
+        let address = Self::parse(options).map_err(|cause| invalid(&cause))?;
+        if address.has_default_mode && !address.hosts().iter().all(Target::is_local) {
+            return Err(invalid(
+                "a server on another machine needs `sslmode`; add sslmode=verify-full to verify its certificate, or \
+                 sslmode=prefer to accept any server, with or without encryption",
+            ));
+        }
+        Ok(address)
     }
 
-    fn parse(text: &str, options: &Options) -> Result<Self, String> {
+    fn parse(options: &Options) -> Result<Self, String> {
+        let text = options.url.reveal().trim();
         if ["postgres://", "postgresql://"].iter().any(|scheme| text.starts_with(scheme)) {
             let (base, query) = text.split_once('?').unwrap_or((text, ""));
             let settings = query.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
@@ -164,6 +186,7 @@ impl Address {
                 }
             }
         }
+        let has_default_mode = mode.is_none() && !system_roots && options.tokens.is_none();
         let mode = match mode {
             None | Some(TlsMode::VerifyFull) if system_roots => TlsMode::VerifyFull,
             _ if system_roots => return Err("`sslrootcert=system` requires `sslmode=verify-full`".to_owned()),
@@ -220,7 +243,7 @@ impl Address {
         // A server that is gone without a word is noticed by these, not by the operating system's two hours.
         config.keepalives_idle(std::time::Duration::from_secs(30));
         config.tcp_user_timeout(options.statement_timeout + options.connect_timeout);
-        Ok(Self { config, mode, roots, system_roots })
+        Ok(Self { config, mode, has_default_mode, roots, system_roots })
     }
 
     /// The hosts in the URL's order.
@@ -299,11 +322,30 @@ mod tests {
             ("?application_name=x&sslmode=verify-ca&sslrootcert=a.pem", TlsMode::VerifyCa, SslMode::Require),
             ("?sslmode=verify-full", TlsMode::VerifyFull, SslMode::Require),
         ] {
-            let address = read(&format!("postgres://u:p@h:1/d{query}")).unwrap();
+            let address = read(&format!("postgres://u:p@localhost:1/d{query}")).unwrap();
             assert_eq!((address.mode, address.config.get_ssl_mode()), (mode, driver), "{query}");
         }
-        let address = read("postgres://u@h/d?sslrootcert=%2Fetc%2Fa%20b.pem").unwrap();
+        let address = read("postgres://u@localhost/d?sslrootcert=%2Fetc%2Fa%20b.pem").unwrap();
         assert_eq!(address.roots, [PathBuf::from("/etc/a b.pem")]);
+    }
+
+    #[test]
+    fn only_a_local_server_needs_no_sslmode() {
+        for hosts in ["LocalHost", "127.0.0.2,[::1]", "%2Frun%2Fpostgresql", "db?hostaddr=127.0.0.1"] {
+            assert!(read(&format!("postgres://u@{hosts}")).is_ok(), "{hosts}");
+        }
+        for text in [
+            "postgres://u@db/d",
+            "postgres://u@localhost,db/d",
+            "postgres://u@localhost/d?host=db",
+            "postgres://u@localhost/d?hostaddr=192.0.2.1",
+            "postgres://u@db/d?sslrootcert=a.pem",
+            "host=localhost.example user=u sslmode=''",
+            "Host=192.0.2.1;Username=u",
+        ] {
+            assert!(read(text).is_err_and(|error| error.to_string().contains("needs `sslmode`")), "{text}");
+            assert!(addresses(text).is_some(), "{text}");
+        }
     }
 
     #[test]
@@ -331,12 +373,12 @@ mod tests {
 
     #[test]
     fn what_is_named() {
-        let address = read("postgresql://me:pass@one:1,two:2/").unwrap();
+        let address = read("postgresql://me:pass@one:1,two:2/?sslmode=prefer").unwrap();
         assert_eq!(
             (address.at(), address.user(), address.database()),
             ("one:1,two:2".into(), "me".into(), "me".into())
         );
-        assert_eq!(read("postgres://me@h/d").unwrap().at(), "h:5432");
+        assert_eq!(read("postgres://me@localhost/d").unwrap().at(), "localhost:5432");
     }
 
     /// Whatever is wrong with it, the text does not show it.

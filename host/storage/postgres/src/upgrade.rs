@@ -1,22 +1,23 @@
 //! What `sprag upgrade` reads from a database of any schema version. `engine::upgrade` changes the database.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use sprag_core::ids::EndpointName;
+use sprag_core::ids::{EndpointName, EntityName};
 use sprag_sql::SqlStore;
 
 use crate::{
     abandoned::MID_STATEMENT,
     components::ComponentTable,
-    driver::ReadColumn as _,
+    driver::{ReadColumn as _, Text},
     options::{OpenError, Options},
     pool::Connections,
     reindex, schema,
     store::PostgresStore,
 };
 
-/// The schema versions that added the expiry of state keys, and the table of components.
+/// The schema versions that added the expiry of state keys, the engine, and the table of components.
 const HAS_EXPIRY: i32 = 5;
+const HAS_ENGINE: i32 = 6;
 const HAS_COMPONENTS: i32 = 10;
 
 /// A host's connections hold the advisory lock `$1`, except those of release 0.1.0, which have only their application
@@ -26,6 +27,8 @@ const HOSTS: &str = "SELECT DISTINCT format('user %s at %s', usename, coalesce(h
      AND has_table_privilege(usesysid, 'sprag_state', 'INSERT') \
      AND (application_name IN ('sprag', nullif(current_setting('application_name'), '')) \
        OR pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND classid = $1 AND objsubid = 2)) ORDER BY 1";
+
+const ENTITIES: &str = "SELECT declared_name, requires_session FROM sprag_entity";
 
 impl PostgresStore {
     /// The schema's version, if hosts refuse the database until it is upgraded.
@@ -49,6 +52,23 @@ impl PostgresStore {
             store = store.with_components(ComponentTable(Arc::new(connections)));
         }
         Ok(Some((store, endpoints)))
+    }
+
+    /// The engine's queues, topics and subscriptions, and whether each requires sessions.
+    pub async fn stored_entities(options: &Options) -> Result<BTreeMap<EntityName, bool>, OpenError> {
+        let connections = Connections::new(options)?;
+        let entities = connections.open(|connection| {
+            Box::pin(async move {
+                let mut entities = BTreeMap::new();
+                if schema::version(&connection).await? >= HAS_ENGINE {
+                    for row in &connection.rows(ENTITIES, &[]).await? {
+                        entities.insert(EntityName::from(row.read::<Text<String>>(0)?.0), row.read::<bool>(1)?);
+                    }
+                }
+                Ok(entities)
+            })
+        });
+        entities.await
     }
 
     /// Describes the hosts that are connected. The caller's other connections to the database count too.

@@ -27,6 +27,30 @@ struct DestinationQueue<'a> {
     deduplication: Option<Duration>,
 }
 
+/// Raises the limits that the configuration does not state to what the provider needs: the message size of each entity
+/// on the route, and the retention of each inbox.
+pub(super) fn raise_limits(entity: &EntityName, preset: &Preset, config: &mut Config) {
+    let readers = Vec::from_iter(targets(entity, config).iter().filter_map(|it| Some(it.endpoint?.name.clone())));
+    for endpoint in config.endpoints.iter_mut().filter(|it| readers.contains(&it.name)) {
+        let is_stated = endpoint.has_inbox_key("retention");
+        if let Some(inbox) = endpoint.inbox.as_mut().filter(|_| !is_stated) {
+            inbox.retention = inbox.retention.max(preset.redelivery_period);
+        }
+    }
+    let Some(needed) = preset.max_body_megabytes.map(|size| room_in_mebibytes(size) << 20) else { return };
+    let route = Vec::from_iter(route_windows(entity, config).into_keys().cloned());
+    let queues = config.queues.iter_mut().map(|it| (&it.name, it.has_size_key, &mut it.max_message_size));
+    let topics = config.topics.iter_mut().map(|it| (&it.name, it.has_size_key, &mut it.max_message_size));
+    for (_, _, size) in queues.chain(topics).filter(|(name, is_stated, _)| !is_stated && route.contains(name)) {
+        *size = needed.max(*size);
+    }
+}
+
+/// A provider's "MB" may mean MiB, and a message's properties count towards its size.
+fn room_in_mebibytes(megabytes: usize) -> u64 {
+    megabytes as u64 + 1
+}
+
 /// Returns the entity's `max_message_size`, or `None` if there is no such entity.
 pub(super) fn check(node: &Node<'_>, entity: &EntityName, has_sessions: bool, config: &Config) -> Option<usize> {
     let label = &node.label;
@@ -55,7 +79,7 @@ pub(super) fn check(node: &Node<'_>, entity: &EntityName, has_sessions: bool, co
         }
         if deduplication.is_none() {
             let fix = match endpoint {
-                Some(endpoint) => format!("add `inbox = {{}}` to endpoint {:?}", endpoint.name),
+                Some(endpoint) => format!("set `inbox = true` in endpoint {:?}", endpoint.name),
                 None => format!("add an endpoint with an inbox, or set `duplicate_window = \"7d\"` on {entity:?}"),
             };
             let risk = format!("a redelivered webhook would take effect twice in {name:?}");
@@ -81,7 +105,7 @@ pub(super) fn warnings(entity: &EntityName, preset: &Preset, config: &Config) ->
         warnings.push(format!(
             "{entity:?} accepts {max_message_size} bytes, but {provider} sends up to {megabytes} MB and does not \
              retry; set max_message_size = \"{}MiB\" on it",
-            megabytes + 1
+            room_in_mebibytes(megabytes)
         ));
     }
     let needed = preset.redelivery_period;
@@ -129,12 +153,10 @@ fn remote_target<'a>(name: &'a EntityName, endpoint: &'a Endpoint, config: &Conf
     }
 }
 
+/// The entities that a message passes, each with the duplicate window of its least protected route.
+///
 /// Follows subscriptions and forwarding. Filters are not evaluated, so every subscription counts.
-fn targets<'a>(entity: &'a EntityName, config: &'a Config) -> Vec<DestinationQueue<'a>> {
-    if let Some(destination) = remote(entity, config) {
-        return config.remote_readers(&destination).into_iter().map(|it| remote_target(entity, it, config)).collect();
-    }
-    // For each entity, the duplicate window of its least protected route. Only a shorter one is followed again.
+fn route_windows<'a>(entity: &'a EntityName, config: &'a Config) -> BTreeMap<&'a EntityName, Option<Duration>> {
     let mut windows: BTreeMap<&EntityName, Option<Duration>> = BTreeMap::new();
     let mut pending = vec![(entity, None)];
     while let Some((name, upstream)) = pending.pop() {
@@ -142,6 +164,7 @@ fn targets<'a>(entity: &'a EntityName, config: &'a Config) -> Vec<DestinationQue
         let queue = config.sources().find(|queue| queue.name == *name);
         let own = topic.map_or_else(|| queue?.duplicate_window, |topic| topic.duplicate_window);
         let window = own.max(upstream);
+        // Only a shorter window is followed again.
         if windows.get(name).is_some_and(|known| *known <= window) {
             continue;
         }
@@ -149,6 +172,14 @@ fn targets<'a>(entity: &'a EntityName, config: &'a Config) -> Vec<DestinationQue
         let subscriptions = topic.into_iter().flat_map(|topic| &topic.subscriptions).map(|it| &it.name);
         pending.extend(subscriptions.chain(queue.and_then(|it| it.forward_to.as_ref())).map(|next| (next, window)));
     }
+    windows
+}
+
+fn targets<'a>(entity: &'a EntityName, config: &'a Config) -> Vec<DestinationQueue<'a>> {
+    if let Some(destination) = remote(entity, config) {
+        return config.remote_readers(&destination).into_iter().map(|it| remote_target(entity, it, config)).collect();
+    }
+    let windows = route_windows(entity, config);
     let target = |queue: &'a Queue| {
         let window = *windows.get(&queue.name)?;
         let endpoint = config.endpoints.iter().find(|it| it.remote.is_none() && it.source == queue.name);

@@ -3,13 +3,15 @@ use std::{fs, path::Path};
 use crate::{Config, ConfigError, document::Document, variables::Variable};
 
 const ENTITIES: &str = "
-queue = [{ name = 'q' }, { name = 'ordered', requires_session = true }, { name = 'bare' }, { name = 'unread' },
+queue = [{ name = 'q', requires_session = false }, { name = 'ordered' }, { name = 'bare', requires_session = false },
          { name = 'relay', forward_to = 'fan' }, { name = 'short', duplicate_window = '10m', forward_to = 'bare' },
-         { name = 'off', duplicate_window = '7d', status = 'send-disabled' }]
+         { name = 'off', duplicate_window = '7d', status = 'send-disabled' }, { name = 'unread' },
+         { name = 'stated', max_message_size = '1MiB' }]
 topic = [{ name = 'fan', subscriptions = [{ name = 'a', forward_to = 'q' }, { name = 'b', forward_to = 'bare' }] }]
-endpoint = [{ name = 'q', source.queue = 'q', inbox.retention = '30d' },
-            { name = 'o', source.queue = 'ordered', inbox = {} },
-            { name = 'bare', source.queue = 'bare' }]
+endpoint = [{ name = 'q', handlers = ['h'] },
+            { name = 'o', handlers = ['h'], source.queue = 'ordered' },
+            { name = 'bare', handlers = ['h'], inbox = false },
+            { name = 'stated', handlers = ['h'], inbox.retention = '7d' }]
 ";
 const DEFAULTS: [(&str, &str); 4] = [("name", "in"), ("entity", "q"), ("verify", "stripe"), ("secret", "file:good")];
 
@@ -21,7 +23,8 @@ fn parse(lines: &str, variables: &[Variable]) -> Result<Config, String> {
     }
     let defaults = DEFAULTS.iter().filter(|(key, _)| !lines.lines().any(|line| line.starts_with(&format!("{key} ="))));
     let defaults: String = defaults.map(|(key, value)| format!("{key} = '{value}'\n")).collect();
-    let text = format!("{ENTITIES}[[ingress]]\n{defaults}{lines}");
+    let livemode = if defaults.contains("stripe") && !lines.contains("livemode =") { "livemode = true\n" } else { "" };
+    let text = format!("{ENTITIES}[[ingress]]\n{defaults}{livemode}{lines}");
     let parsed = Document::new(&text, folder.path(), variables).parse();
     parsed.map_err(|findings| ConfigError { file: "sprag.toml".into(), findings }.to_string())
 }
@@ -36,7 +39,7 @@ fn mistakes_are_named_without_the_secret() {
         ("entity = 'qq'", "there is no queue \"qq\"; did you mean \"q\"?"),
         ("entity = 'fan/a'", "cannot send to a subscription; use \"fan\""),
         ("entity = 'ordered'\nverify = 'svix'", "requires sessions; add `session_from`"),
-        ("entity = 'bare'", "add `inbox = {}` to endpoint \"bare\""),
+        ("entity = 'bare'", "set `inbox = true` in endpoint \"bare\""),
         ("entity = 'relay'", "would take effect twice in \"bare\""),
         ("entity = 'unread'", "set `duplicate_window"),
         ("verify = 'strip'", "did you mean \"stripe\"?"),
@@ -67,6 +70,9 @@ fn mistakes_are_named_without_the_secret() {
         ("verify = { token = 'form:key' }\nproperties = { a = 'json:/key' }", "reads the token"),
         ("verify = 'gitlab'\nheaders = ['x-gitlab-token']", "reads the token"),
         ("verify = 'github'\nlivemode = true", "requires verify = \"stripe\""),
+        ("verify = 'github'\nlivemode = 'both'", "requires verify = \"stripe\""),
+        ("verify = 'stripe'", "needs `livemode`"),
+        ("livemode = 'true'", "expected true, false or \"both\""),
         ("verify = 'github'\nsplit = 'json:/events'", "all events of a batch duplicates"),
         ("split = '/events'", "for a body that is an array"),
         ("filter = 'json:/livemode=true'", "SELECTOR == TEXT"),
@@ -92,13 +98,15 @@ fn mistakes_are_named_without_the_secret() {
 #[test]
 fn settings_that_lose_or_repeat_events_cause_warnings() {
     let warnings = |lines| super::warnings(&parse(lines, &[]).unwrap()).join("\n");
-    assert_eq!(warnings("entity = 'q'"), "");
+    for lines in ["entity = 'q'", "verify = 'github'", "verify = 'gitlab'"] {
+        assert_eq!(warnings(lines), "");
+    }
     assert!(warnings("entity = 'short'").contains("\"bare\" detects duplicates for 10m"));
     assert!(warnings("entity = 'off'").contains("refuses every webhook"));
     for (lines, expected) in [
-        ("entity = 'ordered'", "for 7days, but Stripe can redeliver an event for 30days"),
-        ("verify = 'github'", "GitHub sends up to 25 MB"),
-        ("verify = 'gitlab'", "GitLab sends up to 25 MB"),
+        ("entity = 'stated'", "for 7days, but Stripe can redeliver an event for 30days"),
+        ("verify = 'github'\nentity = 'stated'", "GitHub sends up to 25 MB"),
+        ("verify = 'gitlab'\nentity = 'stated'", "GitLab sends up to 25 MB"),
         ("verify = 'shopify'\nentity = 'short'", "Shopify can redeliver an event for 4h"),
         ("session_from = 'json:/data/object/customer'", "finds no customer in `customer.*`"),
         ("id_from = 'json:/events/0/id'", "set split = \"json:/events\""),
@@ -114,14 +122,14 @@ fn settings_that_lose_or_repeat_events_cause_warnings() {
 #[test]
 fn presets_of_0_3_0_add_a_session_only_where_one_is_required() {
     let has_sessions = |lines| !parse(lines, &[]).unwrap().ingresses[0].mapping.session_from.is_empty();
-    assert!(!has_sessions("verify = 'stripe'") && !has_sessions("verify = 'github'"));
+    assert!(!has_sessions("entity = 'q'") && !has_sessions("verify = 'github'"));
     assert!(has_sessions("entity = 'ordered'") && has_sessions("verify = 'slack'"));
 }
 
 #[test]
 fn a_source_on_service_bus_needs_an_inbox_and_its_own_name() {
     let remote = "[servicebus.prod]\n[[endpoint]]\nname = 'e'\nsource = { transport = 'prod', queue = 'q' }\n\
-                  [[ingress]]\nname = 'in'\nentity = 'q'\nverify = 'stripe'\nsplit = 'json:/events'\n";
+                  inbox = false\n[[ingress]]\nname = 'in'\nentity = 'q'\nverify = 'stripe'\nsplit = 'json:/events'\n";
     for (queue, entity, expected) in [
         ("other", "q", "would take effect twice in \"prod:q\""),
         ("q", "q", "cannot store a batch in one transaction"),
@@ -135,7 +143,9 @@ fn a_source_on_service_bus_needs_an_inbox_and_its_own_name() {
 }
 
 #[test]
-fn a_variable_can_hold_one_value_or_a_list() {
+fn a_variable_can_hold_each_form_of_a_value() {
+    let both = Variable { name: "SPRAG_INGRESS__IN__LIVEMODE".into(), value: Some("both".into()) };
+    assert!(parse("", &[both]).unwrap().ingresses[0].mapping.filter.is_empty());
     for (value, count) in [("file:good", 1), ("['file:good', 'file:good']", 2)] {
         let variable = Variable { name: "SPRAG_INGRESS__IN__SECRET".into(), value: Some(value.into()) };
         let ingress = parse("secret = 'file:empty'", &[variable]).unwrap().ingresses.remove(0);

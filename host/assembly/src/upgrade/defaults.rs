@@ -1,0 +1,90 @@
+//! Finds the defaults that would change a stored endpoint or entity, because its configuration does not state them.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use sprag_config::{Config, Endpoint, default_queue};
+use sprag_core::ids::EntityName;
+use sprag_worker::InboxConfig;
+
+use super::report::{ChangedDefault, OutdatedStore, Section};
+
+/// What an earlier release has left.
+pub(super) struct OldData<'a> {
+    pub stores: &'a [OutdatedStore],
+    /// The entities of the host's engine, if that is outdated, and whether each requires sessions.
+    pub entities: BTreeMap<EntityName, bool>,
+}
+
+impl OldData<'_> {
+    /// A store keeps no list of its endpoints, and an idle one has no rows. Outside the engine, each therefore counts.
+    fn has_endpoint(&self, endpoint: &Endpoint, config: &Config) -> bool {
+        let is_separate_store = |store: &OutdatedStore| {
+            store.server != config.host.engine && store.server.as_deref() == Some(endpoint.store.place())
+        };
+        endpoint.remote.is_some()
+            || self.entities.contains_key(&endpoint.source)
+            || self.stores.iter().any(is_separate_store)
+    }
+
+    /// Only the short form used to turn sessions on.
+    fn would_get_sessions(&self, endpoint: &Endpoint, config: &Config) -> bool {
+        let had_sessions = self.entities.get(&endpoint.source).copied().unwrap_or(!endpoint.has_source_key);
+        !had_sessions && config.source_of(endpoint).is_some_and(|queue| !queue.has_sessions_key)
+    }
+}
+
+pub(super) fn changed(config: &Config, old: &OldData<'_>) -> Vec<ChangedDefault> {
+    let mut changes = Vec::new();
+    for endpoint in config.endpoints.iter().filter(|endpoint| old.has_endpoint(endpoint, config)) {
+        let would_get_sessions = old.would_get_sessions(endpoint, config);
+        if would_get_sessions {
+            let section = if endpoint.source.as_str().contains('/') { Section::Subscription } else { Section::Queue };
+            let name = endpoint.source.to_string();
+            let line = "requires_session = false".to_owned();
+            changes.push(ChangedDefault { section, name, change: "require sessions".to_owned(), line });
+        }
+        // The lines must suffice together, so the inbox is judged as it is once the line above has been added.
+        changes.extend(changed_inbox(endpoint, config.has_sessions(endpoint) && !would_get_sessions));
+    }
+    let queues = config.queues.iter().map(|it| (Section::Queue, &it.name, it.has_size_key, it.max_message_size));
+    let topics = config.topics.iter().map(|it| (Section::Topic, &it.name, it.has_size_key, it.max_message_size));
+    for (section, name, is_stated, size) in queues.chain(topics) {
+        let previous = default_queue(name.as_str()).max_message_size;
+        if !is_stated && size != previous && old.entities.contains_key(name) {
+            let change = format!("accept webhooks of {} MiB", size >> 20);
+            let line = format!("max_message_size = \"{}MiB\"", previous >> 20);
+            changes.push(ChangedDefault { section, name: name.to_string(), change, line });
+        }
+    }
+    changes
+}
+
+/// The line replaces the endpoint's whole `inbox`, because `inbox = true` can take no further key.
+fn changed_inbox(endpoint: &Endpoint, has_sessions: bool) -> Option<ChangedDefault> {
+    let inbox = endpoint.inbox.as_ref()?;
+    let finding = |change: String, value: &str| ChangedDefault {
+        section: Section::Endpoint,
+        name: endpoint.name.to_string(),
+        change,
+        line: format!("inbox = {value}"),
+    };
+    if endpoint.has_source_key && endpoint.inbox_keys.is_none() {
+        return Some(finding("get an inbox".to_owned(), "false"));
+    }
+    let (mut keys, mut changes) = (endpoint.inbox_keys.clone().unwrap_or_default(), Vec::new());
+    if !has_sessions && endpoint.inbox_beside().is_none() && !endpoint.has_inbox_key("mode") {
+        changes.push("take leases if it has no sessions".to_owned());
+        keys.insert("mode".to_owned(), "record".to_owned());
+    }
+    let previous = InboxConfig::default().retention;
+    if inbox.retention != previous && !endpoint.has_inbox_key("retention") {
+        changes.push(format!("detect duplicate webhooks for {} days", days(inbox.retention)));
+        keys.insert("retention".to_owned(), format!("{}d", days(previous)));
+    }
+    let keys = Vec::from_iter(keys.iter().map(|(key, value)| format!("{key} = {value:?}")));
+    (!changes.is_empty()).then(|| finding(changes.join(", and "), &format!("{{ {} }}", keys.join(", "))))
+}
+
+fn days(time: Duration) -> u64 {
+    time.as_secs() / (24 * 3_600)
+}
