@@ -37,6 +37,7 @@ pub mod move_engine;
 pub mod namespaces;
 mod network;
 mod parts;
+mod pass_rule;
 mod persistent;
 mod plan;
 pub mod proxy;
@@ -61,6 +62,7 @@ mod workflow_sources;
 
 pub use handlers::{endpoints_for, load_all, probe_services, unused_settings};
 pub use http::identity_provider;
+pub use pass_rule::pass_rule;
 pub use plan::Show;
 pub use serve::serve;
 pub use shared::local_roster;

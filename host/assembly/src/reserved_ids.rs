@@ -18,7 +18,7 @@ pub(crate) fn at(config: &Config, entity: &EntityName) -> ReservedIds {
 }
 
 /// Follows subscriptions and forwarding, without evaluating filters.
-fn reaches(config: &Config, start: &EntityName, target: &EntityName) -> bool {
+pub(crate) fn reaches(config: &Config, start: &EntityName, target: &EntityName) -> bool {
     let is_same = |one: &EntityName, other: &EntityName| one.as_str().eq_ignore_ascii_case(other.as_str());
     let mut visited = Vec::new();
     let mut pending = vec![start];

@@ -164,7 +164,8 @@ impl Resources {
         EndpointConfig {
             name: endpoint.name.clone(),
             source: endpoint.source.clone(),
-            has_connector: endpoint.rabbitmq.is_some() || endpoint.kafka.is_some() || endpoint.servicebus.is_some(),
+            has_connector: endpoint.has_connector(),
+            pass_rule: crate::pass_rule(config, endpoint),
             limiter: sprag_worker::limits::Limiter::new(
                 &endpoint.name,
                 &endpoint.limits,

@@ -353,7 +353,7 @@ async fn what_may_not_leave_is_named(guest: &Guest) {
     let step = json!({ "op": "publish", "entity": "secrets", "event_type": "A" });
     let output = guest.handler.run(guest.input(json!({ "steps": [step], "report": "reports" }))).await;
     assert!(
-        matches!(&output.end, End::Failed { failure, .. } if failure.kind == "component-error"),
+        matches!(&output.end, End::Failed { failure, .. } if failure.kind == "publish-not-allowed"),
         "{:?}",
         output.end
     );

@@ -12,6 +12,8 @@ use crate::{
 
 /// Starts the result of an action whose run has failed. The failure's kind and text follow.
 pub const FAILED_AGAIN: &str = "the event failed again: ";
+/// The result of a resubmission that has ended a backoff. The event runs after the action has been applied.
+pub const NEXT_TRY: &str = "the event's next try is due now";
 
 named_enum! {
     /// The kind of an operator action.

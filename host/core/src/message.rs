@@ -43,6 +43,8 @@ pub mod property {
     pub const SCHEDULE: &str = "SpragSchedule";
     /// The name of the ingress that received the message as a webhook.
     pub const INGRESS: &str = "SpragIngress";
+    /// Why a connector could not read or store the message. It then fails as `bad-body` without a run.
+    pub const UNREADABLE: &str = "SpragUnreadable";
     /// Marks a [call](crate::call::Ticket).
     pub const CALL: &str = "SpragCall";
     /// Marks the [messages of workflows](crate::workflow::control::Control).

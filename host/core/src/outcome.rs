@@ -48,8 +48,11 @@ pub mod kind {
     /// A statement or a database address is not granted or not supported.
     pub const SQL_REFUSED: &str = "sql-refused";
     pub const REQUEST_AFTER_WRITE: &str = "request-after-write";
-    /// The run has exceeded a count or a size. Another run would repeat its requests, and exceed the limit again.
+    /// The run has exceeded a count or a size.
     pub const LIMITS: [&str; 3] = [OUTPUT_LIMIT, HTTP_TOO_MUCH, SQL_TOO_MUCH];
+    pub const PUBLISH_NOT_ALLOWED: &str = "publish-not-allowed";
+    /// The body or its envelope cannot be read. As a dead letter's reason, it fails the event instead.
+    pub const BAD_BODY: &str = "bad-body";
     pub const TRAP: &str = "trap";
     pub const STACK_OVERFLOW: &str = "stack-overflow";
     pub const BAD_RESULT: &str = "bad-result";
@@ -67,6 +70,14 @@ pub mod kind {
     pub const NO_HANDLER: &str = "no-handler";
     /// The source takes no copy of the message: with what a host adds, it is larger than it may be (A42).
     pub const TOO_LARGE_TO_MOVE: &str = "too-large-to-move";
+
+    /// Whether Sprag has refused one of the run's effects. Another run would repeat the requests that preceded it, and
+    /// be refused again.
+    pub fn is_refusal(kind: &str) -> bool {
+        const OF_THE_HOST: [&str; 5] = [REFUSED, HTTP_DENIED, SQL_REFUSED, REQUEST_AFTER_WRITE, PUBLISH_NOT_ALLOWED];
+        const OF_THE_SDKS: [&str; 2] = ["sql-overlap", "http-unsupported"];
+        OF_THE_HOST.contains(&kind) || LIMITS.contains(&kind) || OF_THE_SDKS.contains(&kind)
+    }
 }
 
 /// Why a run failed.

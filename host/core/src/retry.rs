@@ -51,7 +51,7 @@ pub struct Rule {
 #[derive(Debug, Clone, PartialEq)]
 pub struct RetryPolicy {
     pub schedule: Schedule,
-    /// Kinds that are retried; empty means all but a handoff's failures (P14) and exceeded limits, which must be named.
+    /// Kinds that are retried; empty means all but a handoff's failures (P14), refusals and `bad-body`.
     pub on: Vec<String>,
     /// A rule on the text goes before one on the kind, that before one on the event type, and any rule before the schedule.
     pub rules: Vec<Rule>,
@@ -80,17 +80,17 @@ impl RetryPolicy {
     fn schedule_for(&self, failed: Failed<'_>) -> Option<&Schedule> {
         let kind = failed.failure.kind.as_str();
         let named = self.on.iter().any(|on| on == kind);
-        let is_limit = kind::LIMITS.contains(&kind);
+        let would_recur = kind::is_refusal(kind) || kind == kind::BAD_BODY;
         let rule = self
             .rules
             .iter()
-            .filter(|rule| rule.matches(failed) && (!is_limit || named || rule.kind.is_some()))
+            .filter(|rule| rule.matches(failed) && (!would_recur || named || rule.kind.is_some()))
             .reduce(|best, rule| if rule.rank() > best.rank() { rule } else { best });
         if let Some(rule) = rule {
             return rule.schedule.as_ref();
         }
         let needs_name =
-            !self.on.is_empty() || is_limit || [kind::HANDOFF_EXPIRED, kind::HANDOFF_FAILED].contains(&kind);
+            !self.on.is_empty() || would_recur || [kind::HANDOFF_EXPIRED, kind::HANDOFF_FAILED].contains(&kind);
         (named || !needs_name).then_some(&self.schedule)
     }
 }
@@ -124,6 +124,21 @@ impl Schedule {
             Jitter::Full => plain.mul_f64(failed.random.clamp(0.0, 1.0)),
         };
         shaken.max(failed.retry_after.unwrap_or_default()).min(cap)
+    }
+}
+
+/// The longest delay that a transient result can ask for. It covers a daily quota, while a provider that sends a Unix
+/// time as its `Retry-After` would stop a session for decades.
+const MAX_REQUESTED_DELAY: Duration = Duration::from_secs(86_400);
+
+/// Limits the delay that a transient error asks for. The returned text says so if the delay was shortened.
+pub fn limit_requested_delay(error: &str, requested: Option<Duration>) -> (String, Option<Duration>) {
+    match requested {
+        Some(delay) if delay > MAX_REQUESTED_DELAY => {
+            let seconds = delay.as_secs();
+            (format!("a retry-after of {seconds} s was limited to 24 h: {error}"), Some(MAX_REQUESTED_DELAY))
+        }
+        _ => (error.to_owned(), requested),
     }
 }
 
@@ -245,13 +260,15 @@ mod tests {
     }
 
     #[test]
-    fn an_exceeded_limit_is_retried_only_if_its_kind_is_named() {
+    fn a_refusal_is_retried_only_if_its_kind_is_named() {
         let mut policy = policy(Strategy::Fixed, Jitter::None);
         let schedule = Some(policy.schedule.clone());
         policy.rules =
             vec![Rule { event_type: Some("orderplaced".into()), schedule: schedule.clone(), ..Rule::default() }];
-        for limit in ["http-too-much", "sql-too-much", "output-limit"] {
-            assert_eq!(delay(&policy, limit, "", 1, None, 0.0), None, "{limit}");
+        let limits = ["http-too-much", "sql-too-much", "output-limit"];
+        let effects = ["refused", "http-denied", "sql-refused", "request-after-write", "publish-not-allowed"];
+        for kind in limits.into_iter().chain(effects).chain(["bad-body"]) {
+            assert_eq!(delay(&policy, kind, "", 1, None, 0.0), None, "{kind}");
         }
         policy.on = vec!["http-too-much".into()];
         policy.rules.push(Rule { kind: Some("sql-too-much".into()), schedule, ..Rule::default() });

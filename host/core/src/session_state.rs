@@ -127,6 +127,11 @@ impl SessionState {
         self.block.is_none() && self.parked == 0 && self.unknown.is_empty()
     }
 
+    /// Whether the event waits for its next try as the first parked message.
+    pub fn is_backing_off_for(&self, event_id: &EventId) -> bool {
+        self.block.is_none() && self.backoff.as_ref().is_some_and(|backoff| backoff.event_id == *event_id)
+    }
+
     pub fn is_blocked_by(&self, event_id: &EventId) -> bool {
         self.block_of(event_id).is_some()
     }

@@ -89,7 +89,7 @@ pub(crate) fn name(mut came: Came, state: &RunState) -> End {
             End::failed(kind::SQL_ABORTED, "a statement failed in a transaction that the handler did not roll back")
         }
         Came::Answered(Ok(success)) => match &state.faults.refused {
-            Some(text) => End::failed(kind::COMPONENT_ERROR, text.clone()),
+            Some(text) => End::failed(kind::PUBLISH_NOT_ALLOWED, text.clone()),
             None => succeeded(success),
         },
         Came::Answered(Err(failure)) => failed(failure, denied),

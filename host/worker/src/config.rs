@@ -5,6 +5,7 @@ use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 use sprag_core::{
     format::FormatConfig,
     ids::{EndpointName, EntityName, EventType, SessionId},
+    machine::PassRule,
     retry::RetryPolicy,
 };
 use sprag_engine::Engine;
@@ -68,6 +69,7 @@ pub struct EndpointConfig {
     pub source: EntityName,
     /// A connector fills the source from a remote broker.
     pub has_connector: bool,
+    pub pass_rule: PassRule,
     pub mode_token: ModeToken,
     /// Claims, fetches and commits its messages.
     pub engine: Arc<dyn Engine>,

@@ -133,6 +133,7 @@ impl Worker {
                     endpoint: config.name.clone(),
                     sessions: settings.requires_session,
                     inbox: config.inbox.is_some(),
+                    pass_rule: config.pass_rule,
                     retry: config.retry.clone(),
                     backoff: config.back_off,
                     max_deliveries: settings.max_delivery_count,

@@ -149,7 +149,7 @@ class Run:
             kind, text = self.refused_effect
             return RunResult("failed", kind=kind, text=text)
         if self.denied_destination and isinstance(returned, types.Success):
-            return RunResult("failed", kind="component-error", text=self.denied_destination)
+            return RunResult("failed", kind="publish-not-allowed", text=self.denied_destination)
         return _to_result(returned)
 
 

@@ -54,6 +54,7 @@ impl Host {
                 endpoint: QUEUE.into(),
                 sessions: true,
                 inbox: true,
+                pass_rule: sprag_core::machine::PassRule::Nothing,
                 retry: None,
                 backoff: std::time::Duration::from_secs(1),
                 max_deliveries: 10,

@@ -14,9 +14,11 @@ mod shutdown;
 mod status;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 mod watermark;
 
 pub use broker::{BrokerConnection, BrokerProbe, BrokerSource, BrokerSubscription, SourceBatch};
 pub use connector::{Connector, ConnectorOptions, RECONNECT};
 pub use headers::{REPLY_SESSION_HEADER, is_reserved_header, redirects_reply};
 pub use status::ConnectorStatus;
+pub use unreadable::{TOO_LARGE, check_size, placeholder, push_in_order};

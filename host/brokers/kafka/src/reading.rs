@@ -62,7 +62,7 @@ impl Progress {
                 mapping::scope_id(Arc::make_mut(&mut inbound.message), scope);
             }
             jumps.tag(partition, Arc::make_mut(&mut inbound.message));
-            messages.push(inbound);
+            sprag_connector::push_in_order(&mut messages, inbound, options.max_message_size);
         }
         for (partition, next) in fetched.positions {
             cursors.entry(partition).and_modify(|cursor| cursor.move_to(next));

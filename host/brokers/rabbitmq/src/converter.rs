@@ -6,7 +6,7 @@ use lapin::message::Delivery;
 use sprag_engine::{Inbound, Rejection};
 use tracing::warn;
 
-use crate::{SourceOptions, frames, mapping};
+use crate::{SourceOptions, consumer::SizedDelivery, frames, mapping, oversized};
 
 /// Outlives the source's connections, so that it warns about mixed priorities only once.
 pub(crate) struct DeliveryConverter {
@@ -18,6 +18,21 @@ pub(crate) struct DeliveryConverter {
 impl DeliveryConverter {
     pub(crate) fn new(options: Arc<SourceOptions>) -> Self {
         Self { options, first_priority: OnceLock::new(), priority_warning: Once::new() }
+    }
+
+    /// The message that blocks the session of an oversized delivery. `None` if its session is unknown.
+    pub(crate) fn placeholder(&self, SizedDelivery { delivery, size }: &SizedDelivery) -> Option<Inbound> {
+        let SourceOptions { session_from, formats, max_message_size, .. } = &*self.options;
+        let session_from = Some(session_from.as_ref()?);
+        let (exchange, routing_key) = (delivery.exchange.as_str(), delivery.routing_key.as_str());
+        let read = |body| {
+            let inbound = mapping::inbound(exchange, routing_key, &delivery.properties, body, session_from, formats);
+            Some(inbound.message).filter(|message| message.session_id.is_some())
+        };
+        // The body is copied only if the headers do not name the session.
+        let message = read(Vec::new()).or_else(|| read(delivery.data.clone()))?;
+        let rejection = oversized::rejection(*size, &self.options, "its dead letter says where it is");
+        Some(sprag_connector::placeholder(&message, &rejection, *max_message_size))
     }
 
     pub(crate) fn convert(&self, Delivery { exchange, routing_key, properties, data, .. }: Delivery) -> Inbound {

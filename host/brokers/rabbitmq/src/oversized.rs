@@ -10,6 +10,7 @@ use lapin::{
     options::{BasicPublishOptions, ConfirmSelectOptions},
     types::{AMQPValue, FieldTable, ShortString},
 };
+use sprag_connector::TOO_LARGE;
 use sprag_core::message::Message;
 use sprag_engine::{Inbound, Rejection};
 use tokio::time::sleep;
@@ -22,8 +23,6 @@ use crate::{
     topology::{Entity, Existence, TopologyClient},
 };
 
-/// The engines give the same reason.
-const REASON: &str = "MessageSizeExceeded";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ALARM_POLL: Duration = Duration::from_secs(2);
 const PERSISTENT: u8 = 2;
@@ -114,7 +113,7 @@ fn properties(Delivery { exchange, routing_key, properties: original, .. }: &Del
 pub(crate) fn rejection(size: u64, options: &SourceOptions, outcome: &str) -> Rejection {
     let limit = options.max_message_size;
     let description = format!("the message has {size} bytes and `max_message_size` is {limit}; {outcome}");
-    Rejection { reason: REASON.to_owned(), description }
+    Rejection { reason: TOO_LARGE.to_owned(), description }
 }
 
 /// The dead letter for a message that was moved. It has its own id and type: if it is replayed, no handler may take it

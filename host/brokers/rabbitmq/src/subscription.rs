@@ -1,7 +1,7 @@
 //! Gives a consumer's deliveries to the connector, and withholds oversized ones while they move to the side queue.
 //!
-//! At most one message moves at a time, while the messages after it are stored. It stays unacknowledged until its dead
-//! letter is stored.
+//! At most one message moves at a time, while the messages after it are stored. A placeholder keeps those of its session
+//! from running. It stays unacknowledged until its dead letter is stored.
 
 use std::{
     collections::VecDeque,
@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use sprag_connector::{BrokerSubscription, ConnectorStatus, SourceBatch};
+use sprag_connector::{BrokerSubscription, ConnectorStatus, SourceBatch, push_in_order};
 use sprag_engine::Inbound;
 use tokio::{
     sync::watch,
@@ -96,8 +96,9 @@ impl QueueSubscription {
         let mut oversized = VecDeque::new();
         for message in deliveries {
             if message.size <= self.options.max_message_size {
-                messages.push(self.converter.convert(message.delivery));
+                push_in_order(&mut messages, self.converter.convert(message.delivery), self.options.max_message_size);
             } else {
+                messages.extend(self.converter.placeholder(&message));
                 oversized.push_back(message);
             }
         }

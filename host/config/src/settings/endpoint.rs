@@ -197,6 +197,11 @@ impl Endpoint {
         }
     }
 
+    /// Whether a connector fills the source from a remote broker.
+    pub fn has_connector(&self) -> bool {
+        self.rabbitmq.is_some() || self.kafka.is_some() || self.servicebus.is_some()
+    }
+
     pub fn has_sql(&self) -> bool {
         self.inbox.as_ref().is_some_and(|inbox| inbox.mode == Mode::Transaction)
     }

@@ -57,6 +57,18 @@ use crate::{
 
 /// Reads a wire message.
 pub fn decode(message: &Message, config: &FormatConfig) -> Decoded {
+    let mut decoded = decode_content(message, config);
+    if let Some(problem) = message.text_property(property::UNREADABLE) {
+        decoded.malformed = Some(problem.to_owned());
+        if message.body.is_empty() {
+            // It only holds the place of a message. With that one's ids, it would make the real one a duplicate.
+            (decoded.event_id, decoded.deduplication_id) = (None, None);
+        }
+    }
+    decoded
+}
+
+fn decode_content(message: &Message, config: &FormatConfig) -> Decoded {
     if let Some(signal) = crate::workflow::control::RejectedSignal::of(message) {
         let mut original = message.clone();
         original.properties.remove(property::WORKFLOW);

@@ -24,6 +24,12 @@ pub fn set_kind(message: &mut Message, kind: MessageType) {
     message.set_property(property::MESSAGE_TYPE, Value::string(kind.name()));
 }
 
+/// Marks a resubmission that only ends its event's backoff. It has no body, because the event's message is parked. The
+/// mark is a property that the signature covers.
+pub fn mark_next_try_request(resubmission: &mut Message) {
+    resubmission.set_property(property::RETRY_COUNT, Value::Int(1));
+}
+
 /// What a delivery is, with nothing believed that is not signed (P31).
 #[derive(Debug, Clone)]
 pub struct Arrival {
@@ -220,6 +226,11 @@ impl Arrival {
     /// The id under which the transport first delivered the event, if it is of use to the inbox.
     pub fn source_id(&self) -> Option<&MessageId> {
         self.stands_for.as_ref().or(self.message_id.as_ref())
+    }
+
+    /// See [`mark_next_try_request`].
+    pub(super) fn requests_next_try(&self) -> bool {
+        self.kind == MessageType::Resubmission && self.follows > 0
     }
 
     /// The event as far as its message tells, with nothing decided.

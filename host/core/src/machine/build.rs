@@ -258,7 +258,7 @@ pub(super) fn unblock(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Ve
 /// The same where the event blocks its session, nothing where it does not (P10).
 pub(super) fn unblock_own(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Vec<Effect> {
     let backs_off = known.state.backoff.as_ref().is_some_and(|backoff| backoff.event_id == arrival.event_id);
-    let ends_backoff = backs_off && arrival.kind == MessageType::Skip;
+    let ends_backoff = backs_off && (arrival.kind == MessageType::Skip || arrival.requests_next_try());
     if known.state.is_blocked_by(&arrival.event_id) || ends_backoff { unblock(rules, arrival, known) } else { vec![] }
 }
 

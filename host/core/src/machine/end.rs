@@ -1,12 +1,12 @@
 //! What a run's end means.
 
-use super::{Arrival, Concluded, Ended, Known, Rules, build, transient};
+use super::{Arrival, Concluded, Ended, Known, Rules, build, passing, transient};
 use crate::{
     effect::{Effect, HistoryLine, OutcomeWrite, StoreWrite},
     identity,
     message::MessageType,
     outcome::{Failure, Outcome, clip, kind},
-    retry::Failed,
+    retry::{self, Failed},
     run::End,
     session_state::{BlockKind, SessionState},
 };
@@ -31,7 +31,8 @@ pub(super) fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, ende
         }
         // Only a success or a skip ends the block that an operator is repairing (P10). Retries would fail likewise.
         End::DeadLetter { reason, text }
-            if arrival.kind == MessageType::Resubmission && known.state.is_blocked_by(&arrival.event_id) =>
+            if arrival.kind == MessageType::Resubmission && known.state.is_blocked_by(&arrival.event_id)
+                || passing::blocks_if_dead_lettered(rules, arrival, known, &reason) =>
         {
             let line = build::run_line(arrival, known, &ended, Some(Outcome::Failed));
             let failure = Failure::new(clip(&reason), text);
@@ -52,7 +53,10 @@ pub(super) fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, ende
             let failure = Failure::new(kind::DELIVERIES_EXHAUSTED, text);
             Concluded::Commit(failed(rules, arrival, known, &ended, failure, None))
         }
-        End::Transient { text, retry_after } => transient::conclude(rules, arrival, known, &ended, &text, retry_after),
+        End::Transient { text, retry_after } => {
+            let (text, retry_after) = retry::limit_requested_delay(&text, retry_after);
+            transient::conclude(rules, arrival, known, &ended, &text, retry_after)
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use super::{
     Arrival, Claim, Known, Lease, Next, Rules, build,
     facts::{is_backing_off, is_drainable},
+    passing,
     recount::copies_former_blocker,
     workflows,
 };
@@ -50,7 +51,14 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
     if rules.sessions && !parked && is_drainable(arrival, known) {
         return Next::Drain;
     }
-    run_or(rules, arrival, known, build::attempts(arrival, known).saturating_add(1), unsupported)
+    let attempt = build::attempts(arrival, known).saturating_add(1);
+    run_or(rules, arrival, known, attempt, |rules, arrival, known| {
+        if passing::blocks_if_unclaimed(rules, arrival, known) {
+            fail_unclaimed(rules, arrival, known, attempt)
+        } else {
+            unsupported(rules, arrival, known)
+        }
+    })
 }
 
 /// The store has no message for a block that NimBus wrote. The copy is then kept, so that an operator can resubmit it.
@@ -107,6 +115,14 @@ fn unsupported(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
         ..Default::default()
     };
     Next::Commit(build::decided(rules, arrival, known, write, vec![Effect::Complete]))
+}
+
+/// Fails a message that no handler can take. It gets no retry, because only a deployment or an operator can change that.
+pub(super) fn fail_unclaimed(rules: &Rules, arrival: &Arrival, known: &Known<'_>, attempt: u32) -> Next {
+    let kind = if arrival.decoded.malformed.is_some() { kind::BAD_BODY } else { kind::NO_HANDLER };
+    let failure = Failure::new(kind, no_handler(arrival));
+    let line = build::history(arrival, known, HistoryKind::Decided, None, attempt);
+    Next::Commit(build::fail(rules, arrival, known, build::Fail { failure, attempt, delay: None, line, run: None }))
 }
 
 /// What stands between a delivery that may run and its run: a handler that is not there, a run that keeps ending with the process.

@@ -2,7 +2,8 @@
 //! `docs/internals`.
 //!
 //! The paths by kind of message share these rules: `ownership` (colliding event ids), `transient` (backoff), `guards`
-//! (limits on hops, conflicts and crashes), `batch` (shared commits) and `recount` (session state that was reset).
+//! (limits on hops, conflicts and crashes), `batch` (shared commits), `passing` (unknown types and unreadable messages)
+//! and `recount` (session state that was reset).
 
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ pub struct Rules {
     pub sessions: bool,
     /// The inbox is on.
     pub inbox: bool,
+    pub pass_rule: PassRule,
     pub retry: Option<RetryPolicy>,
     /// The delay after a first transient result. It doubles with each further one.
     pub backoff: Duration,
@@ -40,6 +42,17 @@ pub struct Rules {
     /// Messages of completed events are kept, too (P38).
     pub keep_bodies: bool,
     pub seal: Seal,
+}
+
+/// Which messages a session passes although no handler could process them. It follows from the endpoint's source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PassRule {
+    /// Every message of the source was addressed to this endpoint.
+    Nothing,
+    /// The source also carries other subscribers' types.
+    UnknownTypes,
+    /// Unreadable messages too, as NimBus does.
+    Everything,
 }
 
 /// The store's records of a delivery.

@@ -19,6 +19,7 @@ mod lease;
 mod nimbus;
 mod operator;
 mod ownership;
+mod passing;
 mod recount;
 mod stand_in;
 mod suffix;
@@ -36,12 +37,12 @@ use crate::{
     run::{Outgoing, UnitOfWork},
     session_state::SessionState,
 };
-pub use arrival::{Arrival, set_kind};
+pub use arrival::{Arrival, mark_next_try_request, set_kind};
 pub use batch::{may_run_ahead, may_share_commit};
 pub use build::{DUPLICATE, without_delivery_fields};
 pub use calls::{call_id, holds_event, is_other_request, reserve_call, rival_call_id};
 pub use end::keeps_completed;
-pub use facts::{Answer, Claim, Concluded, Ended, EventOwner, Known, Lease, Next, Rules, StoredOutcome};
+pub use facts::{Answer, Claim, Concluded, Ended, EventOwner, Known, Lease, Next, PassRule, Rules, StoredOutcome};
 pub use guards::{CrashEvidence, Crashes, after_conflict, isolation_note, next_hop, sharing_note, uncommitted_note};
 pub use ownership::Ownership;
 pub use recount::{

@@ -6,7 +6,7 @@ use super::{
     stand_in, without_suffix, workflows,
 };
 use crate::{
-    action::Action,
+    action::{self, Action},
     effect::{Commit, Effect, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
     identity,
     message::{MessageType, Origin},
@@ -35,6 +35,7 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
         };
     };
     match arrival.kind {
+        MessageType::Resubmission if arrival.requests_next_try() => Next::Commit(end_backoff(rules, arrival, known)),
         MessageType::Resubmission => resubmission(rules, arrival, known),
         MessageType::Skip => Next::Commit(skip(rules, arrival, known, action)),
         MessageType::HandoffCompleted => Next::Commit(handoff_completed(rules, arrival, known)),
@@ -121,6 +122,15 @@ fn resubmission(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     })
 }
 
+/// Ends the wait of a parked message that has had a transient result. The drain then runs it.
+fn end_backoff(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commit {
+    if !known.state.is_backing_off_for(&arrival.event_id) || stored(known) != Some(Outcome::Deferred) {
+        return build::ignore(rules, arrival, known, &now_is(known));
+    }
+    let reason = Some("an operator has ended its delay".to_owned());
+    resolve(rules, arrival, known, Outcome::Deferred, reason, action::NEXT_TRY)
+}
+
 /// A parked copy of an event that has never run is dropped as a duplicate, and takes the deferred event with it. That
 /// must not cancel a resubmission which was parked behind the copy.
 fn was_skipped_by_copy(arrival: &Arrival, known: &Known<'_>) -> bool {
@@ -189,7 +199,7 @@ fn resolve(
 ) -> Commit {
     let attempts = known.answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
     let write = StoreWrite {
-        finals: build::finals(arrival, known),
+        finals: if outcome.is_final() { build::finals(arrival, known) } else { vec![] },
         outcome: Some(OutcomeWrite {
             reason: reason.clone(),
             // The control message's ids are not the event's.

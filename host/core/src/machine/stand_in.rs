@@ -50,19 +50,7 @@ pub(super) fn wait_behind(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -
 
 /// If no handler takes the blocker's type any more, it stays failed and keeps blocking (P10).
 pub(super) fn no_handler_for_stand_in(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
-    let attempt = next_attempt(arrival, known);
-    Next::Commit(build::fail(
-        rules,
-        arrival,
-        known,
-        build::Fail {
-            failure: Failure::new(kind::NO_HANDLER, event::no_handler(arrival)),
-            attempt,
-            delay: None,
-            line: build::history(arrival, known, HistoryKind::Decided, None, attempt),
-            run: None,
-        },
-    ))
+    event::fail_unclaimed(rules, arrival, known, next_attempt(arrival, known))
 }
 
 /// Attempts only rise (P11).

@@ -3,6 +3,7 @@
 mod guards;
 mod ids;
 mod nimbus;
+mod passing;
 mod recount;
 mod table;
 mod workflows;
@@ -28,6 +29,7 @@ fn rules(sessions: bool) -> Rules {
         endpoint: "e".into(),
         sessions,
         inbox: true,
+        pass_rule: PassRule::UnknownTypes,
         retry: None,
         backoff: Duration::from_secs(1),
         max_deliveries: 10,

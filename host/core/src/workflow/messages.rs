@@ -4,7 +4,7 @@ use super::{
     control::FailedEvent,
     journal::Entry,
     protocol::{StoredMessage, kind},
-    record::{Caller, Phase, PinnedVersion, StoredWorkflow, Workflow, WorkflowStatus},
+    record::{Caller, Phase, PinnedVersion, StoredWorkflow, Workflow},
     turn::Turn,
 };
 use crate::{
@@ -33,17 +33,15 @@ pub struct Start<'a> {
 }
 
 impl Workflow {
-    /// A second start is a duplicate. But one that follows a cancellation, or input that the function has yet to get, may
-    /// be meant for the next workflow.
-    fn refuse_start(&self, now: Timestamp) -> End {
+    /// Only a copy of the running start is a duplicate. Any other start becomes a dead letter, because a block would
+    /// park the signals that the running workflow needs.
+    fn refuse_start(&self, origin: &str) -> End {
         let Self { event_type, started_at, .. } = self;
-        let reason = format!("workflow {event_type} is already running in this session, since {started_at}");
-        let is_due = self.wake.as_ref().is_some_and(|wake| wake.at <= now);
-        let has_input = is_due && (!self.signals.is_empty() || self.overall_status() == WorkflowStatus::Waiting);
-        if self.cancellation.is_none() && !has_input {
-            return End::Discard { reason };
+        let running = format!("workflow {event_type} is already running in this session, since {started_at}");
+        if self.origin == origin {
+            return End::Discard { reason: format!("{running}, and was started by a message with this id") };
         }
-        let text = format!("{reason}, and has not finished with earlier messages; resubmit this one after its end");
+        let text = format!("{running}; resubmit this start after its end");
         End::DeadLetter { reason: kind::STILL_RUNNING.to_owned(), text }
     }
 }
@@ -53,17 +51,17 @@ impl Turn {
     pub fn start(stored: &StoredWorkflow, start: Start<'_>, now: Timestamp) -> Result<Self, End> {
         let event_type = start.message.event_type.clone();
         let mut turn = Self::resume_or_create(stored, &event_type, &start.session, start.seed, now);
+        // It depends only on the message's identity, so a start that runs again after a restore has the same keys.
+        let mut secret = derived(&["start", start.seed, event_type.as_str(), start.session.as_str()]).to_string();
+        let origin = derived(&["origin", &secret]).as_str()[..16].to_owned();
         if turn.workflow.is_running() {
-            return Err(turn.workflow.refuse_start(now));
+            return Err(turn.workflow.refuse_start(&origin));
         }
         turn.delete_journal();
         turn.clear_wake();
         if turn.workflow.phase != Phase::NotStarted {
             turn.close_mailbox();
         }
-        // It depends only on the message's identity, so a start that runs again after a restore has the same keys.
-        let mut secret = derived(&["start", start.seed, event_type.as_str(), start.session.as_str()]).to_string();
-        let origin = derived(&["origin", &secret]).as_str()[..16].to_owned();
         if start.is_repeated || turn.workflow.origin == origin {
             secret = derived(&[&secret, &turn.workflow.secret, &start.message.enqueued_at.0.to_string()]).to_string();
         }

@@ -296,9 +296,10 @@ impl Turn {
             return Err(Failure::new(kind::GAVE_UP, clip(&format!("{name}: gave up at try {tries}: {error}"))));
         }
         let backoff = doubled(FIRST_RETRY, tries - 1).min(LONGEST_RETRY);
-        let next_try_at = now.after(backoff.max(retry_after.unwrap_or_default().min(MAX_DELAY)));
+        let (error, retry_after) = crate::retry::limit_requested_delay(error, retry_after);
+        let next_try_at = now.after(backoff.max(retry_after.unwrap_or_default()));
         let next_try_at = deadline.map_or(next_try_at, |deadline| deadline.min(next_try_at));
-        let error = excerpt(error, 1_000).into_owned();
+        let error = excerpt(&error, 1_000).into_owned();
         let note = format!("{name}: try {tries}{FAILED_TRY}{next_try_at}: {error}");
         step.retry = Some(StepRetry { tries, first_try_at, next_try_at, error });
         self.note(note);

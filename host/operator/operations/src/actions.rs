@@ -10,6 +10,7 @@ use sprag_core::{
     format,
     ids::{ActionId, EndpointName},
     message::{Value, property},
+    outcome::Outcome,
     seal::Seal,
     session_state::SessionState,
 };
@@ -57,11 +58,12 @@ impl Actions for ActionService {
         let guard = snapshots.at(&self.directory, endpoint)?;
         guard.check_event(&row).await?;
         guard.check_seen(&row, request.seen_attempts).await?;
+        let draft = Draft { guard: &guard, seal: &self.seal, row: &row, request: &request, caller };
         let new = match signal_repair::draft(&guard, &self.seal, &row, &request, caller).await? {
             Some(repair) => repair,
+            None if ends_a_backoff(endpoint, request.kind, &row).await? => draft.next_try()?,
             None => {
                 self.check_request(&guard, &row, &request).await?;
-                let draft = Draft { guard: &guard, seal: &self.seal, row: &row, request: &request, caller };
                 draft.complete(&*self.directory.stores()[index]).await?
             }
         };
@@ -171,15 +173,28 @@ async fn ends_a_stuck_block(endpoint: &EndpointConfig, kind: ActionKind, row: &q
     if !can_unblock || !row.outcome.outcome.is_final() || row.open_action.is_some() {
         return Ok(false);
     }
-    let Some(id) = &row.outcome.session else { return Ok(false) };
-    // A message can have a session id on a source without sessions.
-    if !endpoint.engine.settings().await?.requires_session {
+    Ok(session_state(endpoint, row).await?.is_some_and(|state| state.is_blocked_by(&row.outcome.event_id)))
+}
+
+/// Whether this resubmits an event that waits for its next try after a transient result.
+async fn ends_a_backoff(endpoint: &EndpointConfig, kind: ActionKind, row: &query::EventRow) -> Result<bool> {
+    if kind != ActionKind::Resubmit || row.outcome.outcome != Outcome::Deferred {
         return Ok(false);
     }
+    Ok(session_state(endpoint, row).await?.is_some_and(|state| state.is_backing_off_for(&row.outcome.event_id)))
+}
+
+/// The state of the event's session, if it has one and the broker shows it.
+async fn session_state(endpoint: &EndpointConfig, row: &query::EventRow) -> Result<Option<SessionState>> {
+    let Some(id) = &row.outcome.session else { return Ok(None) };
+    // A message can have a session id on a source without sessions.
+    if !endpoint.engine.settings().await?.requires_session {
+        return Ok(None);
+    }
     let found = endpoint.transport.session(&endpoint.source, id).await?;
-    let Some(found) = found.filter(|found| found.is_state_known) else { return Ok(false) };
+    let Some(found) = found.filter(|found| found.is_state_known) else { return Ok(None) };
     let state = SessionState::from_bytes(found.state.as_deref()).map_err(|error| {
         Error::Conflict(format!("session {:?} of endpoint {:?}: {error}", id.as_str(), endpoint.name.as_str()))
     })?;
-    Ok(state.is_blocked_by(&row.outcome.event_id))
+    Ok(Some(state))
 }

@@ -60,6 +60,20 @@ impl Draft<'_> {
         }
     }
 
+    /// A resubmission that only ends the backoff of an event whose message is parked.
+    pub(super) fn next_try(&self) -> Result<NewAction> {
+        if self.is_edit() || self.request.original {
+            return Err(Error::Conflict(format!(
+                "event {:?} waits for its next try, and its message can be changed only after it has failed or been \
+                 skipped; resubmit it unchanged to run it now",
+                self.row.outcome.event_id.as_str()
+            )));
+        }
+        let mut control = empty_message(self.row);
+        machine::mark_next_try_request(&mut control);
+        self.carried_by(control)
+    }
+
     /// A resubmission with this message of the event.
     pub(super) fn resubmit(&self, message: Option<Message>) -> Result<NewAction> {
         let message = resubmission(message, self.row, self.request)?;
@@ -131,6 +145,10 @@ pub(super) fn resubmission(kept: Option<Message>, row: &query::EventRow, request
     };
     if let Some(body) = &request.body {
         message.body = body.clone();
+    }
+    // The handler may try to read what a connector could not. But a placeholder must not run without a body.
+    if request.body.is_some() || !message.body.is_empty() {
+        message.properties.remove(property::UNREADABLE);
     }
     for name in property::RESERVED.into_iter().chain(["DeadLetterSource", nimbus::HANDOFF]) {
         if !property::OF_THE_EVENT.contains(&name) {

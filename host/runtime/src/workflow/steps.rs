@@ -62,12 +62,8 @@ impl RunState {
                 StepResult::Interrupted { text, store_failed }
             }
             End::Transient { text, retry_after } => StepResult::Error { text, retry_after },
-            // Another try would repeat the step's requests, and exceed the limit again.
-            End::Failed { failure, .. } if is_deliberate || kind::LIMITS.contains(&&*failure.kind) => {
+            End::Failed { failure, .. } if is_deliberate || kind::is_refusal(&failure.kind) => {
                 StepResult::Failed(Problem { data, ..failure.into() })
-            }
-            End::Failed { failure, .. } if failure.kind == kind::REQUEST_AFTER_WRITE => {
-                StepResult::Failed(failure.into())
             }
             End::Failed { failure, retry_after } => {
                 StepResult::Error { text: format!("{}: {}", failure.kind, failure.text), retry_after }

@@ -179,7 +179,7 @@ async fn an_unknown_entity_fails_the_run() {
     let probe = probe();
     let only_out = |body| RunInput { destinations: Arc::new(OnlyOut), ..input(body) };
     let (kind, text) = failure(probe.run(only_out("publish-hide nowhere")).await.end);
-    assert!(kind == kind::COMPONENT_ERROR && text.contains("nowhere"), "{kind} {text}");
+    assert!(kind == kind::PUBLISH_NOT_ALLOWED && text.contains("nowhere"), "{kind} {text}");
     assert_eq!(failure(probe.run(only_out("publish nowhere")).await.end).0, "not-allowed");
     assert_eq!(probe.run(only_out("publish-hide out")).await.end, End::Done);
 }
@@ -195,7 +195,7 @@ async fn a_loop_is_stopped() {
     let output = probe.run(hops(31)).await;
     assert_eq!(output.unit.outgoing[0].message.property("SpragHops"), Some(&Value::Long(32)));
     let (kind, text) = failure(probe.run(hops(32)).await.end);
-    assert!(kind == kind::COMPONENT_ERROR && text.contains("loop"), "{text}");
+    assert!(kind == kind::PUBLISH_NOT_ALLOWED && text.contains("loop"), "{text}");
 }
 
 /// The transport's own limit counts where it is smaller.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use sprag_core::{
     ids::{EventType, MessageId},
+    outcome::kind,
     run::{End, UnitOfWork},
     workflow::{CANCEL_TYPE, CancelRequest, OperationId, StoredWorkflow, Turn, Workflow, control::CallFailure},
 };
@@ -142,7 +143,7 @@ impl WorkflowServices {
 
 fn read_request(delivery: &RunInput) -> Result<CancelRequest, End> {
     CancelRequest::read(&delivery.message, &inputs::payload(delivery).body.0).map_err(|error| End::DeadLetter {
-        reason: "bad-body".to_owned(),
+        reason: kind::BAD_BODY.to_owned(),
         text: format!("{CANCEL_TYPE} takes no body, or a JSON object with `workflow`, `reason` and `force`: {error}"),
     })
 }

@@ -49,14 +49,11 @@ impl WorkflowFacts {
         self.turn.as_ref().is_some_and(|turn| matches!(turn.role, Role::Signal(_))) && !self.has_running()
     }
 
-    /// Whether the delivery is a start or a cancellation that the host, and not the function, would discard.
+    /// Whether the delivery is a cancellation that the host, and not the function, would discard.
     pub(crate) fn is_refusable(&self, arrival: &Arrival) -> bool {
-        match self.turn.as_ref().map(|turn| &turn.role) {
-            Some(Role::Start(_)) => self.has_running(),
-            // A workflow cancels its callees whether or not they have ended.
-            Some(Role::Cancel | Role::Ended(_)) => !arrival.message.is_for_workflow(),
-            _ => false,
-        }
+        let role = self.turn.as_ref().map(|turn| &turn.role);
+        // A workflow cancels its callees whether or not they have ended.
+        matches!(role, Some(Role::Cancel | Role::Ended(_))) && !arrival.message.is_for_workflow()
     }
 
     fn has_running(&self) -> bool {

@@ -169,6 +169,7 @@ pub(crate) fn endpoint(
         back_off: Duration::from_millis(20),
         intake: Intake::new(setup.circuit.clone()),
         has_connector: false,
+        pass_rule: sprag_core::machine::PassRule::UnknownTypes,
         unreadable: Arc::default(),
         readers: None,
         outbox: watch::Sender::default(),

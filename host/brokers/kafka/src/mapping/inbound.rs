@@ -3,14 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use sprag_connector::{REPLY_SESSION_HEADER, is_reserved_header};
+use sprag_connector::{REPLY_SESSION_HEADER, TOO_LARGE, check_size, is_reserved_header};
 use sprag_core::{
     format::{
         self, Format, Selector,
         kafka::{KEY, KEY_SESSION},
         scalar_text,
     },
-    limits,
     message::{Body, Message, Value, property},
     reserved_ids::mark_unverified,
 };
@@ -32,13 +31,9 @@ use crate::{
     registry::RecordPart,
 };
 
-/// The reason that the engines give.
-const TOO_LARGE: &str = "MessageSizeExceeded";
 pub(crate) const KEY_JSON: &str = "kafka.key_json";
 /// No queue accepts more, so a dead letter keeps no larger value.
 const MAX_VALUE_BYTES: usize = 100 << 20;
-/// Covers the encoding of a message's fields, so that this check comes before the queue's own.
-const SIZE_MARGIN: usize = 128;
 
 /// A dead letter's reason, and what is wrong.
 type Fault = (&'static str, String);
@@ -87,7 +82,7 @@ impl<'a> Decoder<'a> {
         Ok(Self { options, schemas, key_format, naming, has_kept_session })
     }
 
-    /// A record that cannot be processed is returned with the reason for dead-lettering it. `partitioner` returns the
+    /// A record that cannot be processed is returned with a rejection. `partitioner` returns the
     /// partition to which a key is published.
     pub(crate) fn convert(
         &mut self,
@@ -129,7 +124,8 @@ impl<'a> Decoder<'a> {
         self.note_key_session(&mut message, record, &session);
 
         let fault = record.headers.is_none().then(|| ("UnreadableHeader", "its headers cannot be parsed".to_owned()));
-        let fault = fault.or(value_fault).or(key_fault).or_else(|| check_size(&message, options).err());
+        let size_fault = || check_size(&message, options.max_message_size).err().map(|problem| (TOO_LARGE, problem));
+        let fault = fault.or(value_fault).or(key_fault).or_else(size_fault);
         let fault = fault.or_else(|| check_readable(&message, options).err()).or(session_fault);
         let rejection = fault.map(|(reason, problem)| Rejection {
             reason: reason.to_owned(),
@@ -354,27 +350,6 @@ fn select_in_decoded(selector: &Selector, message: &Message, options: &SourceOpt
     // Debezium writes 0 for a required number that the database has not logged.
     let in_old_row = || find(&format!("before.{}", path.strip_prefix("after.")?)).filter(|value| value != "0");
     find(path).or_else(|| key.text(column)).or_else(in_old_row)
-}
-
-fn check_size(message: &Message, options: &SourceOptions) -> Result<(), Fault> {
-    let properties = message.properties.iter().map(|(name, value)| name.len() + Body::Value(value.clone()).len() + 8);
-    let texts = [
-        &message.subject,
-        &message.content_type,
-        &message.correlation_id,
-        &message.reply_to,
-        &message.reply_to_session_id,
-    ];
-    let ids = message.message_id.iter().map(|id| id.as_str()).chain(message.session_id.iter().map(|id| id.as_str()));
-    let fields: usize = texts.into_iter().flatten().map(|text| &**text).chain(ids).map(str::len).sum();
-    let metadata = properties.sum::<usize>() + fields + SIZE_MARGIN;
-    limits::check_metadata(metadata).map_err(|problem| (TOO_LARGE, problem))?;
-    let size = metadata + message.body.len();
-    let limit = options.max_message_size;
-    if size as u64 > limit {
-        return Err((TOO_LARGE, format!("it has about {size} bytes; `max_message_size` is {limit}")));
-    }
-    Ok(())
 }
 
 /// A record without a type is readable unless `type_from` promises one, because a handler can claim all types.

@@ -21,7 +21,7 @@ use super::{
 /// These differ between deliveries of one message.
 const DELIVERY_COUNTS: [&str; 2] = ["x-delivery-count", "x-acquired-count"];
 
-/// Converts a delivery. One that cannot be processed is returned with the reason for dead-lettering it.
+/// Converts a delivery. One that cannot be processed is returned with a rejection.
 pub fn inbound(
     exchange: &str,
     routing_key: &str,

@@ -28,7 +28,7 @@ const ACCIDENTAL: [&str; 8] = [
     "exception",
     "error",
     "json",
-    "bad-body",
+    outcome::kind::BAD_BODY,
     outcome::kind::BAD_RESULT,
     outcome::kind::COMPONENT_ERROR,
     kind::INVALID,

@@ -5,7 +5,7 @@ use super::{
     state::{Offer, Progress, Revision, Stage, TurnRun},
 };
 use crate::{
-    outcome::{Failure, clip},
+    outcome::{Failure, clip, kind},
     problem::Problem,
     run::{End, TurnFailure},
     workflow::{
@@ -117,6 +117,11 @@ impl TurnRun {
             signal: signal.cloned(),
             raised: error.raised.as_ref().map(|raised| Problem { data: raised.data.clone(), ..failure.clone().into() }),
         };
+        // A retry of the wake would try the step again, so the policy has to see the refusal under any wrapping error.
+        if let Some(refusal) = offer.and_then(refusal_of_step).filter(|refusal| refusal.kind != failure.kind) {
+            let text = format!("{}; the workflow reported: {}", refusal.text, failure.text);
+            failure = Failure::new(&refusal.kind, clip(&text));
+        }
         failure.text = self.describe_origin(offer, &failure);
         match &mut error.end {
             End::Failed { failure: own, .. } => *own = failure,
@@ -147,6 +152,13 @@ impl TurnRun {
             text = format!("{text}\n{NOT_CALLED_AGAIN}");
         }
         clip(&text)
+    }
+}
+
+fn refusal_of_step(offer: &Offer) -> Option<&Problem> {
+    match &offer.resolution {
+        Resolution::Failed(problem) if offer.due.is_step() && kind::is_refusal(&problem.kind) => Some(problem),
+        _ => None,
     }
 }
 

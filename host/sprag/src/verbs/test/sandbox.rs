@@ -11,7 +11,7 @@ use sprag_assembly::{
 };
 use sprag_build::{Components, Progress, Toolbox, default_tools_folder};
 use sprag_config::{self as config, Config, Destination, DestinationNames, Mode, Queue, Remote, StoreRef};
-use sprag_core::{ids::EntityName, limits::Violation, message::Message, retry::Jitter};
+use sprag_core::{ids::EntityName, limits::Violation, machine::PassRule, message::Message, retry::Jitter};
 use sprag_embedded::{Engine, FilterSpec, Tier};
 use sprag_macros::async_trait;
 use sprag_runtime::{Destinations, Registry, ResolvedDestination, watch::Roster};
@@ -25,6 +25,8 @@ pub(super) struct Sandbox {
     pub(super) config: Config,
     /// Per endpoint, whether its real source is on a remote broker.
     is_remote: Vec<bool>,
+    /// Per endpoint, as its real source decides it.
+    pass_rules: Vec<PassRule>,
     migrations: Vec<Target>,
     registry: Arc<Registry>,
 }
@@ -52,16 +54,28 @@ impl Sandbox {
             })?;
         }
         let is_remote = config.endpoints.iter().map(|endpoint| endpoint.namespace().is_some()).collect();
+        let pass_rules = pass_rules(&config);
         let mut config = localize(config);
         localize_schedules(&mut config);
-        Ok(Self { migrations: migrations::targets(&config)?, config, is_remote, registry })
+        Ok(Self { migrations: migrations::targets(&config)?, config, is_remote, pass_rules, registry })
     }
 
     /// For a handler that runs in a unit test's process.
     pub(super) fn without_handlers(config: Config) -> Self {
         let is_remote = vec![false; config.endpoints.len()];
-        Self { config: localize(config), is_remote, migrations: Vec::new(), registry: Registry::new(Vec::new()) }
+        let pass_rules = pass_rules(&config);
+        Self {
+            config: localize(config),
+            is_remote,
+            pass_rules,
+            migrations: Vec::new(),
+            registry: Registry::new(Vec::new()),
+        }
     }
+}
+
+fn pass_rules(config: &Config) -> Vec<PassRule> {
+    config.endpoints.iter().map(|endpoint| sprag_assembly::pass_rule(config, endpoint)).collect()
 }
 
 /// Builds the projects that `dev` would, and warns about every other component that may be stale.
@@ -272,11 +286,12 @@ impl Project for Sandbox {
         )
         .await
         .map_err(|failure| failure.text)?;
-        let endpoints = self.config.endpoints.iter().zip(&self.is_remote).map(|(endpoint, is_remote)| {
+        let endpoints = self.config.endpoints.iter().enumerate().map(|(index, endpoint)| {
             let mut assembled = parts.endpoint(endpoint, &self.config);
             // A scenario's `send` stands for a webhook too, and expects its id.
             assembled.formats.reserved_ids = Default::default();
-            if *is_remote {
+            assembled.pass_rule = self.pass_rules[index];
+            if self.is_remote[index] {
                 // A remote broker has entities that the configuration does not declare.
                 assembled.destinations = Arc::new(resources::PublishList::new(endpoint));
             }

@@ -98,6 +98,7 @@ impl Scope {
             endpoint: endpoint(),
             sessions: self.sessions,
             inbox: self.inbox,
+            pass_rule: if self.nimbus { PassRule::Everything } else { PassRule::Nothing },
             retry: Some(RetryPolicy { schedule, on: vec![], rules: vec![] }),
             backoff: Duration::from_secs(1),
             max_deliveries: 10,
@@ -110,7 +111,7 @@ impl Scope {
 
 pub(crate) struct Search<'a> {
     pub(crate) scope: &'a Scope,
-    pub(crate) rules: Rules,
+    pub(crate) rules: PassRule, Rules,
     /// Those of the current claim.
     pub(crate) former_blockers: Vec<Block>,
     seen: HashSet<u64>,

@@ -1,0 +1,1 @@
+//! Messages that no handler can process, and the end of a backoff.
