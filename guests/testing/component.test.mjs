@@ -27,7 +27,7 @@ async function createProject(t) {
     directory,
     sprag,
     configure(settings, host = "api.invalid") {
-      const endpoint = `[[queue]]\nname = "q"\n[[endpoint]]\nname = "e"\nsource = { queue = "q" }\nhandlers = ["app"]`;
+      const endpoint = `[[queue]]\nname = "q"\nrequires_session = false\n[[endpoint]]\nname = "e"\nsource.queue = "q"\nhandlers = ["app"]`;
       const handler = `[handler.app]\ngrant = ["state", "http:${host}"]\nconfig = {}\n${settings}`;
       writeFileSync(join(directory, "sprag.toml"), `${endpoint}\ninbox = { mode = "transaction" }\n${handler}`);
     },
@@ -46,7 +46,7 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
   const [a, b, ungranted] = [await listen(t), await listen(t), await listen(t)];
   const grants = JSON.stringify(["state", ...[a, b].map((origin) => `http:${new URL(origin).host}`)]);
   const settings = `[handler.app]\ngrant = ${grants}\nconfig = {}\nlimits = { time = "60s", http_requests = 200 }`;
-  const endpoint = `[[queue]]\nname = "q"\n[[endpoint]]\nname = "e"\nsource = { queue = "q" }\nhandlers = ["app"]`;
+  const endpoint = `[[queue]]\nname = "q"\nrequires_session = false\n[[endpoint]]\nname = "e"\nsource.queue = "q"\nhandlers = ["app"]`;
   writeFileSync(join(directory, "sprag.toml"), `${endpoint}\ninbox = { mode = "transaction" }\n${settings}`);
   copyFileSync(new URL("test_fetch_cases.js", import.meta.url), join(directory, "cases.js"));
   const built = await build(

@@ -29,6 +29,7 @@ console = "127.0.0.1:0"
 ${["work", "other", "jobs"].map((name) => `[[queue]]\nname = "${name}"\nrequires_session = true\n`).join("\n")}
 [[queue]]
 name = "bulk"
+requires_session = false
 
 [[queue]]
 name = "tally"
@@ -42,6 +43,7 @@ inbox = { mode = "record" }
 [[endpoint]]
 name = "other"
 source = { queue = "other" }
+inbox = false
 handlers = ["ledger"]
 
 [[endpoint]]
@@ -54,6 +56,7 @@ inbox = { mode = "record" }
 [[endpoint]]
 name = "bulk"
 source = { queue = "bulk" }
+inbox = false
 handlers = ["noop"]
 concurrency = 32
 

@@ -27,21 +27,25 @@ subscriptions = [{ name = "billing", requires_session = true }, { name = "mail",
 [[endpoint]]
 name = "ordering"
 source = { queue = "orders" }
+inbox = false
 handlers = ["conformance"]
 
 [[endpoint]]
 name = "billing"
 source = { topic = "shop", subscription = "billing" }
+inbox = false
 handlers = ["ledger"]
 
 [[endpoint]]
 name = "mail"
 source = { topic = "shop", subscription = "mail" }
+inbox = false
 handlers = ["noop"]
 
 [[endpoint]]
 name = "exports"
 source = { queue = "exports" }
+inbox = false
 handlers = ["noop"]
 publish = ["tally"]
 per_key = { from = "$.tenant", rate = "1/h" }

@@ -16,6 +16,7 @@ console = "127.0.0.1:0"
 
 [[queue]]
 name = "work"
+requires_session = false
 
 [[queue]]
 name = "tally"
@@ -23,6 +24,7 @@ name = "tally"
 [[endpoint]]
 name = "work"
 source = { queue = "work" }
+inbox = false
 
 [handler.pay]
 grant = ["state"]

@@ -21,6 +21,7 @@ requires_session = true
 [[endpoint]]
 name = "work"
 source = { queue = "work" }
+inbox = false
 
 [handler.conformance]
 grant = ["state", "http:127.0.0.1"]

@@ -17,6 +17,7 @@ const [SECRET, OLD_SECRET, WRONG_SECRET] = [0, 1, 2].map(() => `whsec_${randomBy
 
 const INGRESSES = {
   stripe: `verify = "stripe"
+    livemode = "both"
     session_from = "json:/data/object/customer"`,
   github: `verify = "github"
     session_from = ["text:{json:/repository/id}-{json:/issue/number}", "json:/repository/id"]`,

@@ -96,7 +96,8 @@ class Soak(unittest.TestCase):
         # A message that is in flight at each of several kills is no poison here.
         source += ", max_delivery_count = 1000"
         config = cluster(kafka.address, ["transfers", "orders-seen", "transfers-seen"])
-        config += endpoint("orders", source) + endpoint("transfers", source, "inbox = {}")
+        handlers = 'handlers = ["mirror"]'
+        config += endpoint("orders", source, f"{handlers}\ninbox = false") + endpoint("transfers", source, handlers)
         hosts = [Host(DIRECTORY / f"{name}{index}", config, database) for index in range(size)]
         for host in hosts:
             self.addCleanup(host.kill)

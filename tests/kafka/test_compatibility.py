@@ -118,6 +118,8 @@ class Compatibility(unittest.TestCase):
 
     def configure_broker(self) -> None:
         self.host.edit("BROKER" if self.release == "0.4.0" else "broker.invalid:9092", self.kafka.address)
+        # The recorded file has two endpoints, so each needs its list.
+        self.host.edit("[[endpoint]]\n", '[[endpoint]]\nhandlers = ["orders"]\n')
 
     def changed_ids(self) -> list[tuple[str, str]]:
         """Pairs of a recorded id and the current one. Release 0.4.0 did not store the cluster's."""

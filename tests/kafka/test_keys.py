@@ -34,7 +34,8 @@ class Keys(KafkaTestCase):
     def test_every_sender_uses_the_sessions_first_key(self):
         out = f"{self.name}-out"
         self.java.create(out, 1)
-        other = '\n[[endpoint]]\nname = "other"\n[[queue]]\nname = "other-seen"'
+        handlers = '\nhandlers = ["mirror"]'
+        other = f'{handlers}\n[[endpoint]]\nname = "other"{handlers}\n[[queue]]\nname = "other-seen"'
         host = self.host(SOURCE, CONNECT + other, topics=[out]).start()
         self.produce(record(ROW, "{}"), record('{"id":2}', "{}"))
         self.keys(2, host)

@@ -28,7 +28,8 @@ class Positions(KafkaTestCase):
     def test_a_start_at_a_time_and_a_rewind(self):
         self.java.create(self.name, 1, retention_ms=-1)
         self.produce(*(record("k", str(day), timestamp=day * 86_400_000) for day in range(4)))
-        host = self.host('start = "1970-01-03T00:00:00Z"', 'inbox = {}\n[[endpoint]]\nname = "other"').start()
+        other = 'handlers = ["mirror"]\n[[endpoint]]\nname = "other"\nhandlers = ["mirror"]'
+        host = self.host('start = "1970-01-03T00:00:00Z"', other).start()
         self.assertEqual(self.bodies(2, host), ["2", "3"])
         change = [{"partition": 0, "from": 4, "to": 0}]
         self.assertEqual(

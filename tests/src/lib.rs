@@ -12,3 +12,4 @@ pub mod proxy;
 pub mod random;
 pub mod receiver;
 pub mod service;
+pub mod upgrade;

@@ -25,7 +25,7 @@ administration = "off"
 
 [[topic]]
 name = "orders"
-subscriptions = [{ name = "billing" }]
+subscriptions = [{ name = "billing", requires_session = false }]
 
 [[queue]]
 name = "small"
@@ -33,6 +33,7 @@ max_size = "1KiB"
 
 [[queue]]
 name = "payroll"
+requires_session = false
 
 [[queue]]
 name = "front"
@@ -41,12 +42,14 @@ forward_to = "payroll"
 [[endpoint]]
 name = "billing"
 source = { topic = "orders", subscription = "billing" }
+inbox = false
 handlers = ["noop"]
 queries = ["Status"]
 
 [[endpoint]]
 name = "salaries"
 source = { queue = "payroll" }
+inbox = false
 handlers = ["noop"]
 queries = ["Status"]
 

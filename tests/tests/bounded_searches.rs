@@ -8,7 +8,7 @@ const CONFIG: &str = r#"
 host = { console = "127.0.0.1:0", engine = "db", mask = ["$.card"] }
 store.db = { kind = "postgres", url = "file:database.txt" }
 queue = [{ name = "orders", requires_session = true }]
-endpoint = [{ name = "orders", source.queue = "orders" }]
+endpoint = [{ name = "orders", source.queue = "orders", inbox = false }]
 handler.orders = { limits.time = "1h", grant = ["state", "http:unused.test"], config = {} }
 "#;
 

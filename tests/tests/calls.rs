@@ -25,21 +25,24 @@ embedded = { listen = "off", administration = "off" }
 queue = [
   { name = "orders", requires_session = true },
   { name = "retried", requires_session = true, duplicate_window = "10m" },
-  { name = "jobs" },
+  { name = "jobs", requires_session = false },
   { name = "front", forward_to = "orders" },
-  { name = "expiring", ttl = "1s", dead_letter_on_expiry = true },
-  { name = "windowed", ttl = "1s", dead_letter_on_expiry = false, duplicate_window = "10m" },
+  { name = "expiring", requires_session = false, ttl = "1s", dead_letter_on_expiry = true },
+  { name = "windowed", requires_session = false, ttl = "1s", dead_letter_on_expiry = false, duplicate_window = "10m" },
   { name = "unread" },
 ]
-topic = [{ name = "news", subscriptions = [{ name = "a" }, { name = "b", filter = "region = 'b'" }] }]
+topic = [{ name = "news", subscriptions = [
+  { name = "a", requires_session = false },
+  { name = "b", requires_session = false, filter = "region = 'b'" },
+] }]
 endpoint = [
-  { name = "orders", source = { queue = "orders" }, publish = ["unread"], publish_format = "cloudevents" },
-  { name = "retried", source = { queue = "retried" }, inbox = {}, retry = { base = "1h", max = "1h", attempts = 2, jitter = "none" } },
-  { name = "jobs", source = { queue = "jobs" } },
-  { name = "expiring", source = { queue = "expiring" } },
-  { name = "windowed", source = { queue = "windowed" } },
-  { name = "a", source = { topic = "news", subscription = "a" } },
-  { name = "b", source = { topic = "news", subscription = "b" } },
+  { name = "orders", source = { queue = "orders" }, handlers = ["old", "new"], inbox = false, publish = ["unread"], publish_format = "cloudevents" },
+  { name = "retried", source = { queue = "retried" }, handlers = ["old", "new"], inbox = {}, retry = { base = "1h", max = "1h", attempts = 2, jitter = "none" } },
+  { name = "jobs", source = { queue = "jobs" }, handlers = ["old", "new"], inbox = false },
+  { name = "expiring", source = { queue = "expiring" }, handlers = ["old", "new"], inbox = false },
+  { name = "windowed", source = { queue = "windowed" }, handlers = ["old", "new"], inbox = false },
+  { name = "a", source = { topic = "news", subscription = "a" }, handlers = ["old", "new"], inbox = false },
+  { name = "b", source = { topic = "news", subscription = "b" }, handlers = ["old", "new"], inbox = false },
 ]
 
 [handler.old]
@@ -408,8 +411,10 @@ fn reach_waiting_limit(client: &Client, method: &str, target: &str) -> Vec<TcpSt
 
 /// `engine` ends the configuration.
 fn waiting_calls_and_bodies_are_limited(engine: &str, url: &str) {
-    let config = "queue = [{ name = 'q' }, { name = 'other', max_message_size = '1KiB' }]\n\
-                  endpoint = [{ name = 'q', source.queue = 'q' }, { name = 'other', source.queue = 'other' }]\n\
+    let config = "queue = [{ name = 'q', requires_session = false }, \
+                  { name = 'other', requires_session = false, max_message_size = '1KiB' }]\n\
+                  endpoint = [{ name = 'q', handlers = ['noop'], inbox = false }, \
+                  { name = 'other', handlers = ['noop'], inbox = false }]\n\
                   host.console = '127.0.0.1:0'\nhandler.noop.limits.time = '1h'";
     let place = Place::new(&format!("{config}\n{engine}"), &[("test-noop", "noop")]);
     flow::set_url(&place, url);
@@ -446,7 +451,7 @@ fn waiting_calls_and_bodies_are_limited_on_the_embedded_engine() {
 
 #[test]
 fn the_response_to_a_head_request_is_not_saved() {
-    let config = "queue = [{ name = 'q' }]\nendpoint = [{ name = 'q', source.queue = 'q' }]\n\
+    let config = "queue = [{ name = 'q', requires_session = false }]\nendpoint = [{ name = 'q', inbox = false }]\n\
                   host.console = '127.0.0.1:0'\nembedded = { listen = 'off', administration = 'off' }";
     let place = Place::new(config, &[("test-noop", "noop")]);
     let host = place.run();

@@ -21,7 +21,10 @@ mod workflows;
 use std::fs;
 
 use serde_json::json;
-use sprag_tests::host::{Host, Place, guest};
+use sprag_tests::{
+    host::{Host, Place, guest},
+    upgrade::keep_defaults,
+};
 
 use fixtures::{Postgres, Release, rebuild_orders, replace_in};
 
@@ -49,6 +52,7 @@ fn unpack_rebuilt(release: Release, archive: &str) -> Place {
 /// The release's data directory, after two upgrades that were killed and one that was not.
 fn upgrade_directory(release: Release) -> Place {
     let place = unpack_rebuilt(release, "embedded");
+    keep_defaults(&place);
     interruption::kill_embedded_migration(&place);
     interruption::kill_embedded_completion(&place);
     upgrading::apply(&place, &[]);
@@ -59,6 +63,7 @@ fn upgrade_directory(release: Release) -> Place {
 fn upgrade_database(release: Release) -> (Place, Postgres) {
     let place = unpack_rebuilt(release, "postgres");
     let postgres = Postgres::restore(&place);
+    keep_defaults(&place);
     interruption::kill_postgres_migration(&place, &postgres);
     interruption::kill_postgres_completion(&place, &postgres);
     upgrading::apply(&place, &[]);
@@ -122,6 +127,7 @@ fn resume_orders_and_calls(release: Release, place: &Place, store: &str) -> Host
 fn resume_from_moved_backup(release: Release) {
     let place = unpack_rebuilt(release, "backup");
     place.sprag(&["restore", "backup.db"]).done();
+    keep_defaults(&place);
     upgrading::apply(&place, &[]);
     let _postgres = moving::move_to_postgres(&place);
     resume_orders_and_calls(release, &place, "embedded");

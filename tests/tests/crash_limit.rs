@@ -248,7 +248,7 @@ mod variants {
         without_sessions("inbox = { mode = 'lease' }\nsingle_host = true");
         if sprag_tests::random::is_soak() {
             without_sessions("inbox = { mode = 'lease' }");
-            without_sessions("inbox = {}");
+            without_sessions("inbox = { mode = 'record' }");
         }
     }
 }

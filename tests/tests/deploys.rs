@@ -19,6 +19,7 @@ requires_session = true
 [[endpoint]]
 name = "work"
 source = { queue = "work" }
+inbox = false
 concurrency = 32
 
 [handler.probe]

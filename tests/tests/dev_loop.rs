@@ -140,10 +140,16 @@ fn send_waits_for_every_subscriber_that_gets_the_message() {
         name = "unread"
         [[topic]]
         name = "shop"
-        subscriptions = [{ name = "all" }, { name = "eu", filter = "region = 'eu'" }]
+        subscriptions = [
+            { name = "all", requires_session = false },
+            { name = "eu", requires_session = false, filter = "region = 'eu'" },
+        ]
     "#;
     let endpoints = ["all", "eu"].map(|name| {
-        format!("[[endpoint]]\nname = '{name}'\nsource = {{ topic = 'shop', subscription = '{name}' }}\ninbox = {{ mode = 'record' }}\n")
+        format!(
+            "[[endpoint]]\nname = '{name}'\nsource = {{ topic = 'shop', subscription = '{name}' }}\n\
+                 handlers = ['guest']\ninbox = {{ mode = 'record' }}\n"
+        )
     });
     let place = Place::new(&format!("{topic}{}{GRANTS}", endpoints.concat()), &GUEST);
     fs::write(place.path().join("app.py"), "").unwrap();
@@ -169,8 +175,9 @@ fn send_waits_for_every_subscriber_that_gets_the_message() {
 
 #[test]
 fn an_unknown_type_lists_the_known_ones_to_tokens_that_may_read_them() {
-    let other = "[[queue]]\nname = 'other'\n[[endpoint]]\nname = 'other'\nsource = { queue = 'other' }\n";
-    let place = Place::new(&format!("{WORK}queries = ['Status']\n{other}{GRANTS}"), &GUEST);
+    let other = "[[queue]]\nname = 'other'\nrequires_session = false\n[[endpoint]]\nname = 'other'\n\
+                 source = { queue = 'other' }\nhandlers = ['guest']\ninbox = false\n";
+    let place = Place::new(&format!("{WORK}handlers = ['guest']\nqueries = ['Status']\n{other}{GRANTS}"), &GUEST);
     let mut host = start(&place, "sprag run");
     host.ready();
     let call = "sprag call work --session s --type conformance --body {}";
@@ -193,7 +200,7 @@ fn an_unknown_type_lists_the_known_ones_to_tokens_that_may_read_them() {
 
 #[test]
 fn send_follows_envelope_ids_and_reused_ids() {
-    let place = Place::new(&format!("{}{GRANTS}", WORK.replace("inbox", "# inbox")), &GUEST);
+    let place = Place::new(&format!("{}{GRANTS}", WORK.replace("inbox =", "inbox = false #")), &GUEST);
     let _host = start(&place, "sprag run");
     let send = |rest: &str, code| paste(&place, &format!("sprag send work --wait {rest}"), code).stdout;
     for (source, expected) in [("/a", "completed ce at work"), ("/b", "completed ce~")] {

@@ -16,7 +16,8 @@ fn config(engine: &str, subscriptions: &str) -> String {
     let (engine, store) = engine.split_once('\n').unwrap_or_default();
     format!(
         "{store}\n[host]\nconsole = '127.0.0.1:0'\n{engine}\n[[topic]]\nname = 'events'\n\
-         subscriptions = [{{ name = 'new', filter = \"EventTypeId = 'Work'\" }}{subscriptions}]\n\
+         subscriptions = [{{ name = 'new', requires_session = false, \
+         filter = \"EventTypeId = 'Work'\" }}{subscriptions}]\n\
          [[endpoint]]\nname = 'work'\nsource = {{ topic = 'events', subscription = 'new' }}\n\
          inbox = {{ mode = 'record' }}\n[handler.ledger]\nlimits.time = '1h'\ngrant = ['state']\n"
     )

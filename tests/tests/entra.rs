@@ -193,7 +193,7 @@ fn service_bus_links_are_authorised_with_the_token() {
     let client = r#"
         host = { console = "127.0.0.1:0", control_key = "file:key" }
         servicebus.a = { connection = "file:connection", credential = "managed-identity", administration_port = PORT }
-        endpoint = [{ name = "work", source = { queue = "work", transport = "a" }, single_host = true }]
+        endpoint = [{ name = "work", source = { queue = "work", transport = "a" }, inbox = false, single_host = true }]
         handler.noop.limits.time = "1h"
     "#;
     let client = Place::new(&client.replace("PORT", port), &[("test-noop", "noop")]);

@@ -28,11 +28,14 @@ name = "tally"
 [[endpoint]]
 name = "work"
 source = { queue = "work" }
+handlers = ["ledger"]
 inbox = { mode = "record" }
 
 [[endpoint]]
 name = "other"
 source = { queue = "other" }
+handlers = ["ledger"]
+inbox = false
 keep_bodies = true
 
 [handler.ledger]

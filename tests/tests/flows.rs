@@ -16,13 +16,17 @@ queue = [
   { name = "front", forward_to = "orders" },
   { name = "unread" },
 ]
-topic = [{ name = "news", subscriptions = [{ name = "a" }, { name = "b" }, { name = "c", filter = "region = 'c'" }] }]
+topic = [{ name = "news", subscriptions = [
+  { name = "a", requires_session = false },
+  { name = "b", requires_session = false },
+  { name = "c", requires_session = false, filter = "region = 'c'" },
+] }]
 endpoint = [
-  { name = "orders", source.queue = "orders", inbox = {}, publish = ["news", "paused", "unread", "front"] },
-  { name = "paused", source.queue = "paused", retry = { base = "1h", max = "1h", attempts = 2, jitter = "none" } },
-  { name = "a", source = { topic = "news", subscription = "a" }, publish = ["unread", "paused"] },
-  { name = "b", source = { topic = "news", subscription = "b" }, publish = ["unread", "paused"] },
-  { name = "c", source = { topic = "news", subscription = "c" } },
+  { name = "orders", source.queue = "orders", handlers = ["h"], inbox = {}, publish = ["news", "paused", "unread", "front"] },
+  { name = "paused", source.queue = "paused", handlers = ["h"], inbox = false, retry = { base = "1h", max = "1h", attempts = 2, jitter = "none" } },
+  { name = "a", source = { topic = "news", subscription = "a" }, handlers = ["h"], inbox = false, publish = ["unread", "paused"] },
+  { name = "b", source = { topic = "news", subscription = "b" }, handlers = ["h"], inbox = false, publish = ["unread", "paused"] },
+  { name = "c", source = { topic = "news", subscription = "c" }, handlers = ["h"], inbox = false },
 ]
 
 [handler.h]

@@ -19,12 +19,12 @@ const CONFIG: &str = r#"
 embedded = { listen = "off", administration = "off" }
 queue = [
     { name = "work", requires_session = true, lock_duration = "5m" },
-    { name = "plain", lock_duration = "5m" },
+    { name = "plain", requires_session = false, lock_duration = "5m" },
     { name = "replies", requires_session = true },
 ]
 endpoint = [
-    { name = "work", source = { queue = "work" }, inbox = { mode = "record" }, keep_bodies = true, STORE },
-    { name = "plain", source = { queue = "plain" }, inbox = { mode = "record" }, STORE },
+    { name = "work", source = { queue = "work" }, handlers = ["steps"], inbox = { mode = "record" }, keep_bodies = true, STORE },
+    { name = "plain", source = { queue = "plain" }, handlers = ["steps"], inbox = { mode = "record" }, STORE },
 ]
 
 [handler.steps]

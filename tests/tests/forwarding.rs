@@ -22,6 +22,7 @@ forward_to = "work"
 [[endpoint]]
 name = "work"
 source = { queue = "work" }
+inbox = false
 
 [handler.noop]
 limits.time = "1h"

@@ -64,8 +64,10 @@ fn the_default_directory_is_ignored_and_tracked_secrets_are_reported() {
 
 #[test]
 fn a_configured_directory_is_ignored_by_every_command_that_writes_it() {
-    let config =
-        format!("{HOST}data = 'var/data'\n[[endpoint]]\nname = 'q'\nsource.queue = 'q'\n[[queue]]\nname = 'q'");
+    let config = format!(
+        "{HOST}data = 'var/data'\n[[endpoint]]\nname = 'q'\nsource.queue = 'q'\ninbox = false\n[[queue]]\n\
+                 name = 'q'\nrequires_session = false"
+    );
     let place = repository(&config);
     write(&place, ".git/info/exclude", "/host.log\n/database.txt\n/backup.db\n/sprag.toml\n/handlers\n");
     fs::copy(sprag_tests::host::guest("test-noop"), place.handler("noop")).unwrap();

@@ -447,7 +447,7 @@ fn the_database_refuses_the_late_commit_of_a_frozen_host() {
     let (world, gate) = (World::new(LONG_LOCK), Gate::closed());
     world.install_http_handler(&gate);
     for client in 0..2 {
-        world.configure(client, "inbox = { mode = \"record\" }", "");
+        world.configure(client, "inbox = { mode = \"record\" }", "inbox = false");
     }
     let frozen = world.run(0);
     let body = format!("get {}", gate.held_url());

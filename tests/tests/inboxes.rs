@@ -101,18 +101,21 @@ url = "file:other.txt"
 [[endpoint]]
 name = "a"
 source = { queue = "a" }
+handlers = ["ledger"]
 inbox = { store = "records" }
 publish = ["tally"]
 
 [[endpoint]]
 name = "b"
 source = { queue = "b" }
+handlers = ["ledger"]
 inbox = { store = "records" }
 publish = ["tally"]
 
 [[endpoint]]
 name = "c"
 source = { queue = "c" }
+handlers = ["ledger"]
 inbox = { store = "others" }
 publish = ["tally"]
 

@@ -40,6 +40,7 @@ handler.ledger = { grant = ["state"], limits.time = "1h" }
 name = "pay"
 entity = "events"
 verify = "stripe"
+livemode = "both"
 secret = ["file:new.txt", "file:old.txt"]
 session_from = ["json:/order", "json:/customer"]
 
@@ -47,6 +48,7 @@ session_from = ["json:/order", "json:/customer"]
 name = "other"
 entity = "events"
 verify = "stripe"
+livemode = "both"
 secret = "file:new.txt"
 session_from = "text:fixed"
 
@@ -54,6 +56,7 @@ session_from = "text:fixed"
 name = "batch"
 entity = "events"
 verify = "stripe"
+livemode = "both"
 secret = "file:new.txt"
 split = "json:/events"
 session_from = "json:/order"
@@ -65,6 +68,7 @@ properties = { note = "parent:/note" }
 name = "fan"
 entity = "fan"
 verify = "stripe"
+livemode = "both"
 secret = "file:new.txt"
 split = "json:"
 
@@ -81,12 +85,14 @@ session_from = "form:user"
 name = "full"
 entity = "full"
 verify = "stripe"
+livemode = "both"
 secret = "file:new.txt"
 
 [[ingress]]
 name = "large"
 entity = "large"
 verify = "stripe"
+livemode = "both"
 secret = "file:new.txt"
 "#;
 const NEW: &str = "whsec_new0secret";

@@ -14,7 +14,8 @@ fn project(endpoints: &str) -> Place {
 fn endpoint(name: &str, settings: &str) -> String {
     format!(
         "[[queue]]\nname = '{name}'\nrequires_session = true\n\
-         [[endpoint]]\nname = '{name}'\nsource = {{ queue = '{name}' }}\ninbox = {{ mode = 'record' }}\n{settings}\n"
+         [[endpoint]]\nname = '{name}'\nsource = {{ queue = '{name}' }}\nhandlers = ['echo']\n\
+         inbox = {{ mode = 'record' }}\n{settings}\n"
     )
 }
 

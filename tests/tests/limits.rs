@@ -21,12 +21,12 @@ host.console = "127.0.0.1:0"
 queue = [
     { name = "small", requires_session = true, max_message_size = "64KiB" },
     { name = "large", requires_session = true, max_message_size = "16MiB" },
-    { name = "plain", max_message_size = "16MiB" },
+    { name = "plain", requires_session = false, max_message_size = "16MiB" },
 ]
 endpoint = [
-    { name = "small", source.queue = "small" },
-    { name = "large", source.queue = "large", concurrency = 8 },
-    { name = "plain", source.queue = "plain", concurrency = 8 },
+    { name = "small", source.queue = "small", handlers = ["h"], inbox = false },
+    { name = "large", source.queue = "large", handlers = ["h"], inbox = false, concurrency = 8 },
+    { name = "plain", source.queue = "plain", handlers = ["h"], inbox = false, concurrency = 8 },
 ]
 "#;
 const EMBEDDED: &str = r#"embedded = { listen = "off", administration = "off" }"#;

@@ -41,7 +41,8 @@ impl Services {
         let mut config = format!("{namespace_settings}\n[store.db]\nkind = 'postgres'\nurl = 'file:url'\n");
         for (index, source) in sources.iter().enumerate() {
             config += &format!(
-                "[[endpoint]]\nname = 'e{index}'\nsource = {{ {source}, transport = 'azure' }}\nstore = 'db'\ninbox = {{}}\n"
+                "[[endpoint]]\nname = 'e{index}'\nsource = {{ {source}, transport = 'azure' }}\nstore = 'db'\n\
+                 handlers = ['noop']\n"
             );
         }
         let place = self.namespace.project(&config, &[("test-noop", "noop")]);

@@ -16,7 +16,7 @@ const CONFIG: &str = r#"
 host.console = "127.0.0.1:0"
 host.mask = ["$.card"]
 queue = [{ name = "orders", requires_session = true }]
-endpoint = [{ name = "orders", source.queue = "orders" }]
+endpoint = [{ name = "orders", source.queue = "orders", inbox = false }]
 handler.orders = { limits.time = "1h", grant = ["state", "http:unused.test"], config = {} }
 "#;
 /// Failure groups replace the digits, which must not expose the rest.

@@ -10,7 +10,10 @@ fn place(gate: &Gate) -> Place {
     let config = format!(
         r#"
         host = {{ console = "127.0.0.1:0", memory = "512MiB" }}
-        endpoint = [{{ name = "exports" }}, {{ name = "orders", concurrency = "auto" }}]
+        endpoint = [
+            {{ name = "exports", handlers = ["http"] }},
+            {{ name = "orders", handlers = ["http"], concurrency = "auto" }},
+        ]
         [handler.http]
         limits = {{ time = "1h", memory = "1GiB" }}
         {}

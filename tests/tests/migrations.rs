@@ -14,6 +14,7 @@ use tokio::runtime::Runtime;
 fn project(store: &str) -> Place {
     let config = format!(
         "[host]\nconsole = '127.0.0.1:0'\nmigrations = 'migrations'\n[store.main]\n{store}\n[[queue]]\nname = 'q'\n\
+         requires_session = false\n\
          [[endpoint]]\nname = 'q'\nsource = {{ queue = 'q' }}\nstore = 'main'\ninbox = {{ mode = 'transaction' }}"
     );
     let place = Place::new(&config, &[("test-noop", "noop")]);
@@ -206,7 +207,8 @@ fn the_embedded_engine_reports_pending_migrations_while_it_runs() {
 
 #[test]
 fn a_statement_that_ends_its_transaction_is_not_a_timeout() {
-    let config = "[host]\nconsole = '127.0.0.1:0'\nmigrations = 'migrations'\n[[queue]]\nname = 'q'\n[[endpoint]]\n\
+    let config = "[host]\nconsole = '127.0.0.1:0'\nmigrations = 'migrations'\n[[queue]]\nname = 'q'\n\
+                  requires_session = false\n[[endpoint]]\n\
         name = 'q'\nsource = { queue = 'q' }\ninbox = { mode = 'transaction' }\n[handler.sql]\ngrant = ['sql:embedded']\n\
         limits = { time = '60s', sql_time = '30s' }";
     let place = Place::new(config, &[("test-sql", "sql")]);

@@ -263,8 +263,9 @@ fn service_bus_limits_are_checked_at_publish() {
 fn embedded_endpoints_have_these_limits_only_with_emulate() {
     for (emulate, expected) in [("emulate = 'standard'", 1), ("", 3)] {
         let config = format!(
-            "host = {{ console = '127.0.0.1:0' }}\nqueue = [{{ name = 'in' }}, {{ name = 'out' }}]\n\
-             endpoint = [{{ name = 'in', source = {{ queue = 'in' }} }}]\n\
+            "host = {{ console = '127.0.0.1:0' }}\n\
+             queue = [{{ name = 'in', requires_session = false }}, {{ name = 'out' }}]\n\
+             endpoint = [{{ name = 'in', source = {{ queue = 'in' }}, inbox = false }}]\n\
              [embedded]\nlisten = 'off'\nadministration = 'off'\n{emulate}\n{HANDLER}"
         );
         let place = Place::new(&config, &[("conformance-rust", "echo")]);

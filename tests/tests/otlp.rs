@@ -39,6 +39,7 @@ requires_session = true
 [[endpoint]]
 name = "work"
 source = { queue = "work" }
+handlers = ["ledger"]
 # Its runs all write one counter: side by side they would be in each other's way, and how often one is repeated is chance.
 concurrency = 1
 inbox = { mode = "record" }
@@ -47,6 +48,7 @@ retry = { base = "50ms", attempts = 2, jitter = "none", on = ["once"] }
 [[endpoint]]
 name = "tally"
 source = { queue = "tally" }
+handlers = ["ledger"]
 concurrency = 1
 inbox = { mode = "record" }
 
@@ -255,10 +257,12 @@ console = "127.0.0.1:0"
 
 [[queue]]
 name = "plain"
+requires_session = false
 
 [[endpoint]]
 name = "plain"
 source = { queue = "plain" }
+inbox = false
 handlers = ["probe"]
 concurrency = 8
 

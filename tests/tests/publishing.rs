@@ -13,9 +13,10 @@ use sprag_tests::{
 const COMMON: &str =
     "host.console = '127.0.0.1:0'\nhandler.probe = { limits.time = '1h', grant = ['state', 'config'] }\n";
 const EMBEDDED: &str = "embedded = { listen = 'off', administration = 'off' }";
-const DIRECT: &str = "name = 'orders', inbox = true, source = { transport = 'bus', queue = 'orders' }";
-const CONNECTOR: &str =
-    "name = 'returns', inbox = true, source = { transport = 'bus', queue = 'returns', mode = 'connector' }";
+const DIRECT: &str =
+    "name = 'orders', handlers = ['probe'], inbox = true, source = { transport = 'bus', queue = 'orders' }";
+const CONNECTOR: &str = "name = 'returns', handlers = ['probe'], inbox = true, \
+     source = { transport = 'bus', queue = 'returns', mode = 'connector' }";
 const WEBHOOK: &str = "name = 'hook', verify.token = 'header:x-token', secret = 'file:key.txt', id_from = 'json:/id', \
                        type_from = 'json:/type', session_from = 'json:/session'";
 
@@ -54,8 +55,10 @@ fn every_source_reaches_every_destination_in_order() {
         // Both brokers have `invoices`.
         let config = format!(
             "{engine}\nqueue = [{{ name = 'jobs' }}, {{ name = 'invoices' }}]\n\
-             endpoint = [{{ {DIRECT}, single_host = true }}, {{ {CONNECTOR} }}, {{ name = 'local' }}, \
-             {{ name = 'listed', store = 'main', publish = ['bus:invoices', 'bus:out', 'jobs'] }}]"
+             endpoint = [{{ {DIRECT}, single_host = true }}, {{ {CONNECTOR} }}, \
+         {{ name = 'local', handlers = ['probe'] }}, \
+             {{ name = 'listed', handlers = ['probe'], store = 'main', \
+             publish = ['bus:invoices', 'bus:out', 'jobs'] }}]"
         );
         let place = project(&broker, &config, "postgres", database.url());
         let host = place.run();
@@ -100,8 +103,9 @@ fn a_reply_reaches_another_broker_only_if_it_is_listed() {
     let broker = Broker::start();
     let config = format!(
         "{COMMON}{EMBEDDED}\nqueue = [{{ name = 'jobs' }}]\n\
-         endpoint = [{{ {DIRECT}, single_host = true }}, {{ {CONNECTOR} }}, {{ name = 'local' }}, \
-         {{ name = 'listed', publish = ['bus:invoices'] }}]"
+         endpoint = [{{ {DIRECT}, single_host = true }}, {{ {CONNECTOR} }}, \
+         {{ name = 'local', handlers = ['probe'] }}, \
+         {{ name = 'listed', handlers = ['probe'], publish = ['bus:invoices'] }}]"
     );
     let place = Place::new("", &[("test-replier", "probe")]);
     broker.configure(&place, &config.replace("'config'", "'http:localhost'"), "postgres", database.url());
@@ -139,7 +143,8 @@ fn an_address_in_an_envelope_needs_reply_queues_and_stays_on_the_sources_broker(
     let config = format!(
         "{COMMON}{EMBEDDED}\nqueue = [{{ name = 'jobs' }}]\n\
          endpoint = [{{ {DIRECT}, single_host = true, {allowed} }}, {{ {CONNECTOR}, {allowed} }}, \
-         {{ name = 'local', {allowed} }}, {{ name = 'listed', publish = ['jobs'] }}]"
+         {{ name = 'local', handlers = ['probe'], {allowed} }}, \
+         {{ name = 'listed', handlers = ['probe'], publish = ['jobs'] }}]"
     );
     let place = Place::new("", &[("test-replier", "probe")]);
     broker.configure(&place, &config.replace("'config'", "'http:localhost'"), "postgres", database.url());

@@ -13,7 +13,7 @@ use sprag_tests::{
 };
 
 const CONFIG: &str = r#"
-queue = [{ name = "shop", requires_session = true }, { name = "narrow" }]
+queue = [{ name = "shop", requires_session = true }, { name = "narrow", requires_session = false }]
 
 [[endpoint]]
 name = "shop"
@@ -25,6 +25,7 @@ queries = ["Read"]
 [[endpoint]]
 name = "narrow"
 source = { queue = "narrow" }
+inbox = false
 handlers = ["script"]
 queries = ["Read"]
 query_concurrency = 1
@@ -247,7 +248,8 @@ fn check_reports_queries_that_cannot_run() {
         ("['Read']\nstore = 'db'\n[store.db]\nkind = 'sqlserver'\nurl = 'Server=127.0.0.1'", 78, "no read-only"),
     ] {
         let config = format!(
-            "queue = [{{ name = 'q' }}]\nhandler.script.grant = ['state', 'sql:embedded', 'http:127.0.0.1']\n\
+            "queue = [{{ name = 'q', requires_session = false }}]\n\
+             handler.script.grant = ['state', 'sql:embedded', 'http:127.0.0.1']\n\
              [[endpoint]]\nname = 'q'\nsource.queue = 'q'\ninbox.mode = 'transaction'\nqueries = {queries}"
         );
         assert_fails(&Place::new(&config, &[("test-query", "script")]).sprag(&["check"]), code, text);

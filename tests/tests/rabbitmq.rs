@@ -35,7 +35,8 @@ fn project(engine: &str, url: &str, broker_keys: &str, queues: &[&str]) -> Place
     );
     for queue in queues {
         config += &format!(
-            "[[endpoint]]\nname = '{queue}'\ninbox = {{}}\nsource = {{ queue = '{queue}', transport = 'main', \
+            "[[endpoint]]\nname = '{queue}'\nhandlers = ['probe']\ninbox = {{}}\n\
+             source = {{ queue = '{queue}', transport = 'main', \
              session_from = 'key', max_backlog = {MAX_BACKLOG}, bindings = [{{ exchange = 'in', \
              routing_key = '{queue}.#' }}] }}\n"
         );

@@ -275,6 +275,7 @@ requires_session = true
 
 [[queue]]
 name = "calm"
+requires_session = false
 
 [[endpoint]]
 name = "probes"

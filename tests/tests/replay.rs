@@ -8,10 +8,10 @@ use sprag_tests::host::{Ended, Host, Place, guest};
 
 const CONFIG: &str = r#"
 embedded = { listen = "off", administration = "off" }
-queue = [{ name = "work", requires_session = true }, { name = "kept" }, { name = "tally" }]
+queue = [{ name = "work", requires_session = true }, { name = "kept", requires_session = false }, { name = "tally" }]
 endpoint = [
-    { name = "work", source = { queue = "work" } },
-    { name = "kept", source = { queue = "kept" }, keep_bodies = true },
+    { name = "work", source = { queue = "work" }, handlers = ["app"], inbox = false },
+    { name = "kept", source = { queue = "kept" }, handlers = ["app"], inbox = false, keep_bodies = true },
 ]
 handler.app = { grant = ["state", "http:127.0.0.1"], config = { token = "file:token" }, limits.time = "1h" }
 
@@ -188,7 +188,7 @@ fn stubs_take_a_fix_past_an_unrecorded_request() {
 
 #[test]
 fn a_rehearsal_predicts_the_repair() {
-    let project = project(&CONFIG.replace(r#""work" } }"#, r#""work" }, inbox = { mode = "record" } }"#));
+    let project = project(&CONFIG.replace("inbox = false }", "inbox = true }"));
     let host = project.run();
     let bodies = [("a", "once"), ("b", "dead"), ("c", "ok"), ("c", "ok"), ("d", "ok"), ("e", "never"), ("f", "ok")];
     park(&host, &bodies.map(|(id, body)| (id, json!(body))));

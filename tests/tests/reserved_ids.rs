@@ -17,11 +17,15 @@ const POSTGRES: &str = "host.engine = 'db'\nstore.db = { kind = 'postgres', url 
 /// Messages go from `front` through a topic to `events`, and pass a duplicate window and an inbox.
 const ENTITIES: &str = r#"
 host.console = "127.0.0.1:0"
-queue = [{ name = "front", forward_to = "all" }, { name = "events" }, { name = "commands" }]
+queue = [
+    { name = "front", forward_to = "all" },
+    { name = "events", requires_session = false },
+    { name = "commands", requires_session = false },
+]
 topic = [{ name = "all", duplicate_window = "7d", subscriptions = [{ name = "s", forward_to = "events" }] }]
 endpoint = [
     { name = "events", source.queue = "events", handlers = ["noop"], inbox = {}, id_from = "$.key" },
-    { name = "commands", source.queue = "commands", handlers = ["commands"] },
+    { name = "commands", source.queue = "commands", inbox = false, handlers = ["commands"] },
 ]
 handler.noop.limits.time = "1h"
 handler.commands = { limits.time = "1h", grant = ["state", "http:unused.test"], config = {} }

@@ -13,9 +13,9 @@ const POSTGRES: &str = "host.engine = 'db'\nstore.db = { kind = 'postgres', url 
 /// Nothing reads the queues, so they show every stored copy.
 const CONFIG: &str = r#"
 host.console = "127.0.0.1:0"
-queue = [{ name = "orders" }, { name = "small", max_size = "1KiB" }, { name = "work" }]
+queue = [{ name = "orders" }, { name = "small", max_size = "1KiB" }, { name = "work", requires_session = false }]
 topic = [{ name = "news" }]
-endpoint = [{ name = "work", source.queue = "work" }]
+endpoint = [{ name = "work", source.queue = "work", inbox = false }]
 "#;
 
 fn send(api: &Api, entity: &str, key: &str, messages: &Value) -> Answer {

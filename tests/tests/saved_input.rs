@@ -158,8 +158,8 @@ async fn connection_strings_reach_postgresql() {
         ("two", format!("{libpq} options='-c search_path=two'\n")),
     ] {
         client.batch_execute(&format!("CREATE SCHEMA {schema}")).await.unwrap();
-        let config =
-            CONFIG.replace("inbox = {}", "store = 'main'") + "[store.main]\nkind = 'postgres'\nurl = 'file:url'";
+        let config = CONFIG.replace("inbox = {}", "inbox = false\nstore = 'main'")
+            + "[store.main]\nkind = 'postgres'\nurl = 'file:url'";
         let place = Place::new(&config, &[("test-ledger", "ledger")]);
         save(&place, "url", &utf16(&text));
         let host = place.run();

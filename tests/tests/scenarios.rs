@@ -89,7 +89,7 @@ fn duplicates_expose_an_endpoint_without_an_inbox() {
     let scenarios = [set("old") + &set("new"), step(publish)];
     let config = format!("{CONFIG}[[queue]]\nname = 'out'");
     run(&config, &scenarios).0.done();
-    let (ended, _) = run(&config.replace("inbox = { mode = \"record\" }", ""), &scenarios);
+    let (ended, _) = run(&config.replace("inbox = { mode = \"record\" }", "inbox = false"), &scenarios);
     assert_fails(&ended, "extra:   state of e: k = \"old\"");
     assert_fails(&ended, "a duplicate of Conformance to q after step 1\n        2 times instead of 1: published");
 }

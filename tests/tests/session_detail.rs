@@ -52,7 +52,10 @@ fn a_session_shows_its_failure_with_what_the_run_saw_and_only_its_live_timers() 
 fn a_session_shows_the_failures_of_what_it_has_published() {
     const CONFIG: &str = r#"
         host.console = "127.0.0.1:0"
-        endpoint = [{ name = "orders", publish = ["shipping"] }, { name = "shipping" }]
+        endpoint = [
+            { name = "orders", handlers = ["script"], publish = ["shipping"] },
+            { name = "shipping", handlers = ["script"] },
+        ]
         handler.script = { limits.time = "1h", grant = ["state", "http:unused.test"], config = {} }
     "#;
     let place = Place::new(CONFIG, &[("conformance-rust", "script")]);

@@ -12,10 +12,11 @@ use sprag_tests::{
 const COMMON: &str = "host.console = '127.0.0.1:0'\nhandler.ledger = { limits.time = '1h', grant = ['state'] }\n";
 const POSTGRES: &str = "host.engine = 'db'\nstore.db = { kind = 'postgres', url = 'file:database.txt' }\n";
 /// The handler publishes to this endpoint's queue.
-const TALLY: &str = "[[endpoint]]\nname = 'tally'\n";
-const SHORT: &str = "[[endpoint]]\nname = 'work'\n";
+const TALLY: &str = "[[endpoint]]\nname = 'tally'\nhandlers = ['ledger']\n";
+const SHORT: &str = "[[endpoint]]\nname = 'work'\nhandlers = ['ledger']\n";
 const LONG: &str = "[[queue]]\nname = 'work'\nrequires_session = true\n\
-                    [[endpoint]]\nname = 'work'\nsource = { queue = 'work' }\ninbox = { mode = 'record' }\n";
+                    [[endpoint]]\nname = 'work'\nsource = { queue = 'work' }\nhandlers = ['ledger']\n\
+                    inbox = { mode = 'record' }\n";
 
 fn sprag(place: &Place, line: &str) -> Ended {
     place.sprag(&Vec::from_iter(line.split(' ')))

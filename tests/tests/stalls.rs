@@ -22,14 +22,17 @@ const ENDPOINTS: &str = "
     max_delivery_count = 1000
     [[queue]]
     name = 'plain'
+    requires_session = false
     max_delivery_count = 1000
     [[endpoint]]
     name = 'work'
     source = { queue = 'work' }
+    handlers = ['conformance']
     inbox = {}
     [[endpoint]]
     name = 'plain'
     source = { queue = 'plain' }
+    handlers = ['conformance']
     inbox = {}";
 
 fn project(engine: &str, endpoints: &str, gate: &Gate) -> Place {
@@ -254,7 +257,8 @@ mod variants {
         assert_eq!(BufReader::new(other.stdout.take().unwrap()).lines().next().unwrap().unwrap(), "");
 
         let endpoint = "[rabbitmq.main]\nurl = 'file:url.txt'\n\
-            [[endpoint]]\nname = 'work'\ninbox = {}\nsource = { transport = 'main', queue = 'in' }";
+            [[endpoint]]\nname = 'work'\ninbox = {}\n\
+            source = { transport = 'main', queue = 'in', session_from = false }";
         let place = project(EMBEDDED, endpoint, &gate);
         fs::write(place.path().join("url.txt"), server.url()).unwrap();
         let host = place.run();

@@ -7,8 +7,11 @@ use sprag_tests::host::{Ended, Place, until};
 
 const CONFIG: &str = r#"
 embedded = { listen = "off", administration = "off" }
-queue = [{ name = "work", requires_session = true }, { name = "other" }, { name = "tally" }]
-endpoint = [{ name = "work", source = { queue = "work" } }, { name = "other", source = { queue = "other" } }]
+queue = [{ name = "work", requires_session = true }, { name = "other", requires_session = false }, { name = "tally" }]
+endpoint = [
+  { name = "work", source = { queue = "work" }, handlers = ["ledger"], inbox = false },
+  { name = "other", source = { queue = "other" }, handlers = ["ledger"], inbox = false },
+]
 handler.ledger = { grant = ["state"], limits.time = "1h" }
 
 [host]

@@ -72,7 +72,8 @@ fn postgres_has_a_growth_but_no_time_at_which_it_is_full() {
 fn an_endpoint_drops_its_oldest_history_instead_of_refusing_sends() {
     let place = place(
         "host.max_size = '16MiB'\n\
-         endpoint = [{ name = 'work', keep_bodies = true, drop_history_when_full = true }, { name = 'other' }]",
+         endpoint = [{ name = 'work', handlers = ['main'], keep_bodies = true, drop_history_when_full = true }, \
+         { name = 'other', handlers = ['main'] }]",
     );
     let host = place.run();
     let process = |endpoint: &str, id: &str, session: &str, body: &str, outcome: &str| {

@@ -218,6 +218,7 @@ inbox = { mode = "record", cleanup_interval = "30d" }
 [[endpoint]]
 name = "slow"
 source = { queue = "slow" }
+inbox = false
 handlers = ["http"]
 host_ended_limit = 100
 

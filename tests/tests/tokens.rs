@@ -16,6 +16,7 @@ requires_session = true
 [[endpoint]]
 name = "work"
 source = { queue = "work" }
+inbox = false
 handlers = ["noop"]
 
 [handler.noop]

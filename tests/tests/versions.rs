@@ -38,6 +38,7 @@ name = "idle"
 [[endpoint]]
 name = "orders"
 source.queue = "orders"
+inbox = false
 host_ended_limit = 100
 
 [handler.orders]

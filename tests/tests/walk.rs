@@ -398,7 +398,10 @@ fn dead_letters_are_replayed() {
 /// Those whose events are in somebody's hands stay, and the command says how many.
 #[test]
 fn some_dead_letters_stay() {
-    let place = Place::new(&CONFIG.replace("requires_session = true", ""), &[("test-ledger", "ledger")]);
+    let place = Place::new(
+        &CONFIG.replace("requires_session = true", "requires_session = false"),
+        &[("test-ledger", "ledger")],
+    );
     let host = place.run();
     host.send("work", &[message("d1", "d", "never"), message("d2", "d", "never")]);
     until("both are dead", PATIENCE, || (host.items("/api/dead-letters").len() == 2).then_some(()));

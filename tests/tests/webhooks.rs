@@ -23,6 +23,7 @@ requires_session = true
 
 [[queue]]
 name = "frail"
+requires_session = false
 
 [[queue]]
 name = "tally"
@@ -36,6 +37,7 @@ inbox = { mode = "record" }
 [[endpoint]]
 name = "frail"
 source = { queue = "frail" }
+inbox = false
 handlers = ["ledger"]
 circuit = { minimum_runs = 1, failure_percentage = 1, open = "1h" }
 
@@ -224,6 +226,7 @@ requires_session = true
 [[endpoint]]
 name = "tally"
 source = { queue = "operations" }
+inbox = false
 handlers = ["ledger"]
 
 [[webhook]]

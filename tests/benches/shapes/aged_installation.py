@@ -55,7 +55,7 @@ class Installation:
         shutil.copy(self.components[sprag], directory / "handlers/h.wasm")
         config = POSTGRES_ENGINE if self.database else ""
         config += f'handler.h = {{ grant = ["state"], {FILLING if is_filling else "config = {}"} }}\n'
-        config += "".join(f'[[endpoint]]\nname = "q{number or ""}"\n' for number in range(endpoints))
+        config += "".join(f'[[endpoint]]\nname = "q{number or ""}"\nhandlers = ["h"]\n' for number in range(endpoints))
         (directory / "sprag.toml").write_text(config)
         return directory
 

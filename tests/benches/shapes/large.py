@@ -15,11 +15,11 @@ PADDING = "x" * (8 << 20)
 CONFIG = """
     queue = [
         { name = "sessions", requires_session = true, max_message_size = "9MiB" },
-        { name = "plain", max_message_size = "9MiB" },
+        { name = "plain", requires_session = false, max_message_size = "9MiB" },
     ]
     endpoint = [
-        { name = "sessions", source.queue = "sessions", concurrency = 64 },
-        { name = "plain", source.queue = "plain", concurrency = 64 },
+        { name = "sessions", source.queue = "sessions", handlers = ["h"], inbox = false, concurrency = 64 },
+        { name = "plain", source.queue = "plain", handlers = ["h"], inbox = false, concurrency = 64 },
     ]
     handler.h = { grant = ["state", "config"], limits.time = "10m" }
 """

@@ -20,6 +20,7 @@ def configure(engine: str, concurrency: int, limits: str) -> str:
         [[endpoint]]
         name = "q"
         source.queue = "q"
+        inbox = false
         concurrency = {concurrency}
         {limits}
     """

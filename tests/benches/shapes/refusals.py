@@ -14,7 +14,7 @@ SIZE = 22 << 20
 CONFIG = """
     embedded = { listen = "off", administration = "off" }
     queue = [{ name = "q", requires_session = true }]
-    endpoint = [{ name = "q", source.queue = "q" }]
+    endpoint = [{ name = "q", source.queue = "q", inbox = false }]
     handler.h.grant = ["state", "config"]
 """
 CLOUD_EVENT = '"specversion":"1.0","type":"t","source":"s","id":"1","subject":"s"'

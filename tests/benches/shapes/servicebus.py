@@ -76,7 +76,7 @@ def consumer_config(workload: Workload, environment: dict[str, str], mode: str) 
         name = "q"
         source = {{ queue = "q", transport = "remote", mode = "{mode}", {session_setting(workload)} }}
         store = "main"
-        inbox = {{}}
+        inbox.mode = "record"
     """
 
 

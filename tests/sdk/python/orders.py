@@ -54,6 +54,7 @@ servicebus.azure = {{ connection = "env:BUS", administration_port = {ADMINISTRAT
 [[endpoint]]
 name = "orders"
 source = {{ transport = "azure", queue = "orders", mode = "connector", lock_duration = "{LOCK_SECONDS}s" }}
+inbox = false
 publish = ["orders.inbound", "results"]
 
 [handler.h]

@@ -32,6 +32,8 @@ fn resume(place: &Place) {
     assert_eq!(broker.items("/api/peek?entity=orders").len(), 1);
     broker.send("orders", &[json!({ "id": "4", "session": "remote", "type": "Order", "body": { "label": "4" } })]);
 
+    // The recorded file has two endpoints, so each needs its list.
+    replace_in(place, "sprag.toml", "[[endpoint]]\n", "[[endpoint]]\nhandlers = [\"orders\"]\n");
     apply(place, &[]);
     let host = place.run();
     place.sprag(&["endpoints", "resume", "orders"]).done();

@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, fs};
 
 use serde_json::{Value, json};
-use sprag_tests::host::{PATIENCE, Place, until};
+use sprag_tests::{
+    host::{PATIENCE, Place, until},
+    upgrade::keep_defaults,
+};
 
 use super::fixtures::Release;
 
@@ -56,6 +59,7 @@ fn released_configuration_keys_are_accepted() {
 #[test]
 fn released_routes_are_served() {
     let place = RELEASE.unpack("embedded");
+    keep_defaults(&place);
     let host = place.run();
     let file: Value = serde_json::from_slice(&fs::read(place.path().join(".sprag/host.json")).unwrap()).unwrap();
     let authorization = format!("Bearer {}", file["token"].as_str().unwrap());
@@ -73,6 +77,7 @@ fn released_routes_are_served() {
 #[test]
 fn released_metrics_keep_their_names_and_types() {
     let place = RELEASE.unpack("embedded");
+    keep_defaults(&place);
     let host = place.run();
     // Some metrics appear only after a message has been processed.
     host.send("orders", &[json!({ "id": "new", "session": "new", "type": "Order", "body": { "label": "1" } })]);

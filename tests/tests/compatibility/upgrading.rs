@@ -3,7 +3,10 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use sprag_tests::host::{Ended, Host, PATIENCE, Place, guest, until};
+use sprag_tests::{
+    host::{Ended, Host, PATIENCE, Place, guest, until},
+    upgrade::keep_defaults,
+};
 
 use super::{
     fixtures::{Postgres, Release, rebuild_checkout, rebuild_orders},
@@ -112,12 +115,36 @@ fn reports_and_refusals_leave_a_postgresql_engine_unchanged() {
     check_refusals(&place, || postgres_data(&postgres));
 }
 
+/// The recorded endpoint `jobs` names its source, and states neither sessions nor an inbox.
+fn check_changed_defaults<T: PartialEq>(place: &Place, data: impl Fn() -> T) {
+    let before = data();
+    let refused = place.sprag(&["upgrade", "--apply", "--hold", "--yes"]);
+    assert_failed(&refused, 1, "SPR0410");
+    for line in [
+        r#"[[queue]] "jobs" would require sessions; to keep it as it is, set requires_session = false"#,
+        r#"[[endpoint]] "jobs" would get an inbox; to keep it as it is, set inbox = false"#,
+    ] {
+        assert_failed(&refused, 1, line);
+    }
+    assert_start_refused(place);
+    assert!(data() == before, "the data has changed");
+    assert!(!place.path().join(COPY).exists());
+    assert_eq!(keep_defaults(place), ["jobs: requires_session = false", "jobs: inbox = false"]);
+    assert_eq!(report(place)["status"], "ready");
+}
+
+#[test]
+fn a_data_directory_waits_until_its_changed_defaults_are_stated() {
+    let place = Release::V0_6.unpack("embedded");
+    check_changed_defaults(&place, || embedded_data(&place));
+}
+
 #[test]
 fn a_postgresql_engine_waits_for_the_command_a_backup_and_stopped_hosts() {
     let place = Release::V0_6.unpack("postgres");
     let postgres = Postgres::restore(&place);
     let before = postgres_data(&postgres);
-    assert_eq!(report(&place)["status"], "ready");
+    check_changed_defaults(&place, || postgres_data(&postgres));
     assert_start_refused(&place);
     assert_failed(&place.sprag(&["upgrade", "--apply"]), 2, "--yes");
 
@@ -137,6 +164,7 @@ fn a_postgresql_engine_waits_for_the_command_a_backup_and_stopped_hosts() {
 #[test]
 fn a_locked_data_directory_is_reported_but_not_upgraded() {
     let place = Release::V0_6.unpack("embedded");
+    keep_defaults(&place);
     let before = embedded_data(&place);
     // The hosts of every release hold this lock.
     let old_host = fs::File::create(place.path().join(".sprag/engine.lock")).unwrap();

@@ -136,7 +136,8 @@ fn a_shared_access_key_is_rotated_on_the_broker_and_its_client() {
     let config = format!(
         "[host]\nconsole = '127.0.0.1:0'\ncontrol_key = 'file:control'\n\
          [servicebus.remote]\nconnection = 'file:connection'\nadministration_port = {port}\n\
-         [[endpoint]]\nname = 'work'\nsource = {{ queue = 'work', transport = 'remote' }}\nsingle_host = true"
+         [[endpoint]]\nname = 'work'\nsource = {{ queue = 'work', transport = 'remote' }}\ninbox = false\n\
+         single_host = true"
     );
     let place = Place::new(&config, &[("test-noop", "noop")]);
     let set_key = |key: &str| {

@@ -19,16 +19,19 @@ use super::takeover::accept;
 const CONFIG: &str = r#"
 host = { console = "127.0.0.1:0", engine = "db" }
 store.db = { kind = "postgres", url = "file:database.txt" }
-queue = [{ name = "orders", requires_session = true, lock_duration = "5m" }, { name = "jobs", lock_duration = "5m" }]
+queue = [{ name = "orders", lock_duration = "5m" }, { name = "jobs", requires_session = false, lock_duration = "5m" }]
 
 [[endpoint]]
 name = "orders"
 source.queue = "orders"
+handlers = ["probe"]
+inbox = false
 host_ended_limit = 100
 
 [[endpoint]]
 name = "jobs"
 source.queue = "jobs"
+handlers = ["probe"]
 inbox = { mode = "lease", lease = "1h" }
 host_ended_limit = 100
 

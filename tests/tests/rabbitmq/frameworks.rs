@@ -16,11 +16,12 @@ fn project(server: &RabbitMq) -> Place {
     let (_, example) = PAGE.split_once("```toml\n").expect("the page has a configuration");
     let (example, _) = example.split_once("```").expect("the example ends");
     let example = example.replace("env:RABBITMQ_URL", "file:url.txt").replace("PaymentReceived", "Conformance");
+    let example = example.replace("[[endpoint]]\n", "[[endpoint]]\nhandlers = ['echo']\n");
     let config = format!(
         "embedded = {{ listen = 'off', administration = 'off' }}\nhost = {{ console = '127.0.0.1:0' }}\n\
          [handler.echo]\nlimits.time = '1h'\ngrant = ['state', 'http:127.0.0.1']\nconfig = {{ unused = 1 }}\n\
-         {example}\n[[endpoint]]\nname = 'orders'\nsource = {{ queue = 'Orders', transport = 'main' }}\n\
-         inbox = true\nreply_queues = ['*_bus_*']\n"
+         {example}\n[[endpoint]]\nname = 'orders'\nsource = {{ queue = 'Orders', transport = 'main', \
+         session_from = false }}\nhandlers = ['echo']\nreply_queues = ['*_bus_*']\n"
     );
     let place = Place::new(&config, &[("conformance-rust", "echo")]);
     fs::write(place.path().join("url.txt"), server.url()).expect("write the URL");

@@ -104,9 +104,10 @@ fn a_caught_statement_timeout_fails_the_run() {
 #[test]
 fn a_driver_reaches_only_the_addresses_of_its_endpoints_store() {
     let config = CONFIG.replace("\"sql:embedded\"", "'sql:main', 'sql:reports'");
-    let config = config.replace("queries =", "store = 'main'\nqueries =").replace(
+    let config = config.replace("queries =", "store = 'main'\nhandlers = ['script']\nqueries =").replace(
         "[handler.script]",
-        "[[endpoint]]\nname = 'reports'\nstore = 'reports'\ninbox.mode = 'transaction'\n[handler.script]",
+        "[[endpoint]]\nname = 'reports'\nhandlers = ['script']\nstore = 'reports'\ninbox.mode = 'transaction'\n\
+         [handler.script]",
     ) + "[store.main]\nkind = 'postgres'\nurl = 'file:db'\nsql_role = 'handlers'\n\
          [store.reports]\nkind = 'postgres'\nurl = 'file:reports'\nsql_role = 'handlers'";
     let test = |cases: &[(&str, &str)]| {

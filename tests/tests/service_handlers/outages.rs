@@ -18,7 +18,7 @@ use sprag_tests::{
 use super::{DEFAULTS, ONE_DELIVERY, assert_contains, config, job, project};
 
 const WITHOUT_SESSIONS: &str = r#"
-queue = [{ name = "jobs", max_delivery_count = 1 }]
+queue = [{ name = "jobs", requires_session = false, max_delivery_count = 1 }]
 endpoint = [{ name = "jobs", source = { queue = "jobs" }, inbox = true }]
 "#;
 const POSTGRES: &str = "host.engine = 'db'\nstore.db = { kind = 'postgres', url = 'file:database.txt' }";

@@ -17,7 +17,7 @@ use super::{
 
 /// `[host]` comes last.
 const CONFIG: &str = r#"
-queue = [{ name = "orders", requires_session = true }, { name = "invoices" }]
+queue = [{ name = "orders", requires_session = true }, { name = "invoices", requires_session = false }]
 
 [host]
 console = "127.0.0.1:0"
@@ -36,7 +36,7 @@ fn project(names: &[&str], database: Option<&Database>) -> Place {
     let handlers = HANDLERS.iter().filter(|(name, ..)| names.contains(name));
     for (name, queue, _) in handlers.clone() {
         config += &format!(
-            "[[endpoint]]\nname = '{name}'\nsource.queue = '{queue}'\nhandlers = ['{name}']\n\
+            "[[endpoint]]\nname = '{name}'\nsource.queue = '{queue}'\nhandlers = ['{name}']\ninbox = false\n\
              [handler.{name}]\nlimits.time = '1h'\ngrant = ['state']\n"
         );
     }

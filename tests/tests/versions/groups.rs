@@ -78,7 +78,7 @@ fn config(endpoint: &str, settings: &str) -> String {
     format!(
         "host.console = '127.0.0.1:0'\nhandler.orders = {{ limits.time = '1h', grant = ['state'] }}\n\
          [[endpoint]]\nname = '{endpoint}'\nsource = {{ transport = 'bus', queue = '{endpoint}' }}\n\
-         concurrency = 2\n{settings}"
+         inbox = false\nconcurrency = 2\n{settings}"
     )
 }
 

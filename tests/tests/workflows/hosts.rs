@@ -200,8 +200,8 @@ fn a_queued_call_outlasts_refused_configurations_and_a_new_signing_key() {
         let config = format!(
             "{COMMON}queue = [{{ name = 'work', requires_session = true }}, {{ name = 'new', requires_session = true }}]\n\
              [[endpoint]]\nname = '{name}'\nsource.queue = '{source}'\nqueries = ['Progress']\n\
-             inbox.mode = 'transaction'\npublish = ['callee']\n\
-             [[endpoint]]\nname = 'callee'\ninbox.mode = 'transaction'"
+             inbox.mode = 'transaction'\npublish = ['callee']\nhandlers = ['work']\n\
+             [[endpoint]]\nname = 'callee'\nhandlers = ['work']\ninbox.mode = 'transaction'"
         );
         fs::write(place.path().join("sprag.toml"), config).unwrap();
     };
@@ -334,7 +334,7 @@ fn assert_is_refused(place: &Place, reason: &str) {
 
 #[test]
 fn check_and_deploy_refuse_an_endpoint_without_sessions() {
-    let endpoint = "queue = [{ name = 'work' }]\n\
+    let endpoint = "queue = [{ name = 'work', requires_session = false }]\n\
                     endpoint = [{ name = 'work', source.queue = 'work', inbox.mode = 'transaction' }]";
     let place = Place::new(&format!("{COMMON}{endpoint}"), &[]);
     assert_is_refused(&place, "workflows need a source with sessions");
@@ -373,7 +373,8 @@ fn check_and_deploy_refuse_an_endpoint_on_a_remote_broker() {
 
 #[test]
 fn a_workflow_that_two_endpoints_serve_is_named() {
-    let endpoints = ENDPOINT.replace("[{ ", "[{ name = 'payments', inbox.mode = 'transaction' }, { ");
+    let payments = "{ name = 'payments', handlers = ['work'], inbox.mode = 'transaction' }";
+    let endpoints = ENDPOINT.replace("[{ ", &format!("[{payments}, {{ handlers = ['work'], "));
     let place = project("");
     assert!(!sprag(&place, "check").done().stderr.contains("is served by"));
 

@@ -31,13 +31,13 @@ on_both_engines! {
     removed_messages_are_recovered: Postgres, Embedded;
 }
 
-const DEPOT: &str = "{ name = 'depot', inbox.mode = 'transaction' }, ";
+const DEPOT: &str = "{ name = 'depot', handlers = ['work'], inbox.mode = 'transaction' }, ";
 
 /// Has a second endpoint, `depot`. Hosts search for removed messages only if `settings` shortens `stall_after`.
 fn project_with_depot(engine: Engine, settings: &str) -> Project {
     let stall_after = if settings.contains("stall_after") { "" } else { "host.stall_after = '1h'\n" };
     let project = Project::new(engine, RUST, &format!("{stall_after}{settings}"));
-    project.configure("endpoint = [", &format!("endpoint = [{DEPOT}"));
+    project.configure("endpoint = [{", &format!("endpoint = [{DEPOT}{{ handlers = ['work'],"));
     project
 }
 

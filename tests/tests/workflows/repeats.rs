@@ -130,7 +130,8 @@ fn a_small_pool_on_postgresql() {
     let project = Project::new(Engine::Postgres, RUST, "");
     project.configure("kind = 'postgres',", "kind = 'postgres', pool = 6,");
     project.configure("handler.work = {", "handler.work = { allow_requests_after_writes = true,");
-    project.configure("endpoint = [", "endpoint = [{ name = 'other', inbox.mode = 'transaction' }, ");
+    let other = "{ name = 'other', handlers = ['work'], inbox.mode = 'transaction' }";
+    project.configure("endpoint = [{", &format!("endpoint = [{other}, {{ handlers = ['work'],"));
     execute(&project, &format!("{TABLE}; GRANT ALL ON stock TO PUBLIC"));
     let host = project.run();
     let post = |path| json!({ "post": project.provider.url(path) });

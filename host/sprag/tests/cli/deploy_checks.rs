@@ -203,7 +203,8 @@ fn a_version_that_drops_a_type_is_refused_while_work_waits() {
     refused(&run(&mut deploy()), 1, &[r#"1 queued message of type "Unknown""#]);
 }
 
-const SQL_ENDPOINT: &str = "[[queue]]\nname = 'work'\n[[endpoint]]\nname = 'work'\nsource = { queue = 'work' }\n\
+const SQL_ENDPOINT: &str = "[[queue]]\nname = 'work'\nrequires_session = false\n[[endpoint]]\nname = 'work'\n\
+                            source = { queue = 'work' }\n\
     inbox = { mode = 'transaction' }\n[handler.work]\ngrant = ['state', 'config']\n";
 
 #[test]

@@ -113,7 +113,7 @@ fn sql_runs_on_a_new_migrated_database_each_time() {
     let project = Project::new("sql");
     let config = "
         host.migrations = 'migrations'
-        queue = [{ name = 'items' }]
+        queue = [{ name = 'items', requires_session = false }]
         endpoint = [{ name = 'items', source = { queue = 'items' }, inbox = { mode = 'transaction' } }]
         handler.sql = { grant = ['sql:embedded'], limits.time = '1h' }";
     project.write("sprag.toml", config);

@@ -6,8 +6,8 @@ use tempfile::TempDir;
 
 use crate::support::{Host, Said, refused, sprag};
 
-const CONFIG: &str = "[[queue]]\nname = 'work'\n\
-                      [[endpoint]]\nname = 'work'\nsource.queue = 'work'\nhandlers = ['pay']\n\
+const CONFIG: &str = "[[queue]]\nname = 'work'\nrequires_session = false\n\
+                      [[endpoint]]\nname = 'work'\nsource.queue = 'work'\ninbox = false\nhandlers = ['pay']\n\
                       [handler.pay]\ngrant = ['state']\n";
 
 fn guest(name: &str) -> String {

@@ -11,6 +11,7 @@ pub(super) const CONFIGURATION: &str = r#"
 migrations = "migrations"
 [[queue]]
 name = "q"
+requires_session = false
 [[endpoint]]
 name = "q"
 source = { queue = "q" }

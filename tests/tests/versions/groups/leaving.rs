@@ -155,7 +155,8 @@ mod stress {
     fn one_endpoint_can_leave_a_group_that_continues() {
         let services = Services::start();
         let [group, split] = [project(""), project("")];
-        let returns = "[[endpoint]]\nname = 'returns'\nsource = { transport = 'bus', queue = 'returns' }";
+        let returns = "handlers = ['orders']\n[[endpoint]]\nname = 'returns'\nhandlers = ['orders']\n\
+                       source = { transport = 'bus', queue = 'returns' }";
         let host = services.run(&group, "orders", &format!("{MEMBER}\n{returns}\n{MEMBER}"));
         let token = create_token(&host, "ci");
         host.stop();
