@@ -295,8 +295,9 @@ pub trait StateReader: Send + Sync + 'static {
     /// Precedes each read of state and each SQL statement, for which overlapping steps take turns.
     async fn wait_for_turn(&self) {}
 
-    /// False ends the run as a conflict, because another run is changing what it has read.
-    fn may_send_request(&self, _request: &PendingRequest<'_>) -> bool {
+    /// False ends the run as a conflict, because another run is changing what it has read. It waits for the store
+    /// only briefly, and the run's clock is stopped meanwhile.
+    async fn may_send_request(&self, _request: &PendingRequest<'_>) -> bool {
         true
     }
 

@@ -4,11 +4,15 @@
 //! run locks what it has read before it sends a request, if it is expected to change that. If a lock is taken, the run
 //! ends there, waits without an instance or a connection, and is repeated. The locks are only advisory.
 //!
+//! A lock holds on all hosts. While a host is alone, one row in the store covers all its locks (`presence`). Otherwise
+//! each lock has a lease (`host_lease`).
+//!
 //! Start reading at [`RunLocks`].
 
 mod escalations;
 mod forecast;
 mod host_lease;
+mod presence;
 mod recent;
 mod run_locks;
 mod table;

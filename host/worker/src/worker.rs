@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use sprag_core::{
     effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
     ids::EndpointName,
@@ -20,7 +21,7 @@ use tokio::{
     sync::{Semaphore, watch},
     task::JoinSet,
 };
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::{
     admission::capacity::Capacity,
@@ -50,6 +51,8 @@ use crate::{
 
 /// How long the turns that a stop aborts have to release their sessions.
 const ABORT_GRACE: Duration = Duration::from_secs(2);
+/// How long a stopping host waits for the store to release its locks on keys.
+const LEAVE_WAIT: Duration = Duration::from_secs(1);
 
 /// What all endpoints share.
 pub struct WorkerConfig {
@@ -154,7 +157,7 @@ impl Worker {
                 recorder: Arc::clone(&recorder),
                 renewals: Arc::new(Renewals::counted(Arc::clone(&counted))),
                 state: Arc::new(StoreState(Arc::clone(&config.store))),
-                key_locks: crate::contention::KeyLocks::new(&config, membership.id()),
+                key_locks: crate::contention::KeyLocks::new(&config, &membership),
                 signals: signals.clone(),
                 counters: counted,
                 gate: Default::default(),
@@ -228,6 +231,7 @@ impl Worker {
     async fn serve(self, grace: Duration) -> Vec<Left> {
         let mut loops = JoinSet::new();
         let mut upkeep = JoinSet::new();
+        let mut key_locks = JoinSet::new();
         if let Some(endpoint) = self.endpoints.first() {
             upkeep.spawn(Arc::clone(&endpoint.rollout).keep_announcing(self.stop.clone()));
             upkeep.spawn(Arc::clone(&endpoint.workflows.cache).keep_expiring());
@@ -235,6 +239,7 @@ impl Worker {
         upkeep.spawn(wake_relays_after_deaths(self.membership.clone(), self.endpoints.clone()));
         for endpoint in &self.endpoints {
             loops.spawn(dispatch::serve(Arc::clone(endpoint)));
+            key_locks.spawn(Arc::clone(&endpoint.key_locks).maintain());
             upkeep.spawn(Arc::clone(&endpoint.renewals).keep(endpoint.lock_duration));
             upkeep.spawn(upkeep::follow_pause(Arc::clone(endpoint), self.stop.clone()));
             upkeep.spawn(crate::admission::source_status::watch(Arc::clone(endpoint)));
@@ -284,7 +289,15 @@ impl Worker {
         if finished.is_err() && self.running.abort_turns() {
             finished = tokio::time::timeout(ABORT_GRACE, async { while loops.join_next().await.is_some() {} }).await;
         }
-        if finished.is_ok() { vec![] } else { self.running.list() }
+        if finished.is_err() {
+            return self.running.list();
+        }
+        key_locks.shutdown().await;
+        let left = join_all(self.endpoints.iter().map(|endpoint| endpoint.key_locks.leave()));
+        if tokio::time::timeout(LEAVE_WAIT, left).await.is_err() {
+            debug!("the store has not confirmed the release of this host's locks; they will expire");
+        }
+        vec![]
     }
 
     /// What runs now, for whoever cannot wait for the end of [`Worker::run`].

@@ -21,7 +21,7 @@ type Outcome<T> = wasmtime::Result<Result<T, HttpError>>;
 
 impl wit::Host for RunState {
     async fn send(&mut self, request: wit::Request) -> Outcome<wit::Response> {
-        Ok(match self.dispatch_request(request)? {
+        Ok(match self.dispatch_request(request).await? {
             Ok(pending) => Suspension::of(self).until(receive(pending)).await.map_err(to_error),
             Err(error) => Err(error),
         })
@@ -87,11 +87,11 @@ impl RunState {
         {
             return Ok(Err(error));
         }
-        self.dispatch_request(request)
+        self.dispatch_request(request).await
     }
 
-    fn dispatch_request(&mut self, mut request: wit::Request) -> Outcome<PendingResponse> {
-        self.begin_request(&request.method)?;
+    async fn dispatch_request(&mut self, mut request: wit::Request) -> Outcome<PendingResponse> {
+        self.begin_request(&request.method).await?;
         let calls = self.calls();
         let body = calls.run.as_mut().and_then(|run| run.upload.finish(request.body.take()));
         let timeout = request.read_timeout.map(Duration::from_millis);

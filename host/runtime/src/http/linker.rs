@@ -7,7 +7,7 @@ use wasmtime_wasi_http::{
     p2::bindings::http::{outgoing_handler::Host as _, types},
 };
 
-use crate::{bindings::sprag::handler::http as wit, ends::Stop, input::PendingRequest, run_state::RunState};
+use crate::{bindings::sprag::handler::http as wit, ends::Stop, input::PendingRequest, memo::Memo, run_state::RunState};
 
 /// The hooks of `wasi:http` cannot trap, so its `handle` is wrapped.
 pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<()> {
@@ -16,26 +16,28 @@ pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<(
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
     // Must be the version that `wasmtime-wasi-http` links.
     let mut instance = linker.allow_shadowing(true).instance("wasi:http/outgoing-handler@0.2.12")?;
-    instance.func_wrap("handle", |mut store, (request, options): Arguments| {
-        let method = method_name(&store.data_mut().http().table.get(&request)?.method).to_owned();
-        store.data_mut().begin_request(&method)?;
-        match store.data_mut().http().handle(request, options) {
-            Ok(response) => Ok((Ok(response),)),
-            Err(error) => Ok((Err(error.downcast()?),)),
-        }
+    instance.func_wrap_async("handle", |mut store, (request, options): Arguments| {
+        Box::new(async move {
+            let method = method_name(&store.data_mut().http().table.get(&request)?.method).to_owned();
+            store.data_mut().begin_request(&method).await?;
+            match store.data_mut().http().handle(request, options) {
+                Ok(response) => Ok((Ok(response),)),
+                Err(error) => Ok((Err(error.downcast()?),)),
+            }
+        })
     })
 }
 
 impl RunState {
     /// Precedes each request. Traps if the run may not send it, so that the handler cannot catch the error.
-    pub(super) fn begin_request(&mut self, method: &str) -> wasmtime::Result<()> {
+    pub(super) async fn begin_request(&mut self, method: &str) -> wasmtime::Result<()> {
         self.require_step("send an HTTP request")?;
         self.begin_external_call()?;
         if !matches!(method, "GET" | "HEAD") {
             self.forbid_in_query("send an HTTP request other than GET or HEAD")?;
         }
         self.require_no_refusal()?;
-        self.require_current_reads()?;
+        self.require_current_reads().await?;
         if self.work.sql.has_written && !matches!(method, "GET" | "HEAD" | "OPTIONS" | "TRACE") {
             self.check_request_after_write()?;
         }
@@ -44,11 +46,12 @@ impl RunState {
     }
 
     /// A run that is going to be repeated must not act on what it has read.
-    fn require_current_reads(&mut self) -> wasmtime::Result<()> {
-        let Some(memo) = self.memo() else { return Ok(()) };
-        let is_repeatable = memo.is_repeatable();
+    async fn require_current_reads(&mut self) -> wasmtime::Result<()> {
+        let Some(is_repeatable) = self.memo().map(Memo::is_repeatable) else { return Ok(()) };
         let request = PendingRequest { input: &self.input, reads: &self.work.reads, is_repeatable };
-        if self.faults.transaction.is_none() && !self.input.state.may_send_request(&request) {
+        if self.faults.transaction.is_none()
+            && !self.clock.stopwatch.scope(sprag_clock::queued(self.input.state.may_send_request(&request))).await
+        {
             self.faults.transaction = Some(StatementError::Conflict);
         }
         wasmtime::ensure!(self.faults.transaction != Some(StatementError::Conflict), "the run has to be repeated");

@@ -34,7 +34,7 @@ impl<'a> SimulatedHttp<'a> {
     /// Awaits `server` if the request is really sent. Returns false if the run has to end, and will be repeated.
     pub async fn send(&self, reads: &[StateRead], body: String, server: impl Future<Output = ()>) -> bool {
         let is_repeatable = self.memo.as_ref().is_some_and(|memo| memo.is_repeatable());
-        if !self.input.state.may_send_request(&PendingRequest { input: self.input, reads, is_repeatable }) {
+        if !self.input.state.may_send_request(&PendingRequest { input: self.input, reads, is_repeatable }).await {
             return false;
         }
         let respond = |_request| async {

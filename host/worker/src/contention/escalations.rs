@@ -1,6 +1,6 @@
 //! The keys that every writer on every host has to lock, because a write has overtaken a run with requests.
 //!
-//! Other writes take no lock, which keeps them fast. The id of a read's site stands for all keys that are read there.
+//! Other writes take no lock, which keeps them fast.
 
 use std::{sync::Arc, time::Duration};
 

@@ -31,11 +31,6 @@ impl ReadSite {
         Self { descriptions, resource }
     }
 
-    /// The same for each key that is read here.
-    pub(super) fn id(self) -> u64 {
-        self.descriptions[3]
-    }
-
     fn score_keys(self) -> impl Iterator<Item = u64> {
         self.descriptions.into_iter().chain([self.resource])
     }
@@ -64,6 +59,13 @@ impl Forecast {
     /// Whether recent runs of any event type have changed the resource after a request.
     pub(super) fn is_updated(&self, resource: u64) -> bool {
         self.0.lock().get(resource).is_some_and(|score| score > 0)
+    }
+
+    /// A run on another host has locked the resource in order to change it.
+    pub(super) fn record_update_elsewhere(&self, resource: u64) {
+        let mut scores = self.0.lock();
+        let score = scores.get(resource).unwrap_or(0);
+        scores.insert(resource, score.max(1));
     }
 
     /// A single write, such as a token's renewal, must not make all runs wait in turn for a provider that fails.

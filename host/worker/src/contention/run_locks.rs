@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, mem::take, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use sprag_core::{
     ids::EndpointName,
@@ -10,19 +11,24 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{PendingRequest, RunMemos, StateReader, Unavailable};
+use sprag_store::Error;
 use tokio::time::{Instant, timeout};
+use tracing::debug;
 
 use super::{
     forecast::{Access, ReadSite},
-    table::{KeyGuard, KeyLocks},
+    table::{KeyGuard, KeyLocks, RunStart},
 };
 use crate::{
     resource::{Resource, key_id},
     sql::Transaction,
 };
 
-/// How long runs wait for the first of their kind, to learn whether it changes what they have read.
+/// How long runs wait for the first of their kind on each host, to learn whether it changes what they have read.
 const LEARNING_WAIT: Duration = Duration::from_secs(10);
+/// How long a run keeps its instance and its connection while the store is asked for a lock. It covers the wait for a
+/// host that has been alone.
+const STORE_WAIT: Duration = Duration::from_secs(2);
 /// A run that needs other locks each time continues without them after this many waits.
 const MAX_WAITS: u32 = 10;
 /// From this conflict on, a run also locks the keys that it only reads.
@@ -57,12 +63,26 @@ struct State {
     accessed: Vec<(u64, bool)>,
 }
 
+impl State {
+    fn may_refuse(&self, request: &PendingRequest<'_>) -> bool {
+        request.is_repeatable && self.waits < MAX_WAITS
+    }
+}
+
 struct Run {
-    /// [`KeyLocks::releases`] at its start.
-    since: u64,
+    start: RunStart,
     transaction: Option<Arc<Transaction>>,
     read_before_request: BTreeMap<u64, (Resource, ReadSite)>,
     was_refused: bool,
+}
+
+/// The result of extending a lock to the other hosts during a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extended {
+    Current,
+    /// The lock is held, but another run has changed the key since this one read it.
+    Outdated,
+    Busy,
 }
 
 impl RunLocks {
@@ -71,21 +91,34 @@ impl RunLocks {
     }
 
     pub(crate) fn begin_run(&self, transaction: Option<Arc<Transaction>>) {
-        let since = self.locks.releases();
-        let run = Run { since, transaction, read_before_request: BTreeMap::new(), was_refused: false };
+        let start = self.locks.run_start();
+        let run = Run { start, transaction, read_before_request: BTreeMap::new(), was_refused: false };
         self.state.lock().run = Some(run);
     }
 
-    fn may_send(&self, request: &PendingRequest<'_>) -> bool {
-        let State { held, wanted, sent_on, to_escalate, waits, run: Some(run), .. } = &mut *self.state.lock() else {
-            return true;
-        };
-        let may_refuse = request.is_repeatable && *waits < MAX_WAITS;
-        let mut resources: Vec<Resource> = request.reads.iter().filter_map(Resource::of_read).collect();
+    async fn may_send(&self, request: &PendingRequest<'_>) -> bool {
         let versions = BTreeMap::from_iter(request.reads.iter().filter_map(|read| match read {
             StateRead::Key { key, version } => Some((key_id(key)?, *version)),
             StateRead::Scan { .. } => None,
         }));
+        let local = self.lock_reads(request, &versions);
+        if !local.is_empty() {
+            Box::pin(self.extend_locks(local, request)).await;
+        }
+        let State { sent_on, run: Some(run), .. } = &mut *self.state.lock() else { return true };
+        if !run.was_refused {
+            sent_on.extend(run.read_before_request.keys().map(|id| (*id, versions.get(id).copied())));
+        }
+        !run.was_refused
+    }
+
+    /// Locks the new reads that the run is expected to change. Returns the locks that do not exclude other hosts yet.
+    fn lock_reads(&self, request: &PendingRequest<'_>, versions: &BTreeMap<u64, Version>) -> Vec<KeyGuard> {
+        let mut local = Vec::new();
+        let state = &mut *self.state.lock();
+        let may_refuse = state.may_refuse(request);
+        let State { held, wanted, sent_on, to_escalate, run: Some(run), .. } = state else { return local };
+        let mut resources: Vec<Resource> = request.reads.iter().filter_map(Resource::of_read).collect();
         match &run.transaction {
             Some(transaction) if transaction.validates_reads() => resources.extend(transaction.statements()),
             Some(transaction) => {
@@ -103,7 +136,7 @@ impl RunLocks {
             run.read_before_request.insert(id, (resource, site));
             if held.contains_key(&id) && sent_on.get(&id).is_some_and(|sent| sent.as_ref() != versions.get(&id)) {
                 sent_on.remove(&id);
-                to_escalate.extend([id, site.id()]);
+                to_escalate.push(id);
                 run.was_refused |= may_refuse;
             }
             let access = self.locks.forecast.predict(site);
@@ -111,54 +144,118 @@ impl RunLocks {
                 continue;
             }
             wanted.entry(id).or_insert(Some(site));
-            if self.locks.escalations.contains(site.id()) {
-                self.locks.note_contention(id);
-            }
-            let Some(guard) = self.locks.try_lock(id, run.since) else {
+            let Some(guard) = self.locks.try_lock(id, run.start) else {
                 run.was_refused |= may_refuse;
                 continue;
             };
-            held.insert(id, guard);
             if access == Access::Update {
-                self.locks.block_writers(id);
+                guard.block_writers();
+            }
+            if guard.extend_at_once(run.start) {
+                held.insert(id, guard);
+            } else {
+                local.push(guard);
             }
         }
-        if !run.was_refused {
-            sent_on.extend(run.read_before_request.keys().map(|id| (*id, versions.get(id).copied())));
+        if run.was_refused { Vec::new() } else { local }
+    }
+
+    /// Extends locks to the other hosts, and refuses the request if one of them has a key or has changed it.
+    async fn extend_locks(&self, guards: Vec<KeyGuard>, request: &PendingRequest<'_>) {
+        let mut reads: BTreeMap<u64, Vec<&StateRead>> = BTreeMap::new();
+        for read in request.reads {
+            if let Some(resource) = Resource::of_read(read) {
+                reads.entry(resource.id).or_default().push(read);
+            }
         }
-        !run.was_refused
+        let mut attempts = Vec::new();
+        for guard in &guards {
+            attempts.push(ask_store(self.extend_lock(guard, reads.remove(&guard.id()).unwrap_or_default())));
+        }
+        let extensions = join_all(attempts).await;
+
+        let state = &mut *self.state.lock();
+        let may_refuse = state.may_refuse(request);
+        let State { held, waits, run: Some(run), .. } = state else { return };
+        // Such a run is repeated without a wait, but must not be repeated for ever.
+        *waits += u32::from(extensions.contains(&Some(Extended::Outdated)));
+        for (guard, extended) in guards.into_iter().zip(extensions) {
+            run.was_refused |= may_refuse && extended != Some(Extended::Current);
+            if matches!(extended, Some(Extended::Current | Extended::Outdated)) {
+                held.insert(guard.id(), guard);
+            }
+        }
+    }
+
+    /// `reads` is empty for a SQL query, which only a repeat of the run can confirm.
+    async fn extend_lock(&self, guard: &KeyGuard, reads: Vec<&StateRead>) -> Result<Extended, Error> {
+        if !guard.try_extend().await? {
+            return Ok(Extended::Busy);
+        }
+        let mut is_current = !reads.is_empty();
+        for read in reads {
+            is_current = is_current && self.locks.is_current(read).await?;
+        }
+        Ok(if is_current { Extended::Current } else { Extended::Outdated })
     }
 
     /// Returns false if the run must not commit, but [wait](Self::wait) and be repeated. `unit` is that of a success.
-    pub(crate) fn end_run(&self, unit: Option<&UnitOfWork>, memos: &RunMemos) -> bool {
+    pub(crate) async fn end_run(&self, unit: Option<&UnitOfWork>, memos: &RunMemos) -> bool {
         let has_requests = memos.has_requests();
-        let state = &mut *self.state.lock();
-        state.accessed.clear();
-        let Some(run) = state.run.take().filter(|run| !run.was_refused) else { return false };
-        let Some(unit) = unit else {
-            run.read_before_request.values().for_each(|(_, site)| self.locks.forecast.record_failure(*site));
-            return true;
-        };
-        if has_requests {
-            let statements = run.transaction.map(|transaction| transaction.statements()).unwrap_or_default();
-            let tables: Vec<&str> = statements.iter().filter_map(Resource::written_table).collect();
-            for (resource, site) in run.read_before_request.values() {
-                self.locks.forecast.record(*site, resource.is_changed_by(&unit.writes, &tables));
+        let mut unchecked = Vec::new();
+        {
+            let state = &mut *self.state.lock();
+            state.accessed.clear();
+            let Some(run) = state.run.take().filter(|run| !run.was_refused) else { return false };
+            let Some(unit) = unit else {
+                run.read_before_request.values().for_each(|(_, site)| self.locks.forecast.record_failure(*site));
+                return true;
+            };
+            if has_requests {
+                state.accessed = self.learn(run, unit);
             }
-            let reads = unit.reads.iter().filter_map(Resource::of_read);
-            state.accessed.extend(reads.map(|read| (read.id, read.is_changed_by(&unit.writes, &[]))));
-        }
-        let mut may_commit = true;
-        for id in unit.writes.iter().filter_map(|write| key_id(&write.key)).filter(|id| !state.held.contains_key(id)) {
-            if self.locks.escalations.contains(id)
-                || self.locks.blocks_writers(id)
-                || has_requests && self.locks.needs_lease(id)
-            {
-                state.wanted.insert(id, None);
-                may_commit = false;
+            let mut may_commit = true;
+            let written = unit.writes.iter().filter_map(|write| key_id(&write.key));
+            for id in written.filter(|id| !state.held.contains_key(id)) {
+                if self.locks.escalations.contains(id) || self.locks.blocks_writers(id) {
+                    state.wanted.insert(id, None);
+                    may_commit = false;
+                } else if has_requests {
+                    unchecked.push(id);
+                }
+            }
+            let is_final = || state.waits >= MAX_WAITS || !memos.are_repeatable();
+            if !may_commit {
+                return is_final();
+            }
+            if unchecked.is_empty() || self.locks.host_count() == Some(1) || is_final() {
+                return true;
             }
         }
-        may_commit || state.waits >= MAX_WAITS || !memos.are_repeatable()
+        Box::pin(self.may_write_past_other_hosts(unchecked)).await
+    }
+
+    /// Teaches the forecast. Returns what the run has read, and whether it has changed that.
+    fn learn(&self, run: Run, unit: &UnitOfWork) -> Vec<(u64, bool)> {
+        let statements = run.transaction.map(|transaction| transaction.statements()).unwrap_or_default();
+        let tables: Vec<&str> = statements.iter().filter_map(Resource::written_table).collect();
+        for (resource, site) in run.read_before_request.values() {
+            self.locks.forecast.record(*site, resource.is_changed_by(&unit.writes, &tables));
+        }
+        let reads = unit.reads.iter().filter_map(Resource::of_read);
+        reads.map(|read| (read.id, read.is_changed_by(&unit.writes, &[]))).collect()
+    }
+
+    /// Returns false if another host has locked one of the keys, which the repeat then waits for.
+    async fn may_write_past_other_hosts(&self, ids: Vec<u64>) -> bool {
+        let mut questions = Vec::new();
+        for id in &ids {
+            questions.push(ask_store(self.locks.blocks_writers_elsewhere(*id)));
+        }
+        let answers = join_all(questions).await;
+        let locked = ids.iter().zip(&answers).filter(|(_, is_locked)| **is_locked != Some(false));
+        self.state.lock().wanted.extend(locked.map(|(id, _)| (*id, None)));
+        answers.iter().all(|is_locked| *is_locked == Some(false))
     }
 
     /// Chooses the locks for the repeat after the delivery's `conflicts`-th conflict.
@@ -169,7 +266,6 @@ impl RunLocks {
                 state.to_escalate.push(id);
             }
             if is_changed || conflicts >= READ_LOCK_CONFLICTS {
-                self.locks.note_contention(id);
                 state.wanted.insert(id, None);
             }
         }
@@ -196,17 +292,13 @@ impl RunLocks {
                 self.take_in_order(has_requests).await;
             }
         }
-        self.state.lock().held.keys().filter(|_| has_requests).for_each(|id| self.locks.block_writers(*id));
+        self.state.lock().held.values().filter(|_| has_requests).for_each(KeyGuard::block_writers);
     }
 
     /// In the order of their ids.
     fn missing(&self) -> Vec<u64> {
         let state = self.state.lock();
-        let is_missing = |id: &u64| match state.held.get(id) {
-            Some(KeyGuard::Local(_)) => self.locks.needs_lease(*id),
-            guard => guard.is_none(),
-        };
-        state.wanted.keys().copied().filter(is_missing).collect()
+        state.wanted.keys().copied().filter(|id| !state.held.contains_key(id)).collect()
     }
 
     /// Keeps the locks that a request depends on. Returns false if there are none, or if they seem to cause a deadlock.
@@ -249,12 +341,7 @@ impl RunLocks {
 
     async fn acquire(&self, id: u64, has_requests: bool) {
         let site = self.state.lock().wanted.get(&id).copied().flatten();
-        let held = self.state.lock().held.remove(&id);
-        let guard = match held {
-            Some(KeyGuard::Local(guard)) => Some(guard.extend().await),
-            Some(leased) => Some(leased),
-            None => self.take(id, site, has_requests || site.is_some()).await,
-        };
+        let guard = self.take(id, site, has_requests || site.is_some()).await;
         let mut state = self.state.lock();
         if let Some(guard) = guard {
             state.held.insert(id, guard);
@@ -266,26 +353,35 @@ impl RunLocks {
     /// `None`: the lock has turned out to be unnecessary.
     async fn take(&self, id: u64, site: Option<ReadSite>, sends_requests: bool) -> Option<KeyGuard> {
         let access = || site.map_or(Access::Update, |site| self.locks.forecast.predict(site));
-        let mut lock = pin!(self.locks.lock(id));
+        let is_updated = || self.locks.forecast.is_updated(id);
+        let block_writers = |guard: &KeyGuard| match access() {
+            Access::Update if sends_requests => guard.block_writers(),
+            Access::Unknown if is_updated() => guard.block_writers(),
+            _ => {}
+        };
+        self.locks.join().await;
+        let mut lock = pin!(async {
+            let guard = self.locks.lock(id).await;
+            if access() == Access::Read {
+                return None;
+            }
+            block_writers(&guard);
+            guard.extend().await;
+            // The wait may have shown that other hosts update the key.
+            block_writers(&guard);
+            Some(guard)
+        });
+        let mut periods = 0;
         while access() != Access::Read {
-            match (timeout(LEARNING_WAIT, &mut lock).await, access(), site) {
-                (Ok(guard), Access::Update, _) => {
-                    if sends_requests {
-                        self.locks.block_writers(id);
-                    }
-                    return Some(guard.extend().await);
-                }
-                (Ok(guard), Access::Unknown, _) => {
-                    if self.locks.forecast.is_updated(id) {
-                        self.locks.block_writers(id);
-                    }
-                    return Some(guard.extend().await);
-                }
-                (Ok(_), Access::Read, _) => break,
-                (Err(_), Access::Unknown, Some(site)) if !self.locks.forecast.is_updated(id) => {
-                    self.locks.forecast.record(site, false);
-                }
-                (Err(_), ..) => {}
+            if let Ok(guard) = timeout(LEARNING_WAIT, &mut lock).await {
+                return guard;
+            }
+            // During an outage of the store, no first run can finish.
+            let hosts = self.locks.host_count();
+            periods = hosts.map_or(0, |_| periods + 1);
+            let is_overdue = hosts.is_some_and(|hosts| periods >= hosts) && access() == Access::Unknown && !is_updated();
+            if let Some(site) = site.filter(|_| is_overdue) {
+                self.locks.forecast.record(site, false);
             }
         }
         None
@@ -307,6 +403,12 @@ impl RunLocks {
     pub(crate) fn release(&self) {
         *self.state.lock() = State::default();
     }
+}
+
+/// `None` if the store has failed or is slow. The run then ends, and waits for the lock.
+async fn ask_store<T>(question: impl Future<Output = Result<T, Error>>) -> Option<T> {
+    let answer = timeout(STORE_WAIT, question).await.ok()?;
+    answer.inspect_err(|error| debug!(%error, "cannot check a lock against other hosts; the run waits for it")).ok()
 }
 
 /// Gives the runtime a run's state together with its locks.
@@ -331,8 +433,8 @@ impl StateReader for LockingReader {
         self.state.scan(endpoint, prefix, after, limit).await
     }
 
-    fn may_send_request(&self, request: &PendingRequest<'_>) -> bool {
-        self.locks.may_send(request)
+    async fn may_send_request(&self, request: &PendingRequest<'_>) -> bool {
+        self.locks.may_send(request).await
     }
 
     async fn wait_for_recovery(&self) -> bool {

@@ -150,7 +150,7 @@ async fn execute(
         None => running.await,
     };
 
-    if !end_run(context, &output, &summary) || output.lacks_memory {
+    if !end_run(context, &output, &summary).await || output.lacks_memory {
         transaction.iter().for_each(|transaction| transaction.end());
         return Ok(Err(match output.end {
             _ if speculative => Obstacle::Batch,
@@ -259,12 +259,12 @@ fn state_reader(context: &DeliveryContext<'_, '_>, speculative: bool) -> Arc<dyn
 }
 
 /// Passes the run's effects to its locks. Returns false if the run has to be repeated.
-fn end_run(context: &DeliveryContext<'_, '_>, output: &RunOutput, summary: &RunSummary) -> bool {
+async fn end_run(context: &DeliveryContext<'_, '_>, output: &RunOutput, summary: &RunSummary) -> bool {
     let has_succeeded =
         matches!(output.end, End::Done | End::Handoff { .. }) && summary.steps.iter().all(|step| step.error.is_none());
     let has_diverged = context.memos.take_divergence();
     let unit = (has_succeeded && !has_diverged).then_some(&output.unit);
-    context.locks.end_run(unit, &context.memos) && !has_diverged
+    context.locks.end_run(unit, &context.memos).await && !has_diverged
 }
 
 fn count_for_limits(context: &DeliveryContext<'_, '_>, output: &RunOutput, summary: &RunSummary) {

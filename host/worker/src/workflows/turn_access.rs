@@ -159,8 +159,9 @@ impl StateReader for TurnAccess {
         self.adopted().await;
     }
 
-    fn may_send_request(&self, request: &PendingRequest<'_>) -> bool {
-        self.adoption().is_none_or(|adoption| adoption.state.may_send_request(request))
+    async fn may_send_request(&self, request: &PendingRequest<'_>) -> bool {
+        let Some(adoption) = self.adoption() else { return true };
+        adoption.state.may_send_request(request).await
     }
 
     async fn wait_for_recovery(&self) -> bool {
