@@ -30,7 +30,7 @@ type = "<b>Due</b>"
 
 /** @param {{ browser: import("playwright-core").Browser }} world */
 export function schedules(world) {
-  test("a schedule shows its next local time, and a trigger links to its event", async (t) => {
+  test("a schedule shows its next local time, can be paused, and links a trigger to its event", async (t) => {
     const host = new Host(CONFIG, { noop: "guests/out/test-noop.wasm" });
     t.after(() => host.stop());
     await host.start();
@@ -40,6 +40,13 @@ export function schedules(world) {
     await row.getByText("-02-29 02:30:00").waitFor();
     await row.getByText("<b>Due</b>").waitFor();
     // A refresh between a click's two halves would replace its target. Keyboard focus survives one.
+    await row.getByRole("button", { name: "Pause leap-day" }).press("Enter");
+    await page.getByLabel("Reason").fill("<i>stocktaking</i>");
+    await page.getByRole("dialog").getByRole("button", { name: "Pause" }).click();
+    await row.getByText("<i>stocktaking</i>").waitFor();
+    await row.getByRole("button", { name: "Resume leap-day" }).press("Enter");
+    await page.getByRole("dialog").getByRole("button", { name: "Resume" }).click();
+    await row.getByText("-02-29 02:30:00").waitFor();
     await row.getByRole("button", { name: "Trigger leap-day" }).press("Enter");
     await page.getByLabel("Reason").fill("first run");
     await page.getByRole("dialog").getByRole("button", { name: "Trigger" }).click();

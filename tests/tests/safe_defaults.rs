@@ -5,6 +5,7 @@ mod configuration;
 mod identity;
 mod order;
 mod requests;
+mod schedules;
 mod scripts;
 mod stores;
 mod workflows;

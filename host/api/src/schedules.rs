@@ -6,9 +6,9 @@ use sprag_core::ids::{EndpointName, EntityName, EventId, EventType, MessageId, S
 use sprag_macros::async_trait;
 
 use crate::{
-    Caller, Result,
+    Caller, Reason, Result,
     time::Time,
-    view::{Event, Listing},
+    view::{Done, Event, Listing},
 };
 
 #[async_trait]
@@ -19,6 +19,8 @@ pub trait Schedules: Send + Sync {
     fn schedule_entity(&self, name: &str) -> Result<EntityName>;
     /// Sends a schedule's message now, without affecting its regular times.
     async fn trigger_schedule(&self, name: &str, request: TriggerSchedule, caller: &Caller) -> Result<ScheduleTrigger>;
+    /// Pauses or resumes a schedule on all hosts. A pause lasts across restarts. Both can be repeated.
+    async fn set_schedule_paused(&self, name: &str, paused: bool, request: Reason, caller: &Caller) -> Result<Done>;
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, clap::Args)]
@@ -44,19 +46,30 @@ pub struct Schedule {
     pub session: Option<SessionId>,
     /// The rule for missed times: `latest`, `all` or `skip`.
     pub missed: String,
-    /// The first time that has not been sent. It is in the past while the schedule is behind, and null until the host
-    /// has started the schedule.
+    /// The first time that has not been sent. It is in the past while the schedule is behind, and null while it is
+    /// paused or the host has not started it.
     pub next: Option<ScheduleTime>,
     /// The last regular time that was sent.
     pub last: Option<ScheduleRun>,
     /// The last message that an operator triggered.
     pub last_trigger: Option<ScheduleRun>,
-    /// The most recent times that were dropped, by the rule for missed times or after a change of the timetable.
+    /// The most recent times that were dropped, by the rule for missed times, a pause or a change of the timetable.
     pub skipped: Option<SkippedTimes>,
     /// The endpoints at which the schedule's fixed session is blocked.
     pub blocked: Vec<ScheduleBlock>,
     /// Why this host cannot send the schedule's messages now.
     pub error: Option<String>,
+    /// The schedule's unfinished message, while it holds back a time that is due.
+    pub waits_for: Option<MessageId>,
+    pub paused: Option<SchedulePause>,
+}
+
+/// Who paused a schedule, when and why.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SchedulePause {
+    pub by: String,
+    pub reason: Option<String>,
+    pub at: Time,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -1,4 +1,4 @@
-//! Lists and triggers recurring schedules.
+//! Lists, triggers and pauses recurring schedules.
 //!
 //! The `scheduler` sends their messages, and keeps its progress in a `cursor`.
 
@@ -8,15 +8,16 @@ mod scheduler;
 use std::sync::Arc;
 
 pub use scheduler::{ScheduleEngine, Scheduler, adopt_cursor, convert_cursors};
-use serde::{Deserialize, Serialize};
 use sprag_api::{
-    Caller, Error, Result,
-    schedules::{self as view, ScheduleBlock, ScheduleRun, ScheduleTime, ScheduleTrigger, Schedules, TriggerSchedule},
-    time::Time,
-    view::{Event, Listing},
+    Caller, Error, Reason, Result,
+    schedules::{
+        self as view, ScheduleBlock, SchedulePause, ScheduleRun, ScheduleTime, ScheduleTrigger, Schedules,
+        TriggerSchedule,
+    },
+    view::{Done, Event, Listing},
 };
 use sprag_core::{
-    ids::{EndpointName, EntityName, MessageId},
+    ids::{EndpointName, EntityName},
     session_state::SessionState,
     time::Timestamp,
 };
@@ -25,19 +26,10 @@ use sprag_macros::async_trait;
 use sprag_schedules::Schedule;
 use sprag_worker::EndpointConfig;
 
+use self::scheduler::{SentTime, trigger_key};
+
 /// 9999-01-01T00:00:00Z.
 const LAST_TIME: i64 = 253_370_764_800_000;
-
-/// A message that a schedule sent. The last triggered one is stored apart from the cursor.
-#[derive(Serialize, Deserialize)]
-struct SentTime {
-    time: Time,
-    message_id: MessageId,
-}
-
-fn trigger_key(schedule: &Schedule) -> String {
-    format!("schedule-trigger/{}", schedule.name)
-}
 
 fn time_view(schedule: &Schedule, time: Timestamp) -> ScheduleTime {
     ScheduleTime { at: time.into(), local: schedule.timetable.zone.format(time) }
@@ -72,11 +64,11 @@ impl ScheduleService {
     async fn schedule_view(&self, schedule: &Schedule, only: Option<&EndpointName>) -> Result<view::Schedule> {
         let scheduler = &self.scheduler;
         let (cursor, _) = scheduler.cursor(schedule).await?;
-        let (trigger, _) = scheduler.state_of(schedule).get(&trigger_key(schedule)).await?;
+        let (trigger, _) = scheduler.last_trigger(schedule).await?;
         let status = scheduler.status(schedule);
-        let position = cursor.as_ref().filter(|_| status.is_started).and_then(|cursor| cursor.position(schedule));
-        let (last_sent, skipped) = cursor.map(|cursor| (cursor.last_sent, cursor.skipped)).unwrap_or_default();
-        let last = last_sent.and_then(|time| Some(SentTime { time, message_id: schedule.message(time.0).message_id? }));
+        let cursor = cursor.unwrap_or_default();
+        let position = cursor.position(schedule).filter(|_| status.is_started && cursor.paused.is_none());
+        let last = cursor.last_sent.map(|time| SentTime { time, message_id: schedule.message_id(time.0) });
         Ok(view::Schedule {
             name: schedule.name.clone(),
             cron: schedule.timetable.expression.as_str().to_owned(),
@@ -88,12 +80,14 @@ impl ScheduleService {
             next: position.and_then(|after| schedule.timetable.next_after(after)).map(|time| time_view(schedule, time)),
             last: self.run_view(schedule, last, only).await?,
             last_trigger: self.run_view(schedule, trigger, only).await?,
-            skipped: skipped.map(|(first, last)| view::SkippedTimes {
+            skipped: cursor.skipped.map(|(first, last)| view::SkippedTimes {
                 first: time_view(schedule, first.0),
                 last: time_view(schedule, last.0),
             }),
             blocked: self.schedule_blocks(schedule, only).await?,
             error: status.error,
+            waits_for: status.waits_for,
+            paused: cursor.paused,
         })
     }
 
@@ -159,7 +153,7 @@ impl Schedules for ScheduleService {
         let key = trigger_key(schedule);
         let sent = SentTime { time: time.into(), message_id };
         loop {
-            let (_, version) = self.scheduler.state_of(schedule).get::<SentTime>(&key).await?;
+            let (_, version) = self.scheduler.last_trigger(schedule).await?;
             if self.scheduler.commit(schedule, vec![message.clone()], (&key, version), &sent).await? {
                 break;
             }
@@ -173,5 +167,15 @@ impl Schedules for ScheduleService {
             time: time_view(schedule, time),
             audit_error: done.audit_error,
         })
+    }
+
+    async fn set_schedule_paused(&self, name: &str, paused: bool, request: Reason, caller: &Caller) -> Result<Done> {
+        let schedule = self.schedule(name)?;
+        let reason = request.reason.or_else(|| caller.reason.clone());
+        let pause = SchedulePause { by: caller.name.clone(), reason: reason.clone(), at: self.directory.now().into() };
+        self.scheduler.set_pause(schedule, paused.then_some(pause)).await?;
+        let endpoint = self.directory.reader_of(&schedule.entity).map(|endpoint| &endpoint.name);
+        let action = if paused { "pause-schedule" } else { "resume-schedule" };
+        Ok(self.audit.record_done(endpoint, caller, action, schedule.name.clone(), reason, 1).await)
     }
 }

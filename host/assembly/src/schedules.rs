@@ -7,17 +7,22 @@ use sprag_applications::{ScheduleEngine, Scheduler};
 use sprag_config::Config;
 use sprag_core::{ids::EntityName, message::Message, run::Version};
 use sprag_macros::async_trait;
-use sprag_worker::outbox::HostOutbox;
+use sprag_worker::{EndpointConfig, outbox::HostOutbox};
 
 use crate::engine::HostEngine;
 
-pub(crate) fn scheduler(config: &Config, engine: &HostEngine, outbox: HostOutbox) -> Arc<Scheduler> {
+pub(crate) fn scheduler(
+    config: &Config,
+    engine: &HostEngine,
+    endpoints: &[EndpointConfig],
+    outbox: HostOutbox,
+) -> Arc<Scheduler> {
     let scheduler = Scheduler::new(
         config.schedules.clone(),
         Arc::new(engine.clone()),
         SharedState::new(engine.store()),
         engine.transport(),
-        config.endpoints.iter().map(|endpoint| endpoint.name.clone()).collect(),
+        endpoints,
     );
     Arc::new(scheduler.with_outbox(outbox))
 }

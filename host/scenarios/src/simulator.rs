@@ -132,14 +132,24 @@ impl<'a> Simulator<'a> {
     pub(crate) async fn advance(&mut self, duration: Duration) -> Result<(), Problem> {
         let end = sprag_clock::now().after(duration);
         loop {
-            self.recurring.fire(&self.broker, &self.probe).await?;
-            let due = self.settle().await?.into_iter().chain(self.recurring.next());
+            self.fire_schedules().await?;
+            let mut due = self.settle().await?;
+            // A message that has just finished may have held a time back.
+            while self.fire_schedules().await? {
+                due = self.settle().await?;
+            }
+            let due = due.into_iter().chain(self.recurring.next());
             if sprag_clock::now() == end {
                 return Ok(());
             }
             let next = due.fold(end, Timestamp::min);
             self.clock.set(next.max(sprag_clock::now().after(Duration::from_millis(1))));
         }
+    }
+
+    async fn fire_schedules(&mut self) -> Result<bool, Problem> {
+        let endpoints = Vec::from_iter(self.endpoints.iter().map(|endpoint| &endpoint.config));
+        self.recurring.fire(&self.broker, &endpoints, &self.probe).await
     }
 
     /// Processes everything that is due now, and returns when there is more to do.

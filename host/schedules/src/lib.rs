@@ -14,7 +14,7 @@ use std::{iter, time::Duration};
 use bytes::Bytes;
 pub use expression::Expression;
 use sprag_core::{
-    ids::{EndpointName, EntityName, EventType, SessionId},
+    ids::{EndpointName, EntityName, EventType, MessageId, SessionId},
     message::{Body, Message, Value, property},
     time::Timestamp,
 };
@@ -70,10 +70,13 @@ pub struct Due {
 
 impl Schedule {
     /// Up to `limit` times to send, from those later than `after` and no later than `now`.
-    pub fn due(&self, after: Timestamp, now: Timestamp, limit: usize) -> Due {
+    ///
+    /// Times up to `held_until` came while an earlier message was unfinished, and are missed however recent they are.
+    pub fn due(&self, after: Timestamp, now: Timestamp, held_until: Option<Timestamp>, limit: usize) -> Due {
         let timetable = &self.timetable;
         let skipped = timetable.next_after(after).and_then(|first| {
-            let missed_until = now.before(MISSED_AFTER);
+            let too_late = now.before(MISSED_AFTER);
+            let missed_until = held_until.map_or(too_late, |held| held.clamp(too_late, now));
             let skip_until = match self.missed {
                 Missed::All => return None,
                 _ if first > missed_until => return None,
@@ -89,19 +92,27 @@ impl Schedule {
 
     /// The message for one of the schedule's times. Its id is the same on every host.
     pub fn message(&self, time: Timestamp) -> Message {
-        self.message_with_suffix(time, "")
+        self.message_with_id(time, self.message_id(time))
     }
 
     /// A message outside the timetable. `nonce` keeps an inbox from taking it for a duplicate.
     pub fn triggered_message(&self, time: Timestamp, nonce: u64) -> Message {
-        self.message_with_suffix(time, &format!("-trigger-{nonce:016x}"))
+        self.message_with_id(time, format!("{}-trigger-{nonce:016x}", self.message_id(time)).into())
     }
 
-    fn message_with_suffix(&self, time: Timestamp, suffix: &str) -> Message {
-        let id = format!("{}@{}{suffix}", self.name, timetable::instant(time));
+    pub fn message_id(&self, time: Timestamp) -> MessageId {
+        format!("{}@{}", self.name, timetable::instant(time)).into()
+    }
+
+    /// The session of the schedule's message with this id.
+    pub fn session_of(&self, id: &MessageId) -> SessionId {
+        self.session.clone().unwrap_or_else(|| id.as_str().into())
+    }
+
+    fn message_with_id(&self, time: Timestamp, id: MessageId) -> Message {
         let mut message = Message {
-            session_id: Some(self.session.clone().unwrap_or_else(|| id.as_str().into())),
-            message_id: Some(id.into()),
+            session_id: Some(self.session_of(&id)),
+            message_id: Some(id),
             subject: Some(self.event_type.as_str().into()),
             content_type: self.content_type.map(Into::into),
             body: Body::Data(self.body.clone()),

@@ -168,7 +168,7 @@ fn missed_times_follow_the_rule() {
             body: Bytes::new(),
             content_type: None,
         };
-        let Due { skipped, times } = schedule.due(after, now, 3);
+        let Due { skipped, times } = schedule.due(after, now, None, 3);
         (skipped, times)
     };
     let day = |day: u8| at(&format!("2027-01-0{day}T00:00:00Z"));

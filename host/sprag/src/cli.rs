@@ -167,7 +167,7 @@ Examples:
     /// List the engine's queues, topics and subscriptions, or delete a removed one
     #[command(after_help = "Examples:\n  sprag entities\n  sprag entities delete events/old --yes")]
     Entities(WithDefault<EntitiesCommand, PlainArgs>),
-    /// List or trigger the recurring schedules of sprag.toml
+    /// List, trigger or pause the recurring schedules of sprag.toml
     #[command(after_help = "Examples:\n  sprag schedules\n  sprag schedules trigger daily-total\n\n\
                             For single messages with a delivery time, see `sprag scheduled`.")]
     Schedules(WithDefault<SchedulesCommand, PlainArgs>),

@@ -24,6 +24,7 @@ pub mod intake;
 mod lease;
 pub mod limits;
 mod log_limit;
+pub mod message_watch;
 pub mod nimbus;
 mod observer;
 pub mod outbox;

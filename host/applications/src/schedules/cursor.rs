@@ -9,7 +9,7 @@ mod tests;
 use std::{iter, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use sprag_api::time::Time;
+use sprag_api::{schedules::SchedulePause, time::Time};
 use sprag_core::{ids::EndpointName, time::Timestamp};
 use sprag_schedules::{Due, Expression, Missed, Schedule, Timetable, Zone};
 
@@ -37,7 +37,10 @@ pub(super) struct Cursor {
     pub next: Option<Time>,
     pub endpoints: Vec<EndpointName>,
     pub is_removed: bool,
+    /// The time whose message was sent last. During a rollout, it can precede one that was sent before.
     pub last_sent: Option<Time>,
+    /// Kept here, so that no host sends a time after the pause has been stored.
+    pub paused: Option<SchedulePause>,
     pub skipped: Option<(Time, Time)>,
     /// The one that took over most recently is last. Release 0.3.0 stored none: see [`Self::converted`].
     #[serde(default)]
@@ -116,12 +119,31 @@ impl Cursor {
         let index = timetables.len() - 1;
         step.cursor.is_removed = false;
         // A timetable that returns does not catch up, because another one ran in its place.
-        step.take_due(index, &Schedule { missed: Missed::Skip, ..schedule.clone() }, now, now, 0);
+        step.take_due(index, &Schedule { missed: Missed::Skip, ..schedule.clone() }, now, now, None, 0);
         step
     }
 
-    /// A later step. It sends at most `limit` times.
-    pub(super) fn advance(&self, schedule: &Schedule, now: Timestamp, limit: usize) -> CursorChange {
+    /// Ends a pause. Its times are skipped, unless the schedule must send all times.
+    pub(super) fn resume(&self, schedule: &Schedule, now: Timestamp) -> CursorChange {
+        let mut step = CursorChange::new(self);
+        step.cursor.paused = None;
+        for (index, progress) in self.timetables.iter().enumerate().filter(|_| schedule.missed != Missed::All) {
+            let Some(timetable) = progress.parse() else { continue };
+            let skipping = Schedule { timetable, missed: Missed::Skip, ..schedule.clone() };
+            step.take_due(index, &skipping, progress.replaced_at.map_or(now, |until| until.0), now, Some(now), 0);
+        }
+        step.record_skipped();
+        step
+    }
+
+    /// A later step. It sends at most `limit` times. See [`Schedule::due`] for `held_until`.
+    pub(super) fn advance(
+        &self,
+        schedule: &Schedule,
+        now: Timestamp,
+        held_until: Option<Timestamp>,
+        limit: usize,
+    ) -> CursorChange {
         let mut step = CursorChange::new(self);
         // Other hosts may have purged the timetable while this one was stalled.
         let Some(own) = step.index_of(&timetable_name(schedule)) else { return self.start(schedule, now) };
@@ -133,13 +155,13 @@ impl Cursor {
             match other.replaced_at {
                 Some(until) if next <= until.0 => {
                     let replaced = Schedule { timetable, missed: Missed::Skip, ..schedule.clone() };
-                    step.take_due(index, &replaced, until.0, now, limit);
+                    step.take_due(index, &replaced, until.0, now, held_until, limit);
                 }
                 None if now.since(next) > REMOVED_AFTER => other.replaced_at = Some(other.through),
                 _ => {}
             }
         }
-        step.take_due(own, schedule, now, now, limit);
+        step.take_due(own, schedule, now, now, held_until, limit);
         step.times.sort_unstable();
         step
     }
@@ -155,10 +177,18 @@ impl CursorChange {
     }
 
     /// Advances one timetable to `until` at most, while this step has fewer than `limit` times.
-    fn take_due(&mut self, index: usize, schedule: &Schedule, until: Timestamp, now: Timestamp, limit: usize) {
+    fn take_due(
+        &mut self,
+        index: usize,
+        schedule: &Schedule,
+        until: Timestamp,
+        now: Timestamp,
+        held_until: Option<Timestamp>,
+        limit: usize,
+    ) {
         let timetable = &schedule.timetable;
         let after = self.cursor.timetables[index].through.0;
-        let Due { skipped, mut times } = schedule.due(after, now, limit.saturating_sub(self.times.len()));
+        let Due { skipped, mut times } = schedule.due(after, now, held_until, limit.saturating_sub(self.times.len()));
         times.retain(|time| *time <= until);
         let skipped = skipped.and_then(|(first, last)| Some((first, timetable.last_between(after, last.min(until))?)));
         let Some(reached) = times.last().copied().or(skipped.map(|(_, last)| last)) else { return };
@@ -197,12 +227,21 @@ impl CursorChange {
         cursor.since = own.since;
         cursor.endpoints = endpoints.to_vec();
         cursor.is_removed = false;
-        cursor.last_sent = cursor.last_sent.max(self.times.last().copied().map(Time));
+        cursor.last_sent = self.times.last().copied().map(Time).or(cursor.last_sent);
+        cursor.purge();
+        self.record_skipped();
+        Some(self)
+    }
+
+    /// Whether the step sends or skips a time.
+    pub(super) fn has_times(&self) -> bool {
+        !self.times.is_empty() || !self.skipped.is_empty()
+    }
+
+    fn record_skipped(&mut self) {
         let first = self.skipped.iter().map(|(_, (first, _))| Time(*first)).min();
         let last = self.skipped.iter().map(|(_, (_, last))| Time(*last)).max();
-        cursor.skipped = first.zip(last).or(cursor.skipped);
-        cursor.purge();
-        Some(self)
+        self.cursor.skipped = first.zip(last).or(self.cursor.skipped);
     }
 }
 

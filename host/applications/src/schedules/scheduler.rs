@@ -3,26 +3,34 @@
 //! Each schedule has a [`Cursor`] in the engine's shared state. Every host tries to send every time, in a transaction
 //! that also advances the cursor if it is unchanged. A cursor never moves back, so no time is sent twice.
 //! For a remote broker, that transaction writes to the [`HostOutbox`], whose store then has the cursor.
+//!
+//! If an endpoint reads the schedule's queue, times are sent singly, each once that endpoint has finished with the last
+//! message. Until then the cursor stays where it is.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use serde::Serialize;
-use sprag_api::{Error, Result, shared::SharedState, view::HealthCheck};
+use serde::{Deserialize, Serialize};
+use sprag_api::{Error, Result, schedules::SchedulePause, shared::SharedState, time::Time, view::HealthCheck};
 use sprag_clock::Backoff;
 use sprag_core::{
-    ids::{EndpointName, EntityName},
+    ids::{EndpointName, EntityName, MessageId},
     message::Message,
     run::{StateRead, StateWrite, UnitOfWork, Version},
+    time::Timestamp,
 };
 use sprag_macros::async_trait;
 use sprag_schedules::{MISSED_AFTER, Schedule};
 use sprag_transport::Transport;
-use sprag_worker::{Stop, outbox::HostOutbox};
+use sprag_worker::{
+    EndpointConfig, Stop,
+    message_watch::{MessageWatch, WatchError, is_own_queue},
+    outbox::HostOutbox,
+};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::cursor::{Cursor, REMOVED_AFTER};
+use super::cursor::{Cursor, CursorChange, REMOVED_AFTER};
 
 const CURSORS: &str = "schedule/";
 /// The most messages, and about the most bytes, in one transaction of a schedule that is catching up.
@@ -32,6 +40,8 @@ const BATCH_BYTES: usize = 1 << 20;
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
 const CURSOR_CHECK: Duration = Duration::from_secs(60);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
+/// How often a due time that is held back is looked at again.
+const HOLD_CHECK: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 const REMOVAL_CHECK: Duration = Duration::from_secs(600);
 
 /// An engine that can send messages and update [`SharedState`] in one transaction.
@@ -53,6 +63,30 @@ pub(super) struct ScheduleStatus {
     /// This host has found its timetable in the cursor, or added it.
     pub is_started: bool,
     pub error: Option<String>,
+    /// The unfinished message that holds back a due time.
+    pub waits_for: Option<MessageId>,
+}
+
+/// A message that a schedule sent. The last triggered one is stored apart from the cursor.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SentTime {
+    pub time: Time,
+    pub message_id: MessageId,
+}
+
+/// What a schedule's task remembers about the runs that have held its times back.
+#[derive(Default)]
+struct Hold {
+    /// When a message was last seen unfinished.
+    until: Option<Timestamp>,
+    watch: Option<MessageWatch>,
+}
+
+/// When to look at a schedule again.
+enum NextCheck {
+    After(Duration),
+    /// A time is due, but the schedule is paused or its last message is unfinished.
+    Held,
 }
 
 pub struct Scheduler {
@@ -62,6 +96,8 @@ pub struct Scheduler {
     engine: Arc<dyn ScheduleEngine>,
     transport: Arc<dyn Transport>,
     endpoints: Vec<EndpointName>,
+    /// By schedule, the endpoint that reads its queue.
+    readers: BTreeMap<String, EndpointConfig>,
     statuses: Mutex<BTreeMap<String, ScheduleStatus>>,
 }
 
@@ -72,9 +108,15 @@ impl Scheduler {
         engine: Arc<dyn ScheduleEngine>,
         state: SharedState,
         transport: Arc<dyn Transport>,
-        endpoints: Vec<EndpointName>,
+        endpoints: &[EndpointConfig],
     ) -> Self {
-        Self { schedules, state, outbox: None, engine, transport, endpoints, statuses: Mutex::default() }
+        let reader = |schedule: &Schedule| {
+            let endpoint = endpoints.iter().find(|endpoint| is_own_queue(endpoint, &schedule.entity))?;
+            Some((schedule.name.clone(), endpoint.clone()))
+        };
+        let readers = schedules.iter().filter_map(reader).collect();
+        let endpoints = endpoints.iter().map(|endpoint| endpoint.name.clone()).collect();
+        Self { schedules, state, outbox: None, engine, transport, endpoints, readers, statuses: Mutex::default() }
     }
 
     pub fn with_outbox(self, outbox: HostOutbox) -> Self {
@@ -131,6 +173,40 @@ impl Scheduler {
         Ok(self.state_of(schedule).get(&cursor_key(schedule)).await?)
     }
 
+    pub(super) async fn last_trigger(&self, schedule: &Schedule) -> Result<(Option<SentTime>, Version)> {
+        Ok(self.state_of(schedule).get(&trigger_key(schedule)).await?)
+    }
+
+    /// Pauses the schedule on all hosts, or resumes it.
+    pub(super) async fn set_pause(&self, schedule: &Schedule, pause: Option<SchedulePause>) -> Result<()> {
+        let (state, key) = (self.state_of(schedule), cursor_key(schedule));
+        loop {
+            let (stored, version) = self.cursor(schedule).await?;
+            let mut cursor = stored.unwrap_or_default();
+            if pause.is_some() {
+                cursor.paused.clone_from(&pause);
+                if state.compare_and_set(&key, version, &cursor, None).await? {
+                    return Ok(());
+                }
+            } else if cursor.paused.is_none() {
+                return Ok(());
+            } else if self.commit_step(schedule, &cursor.resume(schedule, state.store().now().await?), version).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns false, and changes nothing, if another host has changed the cursor.
+    async fn commit_step(&self, schedule: &Schedule, step: &CursorChange, version: Version) -> Result<bool> {
+        let messages = step.times.iter().map(|time| schedule.message(*time)).collect();
+        let is_committed = self.commit(schedule, messages, (&cursor_key(schedule), version), &step.cursor).await?;
+        for (timetable, (first, last)) in step.skipped.iter().filter(|_| is_committed) {
+            let rule = schedule.missed.name();
+            warn!(schedule = schedule.name, %first, %last, rule, timetable, "missed times were skipped");
+        }
+        Ok(is_committed)
+    }
+
     /// Sends messages of `schedule` and sets `key`, unless another host has changed it.
     pub(super) async fn commit(
         &self,
@@ -159,15 +235,21 @@ impl Scheduler {
     }
 
     async fn run(&self, schedule: &Schedule) {
-        let full_batch = (BATCH_BYTES / schedule.body.len().max(1)).clamp(1, BATCH);
+        let most = if self.readers.contains_key(&schedule.name) { 1 } else { BATCH };
+        let full_batch = (BATCH_BYTES / schedule.body.len().max(1)).clamp(1, most);
         let mut backoff = BACKOFF;
+        let mut hold_check = HOLD_CHECK;
+        let mut hold = Hold::default();
         let mut batch = full_batch;
         loop {
-            let result = self.advance(schedule, batch).await;
+            let result = self.advance(schedule, batch, &mut hold).await;
             self.report(schedule, result.as_ref().err());
             match result {
-                Ok(delay) => {
+                Ok(NextCheck::Held) => sleep(hold_check.next_delay()).await,
+                Ok(NextCheck::After(delay)) => {
                     backoff.reset();
+                    hold_check.reset();
+                    self.update_status(schedule, |status| status.waits_for = None);
                     batch = full_batch.min(batch * 2);
                     self.wait(delay).await;
                 }
@@ -180,28 +262,27 @@ impl Scheduler {
         }
     }
 
-    /// Sends up to `batch` due times, and returns the delay until the next one.
-    async fn advance(&self, schedule: &Schedule, batch: usize) -> Result<Duration> {
+    /// Sends up to `batch` due times.
+    async fn advance(&self, schedule: &Schedule, batch: usize, hold: &mut Hold) -> Result<NextCheck> {
         let (stored, version) = self.cursor(schedule).await?;
         let now = self.state_of(schedule).store().now().await?;
         let stored = stored.unwrap_or_default();
         let is_started = self.status(schedule).is_started;
-        let step = if is_started { stored.advance(schedule, now, batch) } else { stored.start(schedule, now) };
+        let step =
+            if is_started { stored.advance(schedule, now, hold.until, batch) } else { stored.start(schedule, now) };
         let step = step.finish(&stored, schedule, &self.endpoints);
         if let Some(step) = &step {
-            let messages = step.times.iter().map(|time| schedule.message(*time)).collect();
-            if !self.commit(schedule, messages, (&cursor_key(schedule), version), &step.cursor).await? {
-                return Ok(Duration::ZERO);
+            if is_started && step.has_times() && self.is_held(schedule, &stored, now, hold).await? {
+                return Ok(NextCheck::Held);
             }
-            for (timetable, (first, last)) in &step.skipped {
-                let rule = schedule.missed.name();
-                warn!(schedule = schedule.name, %first, %last, rule, timetable, "missed times were skipped");
+            if !self.commit_step(schedule, step, version).await? {
+                return Ok(NextCheck::After(Duration::ZERO));
             }
         }
         self.update_status(schedule, |status| status.is_started = true);
         // More times may be due, of this timetable or of a replaced one.
         if step.is_some() || !is_started {
-            return Ok(Duration::ZERO);
+            return Ok(NextCheck::After(Duration::ZERO));
         }
         let position = stored.position(schedule).unwrap_or(now);
         let next = schedule.timetable.next_after(position);
@@ -211,7 +292,42 @@ impl Scheduler {
                  from there, or from now if you rename it"
             )));
         }
-        Ok(next.map_or(CURSOR_CHECK, |next| next.since(now).min(CURSOR_CHECK)))
+        Ok(NextCheck::After(next.map_or(CURSOR_CHECK, |next| next.since(now).min(CURSOR_CHECK))))
+    }
+
+    async fn is_held(&self, schedule: &Schedule, cursor: &Cursor, now: Timestamp, hold: &mut Hold) -> Result<bool> {
+        let is_paused = cursor.paused.is_some();
+        hold.watch = if is_paused { None } else { self.unfinished(schedule, cursor, hold.watch.take()).await? };
+        let waits_for = hold.watch.as_ref().map(|watch| watch.id.clone());
+        if waits_for.is_some() {
+            hold.until = Some(now);
+        }
+        self.update_status(schedule, |status| status.waits_for = waits_for);
+        Ok(is_paused || hold.watch.is_some())
+    }
+
+    /// The last regular or triggered message, if the endpoint that reads the schedule's queue has not finished with it.
+    async fn unfinished(
+        &self,
+        schedule: &Schedule,
+        cursor: &Cursor,
+        mut known: Option<MessageWatch>,
+    ) -> Result<Option<MessageWatch>> {
+        let Some(reader) = self.readers.get(&schedule.name) else { return Ok(None) };
+        let regular = cursor.last_sent.map(|time| schedule.message_id(time.0));
+        let triggered = self.last_trigger(schedule).await?.0.map(|sent| sent.message_id);
+        for id in regular.into_iter().chain(triggered) {
+            let known = known.take_if(|watch| watch.id == id);
+            let mut watch = known.unwrap_or_else(|| MessageWatch::new(id.clone(), schedule.session_of(&id)));
+            let is_unfinished = watch.is_unfinished(reader).await.map_err(|error| match error {
+                WatchError::Store(error) => Error::from(error),
+                WatchError::Transport(error) => Error::from(error),
+            })?;
+            if is_unfinished {
+                return Ok(Some(watch));
+            }
+        }
+        Ok(None)
     }
 
     /// Waits until `delay` has passed on the monotonic clock or on the engine's.
@@ -290,6 +406,10 @@ pub async fn convert_cursors(state: &SharedState) -> Result<()> {
         state.convert(&format!("{CURSORS}{name}"), |cursor: Cursor| Ok(cursor.converted())).await?;
     }
     Ok(())
+}
+
+pub(super) fn trigger_key(schedule: &Schedule) -> String {
+    format!("schedule-trigger/{}", schedule.name)
 }
 
 fn cursor_key(schedule: &Schedule) -> String {

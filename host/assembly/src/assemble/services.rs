@@ -50,7 +50,7 @@ impl Services {
         let engine = &foundation.engine;
         let ReleaseInputs { versions, files, folder } = releases;
         let handlers = versions.router();
-        let scheduler = schedules::scheduler(config, engine, stores.outbox.clone());
+        let scheduler = schedules::scheduler(config, engine, &stores.endpoints, stores.outbox.clone());
         let outbox_store = stores.outbox.is_used().then_some(&stores.outbox.store);
         let directory =
             EndpointDirectory::with_store(stores.endpoints.clone(), stores.resources.transports(), outbox_store);

@@ -1,9 +1,10 @@
-//! `sprag schedules` and `sprag schedules trigger`.
+//! `sprag schedules` and its subcommands.
 
 use clap::{Args, Subcommand};
 use sprag_api::{
+    Reason,
     schedules::{Schedule, ScheduleRun, ScheduleTrigger, TriggerSchedule},
-    view::Listing,
+    view::{Done, Listing},
 };
 use sprag_assembly::{
     failure::{Exit, Outcome},
@@ -23,6 +24,23 @@ pub(crate) enum SchedulesCommand {
     /// Send a schedule's message now, without affecting its regular times
     #[command(after_help = "Example:\n  sprag schedules trigger daily-total --time 2027-01-15T02:00:00+01:00")]
     Trigger(TriggerArgs),
+    /// Stop sending a schedule's times, on all hosts and across restarts
+    #[command(after_help = "Example:\n  sprag schedules pause daily-total --reason stocktaking")]
+    Pause(PauseArgs),
+    /// Continue a paused schedule with its next time, or with all missed ones if it has missed = "all"
+    #[command(after_help = "Example:\n  sprag schedules resume daily-total")]
+    Resume(PauseArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PauseArgs {
+    /// The schedule's name in sprag.toml
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    name: String,
+    #[command(flatten)]
+    request: Reason,
+    #[command(flatten)]
+    plain: PlainArgs,
 }
 
 #[derive(Debug, Args)]
@@ -40,6 +58,8 @@ pub(crate) fn run(command: SchedulesCommand) -> Outcome {
     match command {
         SchedulesCommand::List(args) => list(&args),
         SchedulesCommand::Trigger(args) => trigger(&args),
+        SchedulesCommand::Pause(args) => set_paused(&args, "pause", "paused"),
+        SchedulesCommand::Resume(args) => set_paused(&args, "resume", "resumed"),
     }
 }
 
@@ -52,7 +72,10 @@ fn list(args: &PlainArgs) -> Outcome {
         ("ENTITY", |it| id_cell(it.entity.as_str())),
         ("LAST", |it| it.last.as_ref().map(|run| &run.time.local).into()),
         ("OUTCOME", |it| it.last.as_ref().map_or_else(output::empty_cell, outcome)),
-        ("NEXT", |it| it.next.as_ref().map(|time| &time.local).into()),
+        ("NEXT", |it| match it.paused {
+            Some(_) => Cell("paused".to_owned(), terminal::WAITING),
+            None => it.next.as_ref().map(|time| &time.local).into(),
+        }),
     ];
     output::listing(&listing, args.json, "no schedules; add a [[schedule]] to sprag.toml", columns)?;
     for schedule in listing.items.iter().filter(|_| !args.json) {
@@ -75,6 +98,11 @@ fn outcome(run: &ScheduleRun) -> Cell {
 
 fn notes(schedule: &Schedule) -> Vec<String> {
     let error = schedule.error.iter().map(|error| format!("cannot send: {error}"));
+    let pause = schedule.paused.iter().map(|pause| {
+        let reason = pause.reason.as_ref().map(|reason| format!(": {}", terminal::one_line(reason)));
+        format!("paused by {} at {}{}", pause.by, pause.at.0, reason.unwrap_or_default())
+    });
+    let wait = schedule.waits_for.iter().map(|id| format!("the next time waits for {}", terminal::id(id.as_str())));
     let blocks = schedule.blocked.iter().map(|block| {
         let cause =
             block.event_id.as_ref().map_or_else(|| "unreadable state".to_owned(), |id| terminal::id(id.as_str()));
@@ -84,7 +112,13 @@ fn notes(schedule: &Schedule) -> Vec<String> {
         schedule.skipped.iter().map(|it| format!("skipped the missed times {} to {}", it.first.local, it.last.local));
     let trigger =
         schedule.last_trigger.iter().map(|run| format!("last triggered for {}: {}", run.time.local, outcome(run).0));
-    error.chain(blocks).chain(skipped).chain(trigger).collect()
+    error.chain(pause).chain(wait).chain(blocks).chain(skipped).chain(trigger).collect()
+}
+
+fn set_paused(args: &PauseArgs, action: &str, result: &str) -> Outcome {
+    let path = format!("schedules/{}/{action}", encode(&args.name));
+    let done: Done = Client::connect(&args.plain.host)?.submit(&path, &args.request)?;
+    output::result(args.plain.json, &done, &format!("{result} {}", terminal::id(&args.name)))
 }
 
 fn trigger(args: &TriggerArgs) -> Outcome {

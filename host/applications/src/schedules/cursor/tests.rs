@@ -48,12 +48,40 @@ impl Engine {
     }
 
     fn run(&mut self, schedule: &Schedule, now: i64) {
-        while self.commit(self.cursor.advance(schedule, at(now), 2), schedule) {}
+        while self.commit(self.cursor.advance(schedule, at(now), None, 2), schedule) {}
     }
 
     fn restart(&mut self, schedule: &Schedule, now: i64) {
         self.start(schedule, now);
         self.run(schedule, now);
+    }
+}
+
+#[test]
+fn times_that_came_during_a_run_follow_the_rule_however_recent_they_are() {
+    for (missed, sent, skipped) in [
+        (Missed::Latest, vec![30], vec![(10, 20)]),
+        (Missed::All, vec![10], vec![]),
+        (Missed::Skip, vec![], vec![(10, 30)]),
+    ] {
+        let schedule = schedule("*/10 * * * * *", missed);
+        let mut engine = Engine::default();
+        engine.restart(&schedule, 0);
+        engine.commit(engine.cursor.advance(&schedule, at(35), Some(at(34)), 1), &schedule);
+        assert_eq!((engine.sent, engine.skipped), (sent, skipped), "{missed:?}");
+    }
+}
+
+#[test]
+fn only_the_rule_all_sends_the_times_of_a_pause() {
+    for (missed, sent) in [(Missed::Latest, vec![40]), (Missed::All, vec![10, 20, 30, 40]), (Missed::Skip, vec![40])] {
+        let schedule = schedule("*/10 * * * * *", missed);
+        let mut engine = Engine::default();
+        engine.restart(&schedule, 0);
+        engine.cursor = engine.cursor.resume(&schedule, at(35)).cursor;
+        assert_eq!(engine.cursor.skipped, (missed != Missed::All).then(|| (at(10).into(), at(30).into())));
+        engine.run(&schedule, 40);
+        assert_eq!(engine.sent, sent, "{missed:?}");
     }
 }
 
@@ -194,7 +222,7 @@ fn every_time_is_sent_once_or_reported() {
                 first_starts[index].get_or_insert(now);
                 engine.start(schedule, now);
             } else {
-                engine.commit(engine.cursor.advance(schedule, at(now), 1 + random(3) as usize), schedule);
+                engine.commit(engine.cursor.advance(schedule, at(now), None, 1 + random(3) as usize), schedule);
             }
         }
         schedules.iter().for_each(|schedule| engine.restart(schedule, now));

@@ -1,9 +1,10 @@
-//! Routes that list and trigger recurring schedules.
+//! Routes that list, trigger and pause recurring schedules.
 
 use axum::{Json, http::Method};
 use sprag_api::{
+    Reason,
     schedules::{Schedule, ScheduleTrigger, TriggerSchedule},
-    view::Listing,
+    view::{Done, Listing},
 };
 use sprag_server::{
     access::Role,
@@ -19,6 +20,10 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
             .doc("schedules", "List recurring schedules with their last and next times"),
         route(Method::POST, "/schedules/{name}/trigger", Role::Operator, trigger)
             .doc("triggerSchedule", "Send a recurring schedule's message now, without affecting its regular times"),
+        route(Method::POST, "/schedules/{name}/pause", Role::Operator, set_paused::<true>)
+            .doc("pauseSchedule", "Stop sending a recurring schedule's times"),
+        route(Method::POST, "/schedules/{name}/resume", Role::Operator, set_paused::<false>)
+            .doc("resumeSchedule", "Resume a paused schedule"),
     ]
 }
 
@@ -39,4 +44,13 @@ async fn trigger(
 ) -> JsonResult<ScheduleTrigger> {
     context.access.authorize_source(&*context.operations.sources, &context.schedules.schedule_entity(&name)?)?;
     Ok(Json(context.schedules.trigger_schedule(&name, request, &context.caller).await?))
+}
+
+async fn set_paused<const PAUSED: bool>(
+    context: Context,
+    PathParams(name): PathParams<String>,
+    JsonBody(request): JsonBody<Reason>,
+) -> JsonResult<Done> {
+    context.access.authorize_source(&*context.operations.sources, &context.schedules.schedule_entity(&name)?)?;
+    Ok(Json(context.schedules.set_schedule_paused(&name, PAUSED, request, &context.caller).await?))
 }

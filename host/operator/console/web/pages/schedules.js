@@ -1,4 +1,4 @@
-// Recurring schedules: their last and next times, and a button that triggers one.
+// Recurring schedules: their last and next times, and buttons to trigger, pause and resume one.
 
 import { operator, tellDone } from "../actions.js";
 import { get, post } from "../api.js";
@@ -37,6 +37,9 @@ import { table } from "../table.js";
  * @property {{ first: ScheduleTime, last: ScheduleTime } | null} skipped
  * @property {{ endpoint: string, event_id: string | null, parked: number }[]} blocked
  * @property {string | null} error
+ * @property {string} missed
+ * @property {string | null} waits_for
+ * @property {{ by: string, reason: string | null } | null} paused
  */
 
 // `ask` has no type annotations, and its inferred type allows no fields.
@@ -63,12 +66,14 @@ function runCell(run) {
 }
 
 /** @param {Schedule} schedule */
-function nameCell({ name, error, blocked, skipped }) {
+function nameCell({ name, error, paused, waits_for: waitsFor, blocked, skipped }) {
   return h(
     "div",
     {},
     h("b", {}, name),
     error && hint(badge("stopped"), ` Retrying: ${error}`),
+    paused && hint(badge("paused"), ` by ${paused.by}`, paused.reason && `: ${paused.reason}`),
+    waitsFor && hint("The next time waits for ", code(waitsFor)),
     blocked.map((block) =>
       hint(
         h("span", { class: "badge bad" }, "blocked"),
@@ -102,6 +107,29 @@ function triggerButton({ name, entity, event_type: type }, refresh) {
 }
 
 /**
+ * @param {Schedule} schedule
+ * @param {() => Promise<void>} refresh
+ */
+function pauseButton({ name, paused, missed }, refresh) {
+  const verb = paused ? "Resume" : "Pause";
+  const missedTimes = `The times of the pause are ${missed === "all" ? "sent once it ends" : "skipped"}.`;
+  const change = async () => {
+    const done = await prompt({
+      title: `${verb} ${name}?`,
+      about: paused ? missedTimes : `No host sends its times until it is resumed. ${missedTimes}`,
+      verb,
+      fields: [MAY_SAY_WHY],
+      run: (/** @type {{ reason: string }} */ { reason }) =>
+        post(`schedules/${segment(name)}/${verb.toLowerCase()}`, { reason: reason || null }),
+    });
+    if (done === undefined) return;
+    tellDone(done, `${verb}d ${name}`);
+    await refresh();
+  };
+  return button(verb, change, { "aria-label": `${verb} ${name}`, ...operator() });
+}
+
+/**
  * @param {HTMLElement} main
  * @param {unknown} _route
  * @param {{ refresh: (() => Promise<void>) | null, again: () => Promise<void> }} life
@@ -116,7 +144,7 @@ export function schedules(main, _route, life) {
     ["Last", (it) => runCell(it.last)],
     ["Next", (it) => (it.next ? h("div", {}, time(it.next.at), hint(local(it.next))) : text(null))],
     ["Last trigger", (it) => runCell(it.last_trigger)],
-    ["", (it) => triggerButton(it, life.again), "act"],
+    ["", (it) => [triggerButton(it, life.again), " ", pauseButton(it, life.again)], "act"],
   ];
   life.refresh = async () => {
     const { items } = await get("schedules");

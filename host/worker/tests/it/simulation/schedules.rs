@@ -37,7 +37,7 @@ use super::{
     storage::Storage,
     trace::Trace,
 };
-use crate::world::{ENDPOINT, OUT, Script, Setup};
+use crate::world::{OUT, Script, Setup};
 
 /// Some of them share times.
 const EXPRESSIONS: [&str; 5] =
@@ -103,7 +103,7 @@ impl Application for Schedules {
             Arc::new(engine),
             SharedState::new(Arc::clone(&parts.endpoint.store)),
             Arc::clone(&parts.endpoint.transport),
-            vec![ENDPOINT.into()],
+            std::slice::from_ref(&parts.endpoint),
         ));
         scheduler.start(&parts.stop);
         let script = Script::new(&parts.setup, |_, _| ready((End::Done, UnitOfWork::default())));
