@@ -15,10 +15,12 @@ console = "127.0.0.1:0"
 
 [[queue]]
 name = "work"
+requires_session = false
 
 [[endpoint]]
 name = "work"
 source = { queue = "work" }
+inbox = false
 
 [[schedule]]
 name = "leap-day"

@@ -37,11 +37,14 @@ name = "sink"
 
 [[queue]]
 name = "small"
+requires_session = false
 max_size = "1KiB"
 
 [[endpoint]]
 name = "work"
 source = { queue = "work" }
+handlers = ["probe"]
+inbox = false
 
 [handler.probe]
 limits.time = "1h"
@@ -199,7 +202,7 @@ fn run_with_past_cursors(place: &Place, engine: &str) {
     configure(&[
         schedule("removed", YEARLY.cron, "sink", all),
         schedule("foreign", YEARLY.cron, "sink", all),
-        "[[endpoint]]\nname = 'small'\nsource = { queue = 'small' }\n".to_owned(),
+        "[[endpoint]]\nname = 'small'\nsource = { queue = 'small' }\nhandlers = ['probe']\ninbox = false\n".to_owned(),
     ]);
     let host = place.run();
     for (name, expected) in [("all", &years[..]), ("latest", latest), ("removed", &[]), ("foreign", &years)] {

@@ -9,6 +9,7 @@ use sprag_tests::{
     flow,
     host::{Ended, PATIENCE, Place, until},
     orders::version,
+    upgrade::keep_defaults,
 };
 
 const QUEUE: &str = r#"
@@ -123,6 +124,22 @@ fn a_separate_store_is_upgraded_only_by_the_command_without_hosts_and_with_a_bac
     assert_fails(&place.sprag(&["upgrade", "--apply"]), 2, "add --yes");
     assert_eq!(place.sprag(&["upgrade", "--apply", "--yes", "--json"]).done().json()["status"], "upgraded");
     assert_works(&place, "second");
+}
+
+/// Its host has a new data directory, so only the store tells that the endpoint has run before.
+#[test]
+fn an_endpoint_in_a_separate_store_must_state_its_changed_defaults() {
+    let runtime = flow::runtime();
+    let database = runtime.block_on(fresh_database());
+    let place = with_store("", database.url());
+    assert_works(&place, "first");
+    fs::remove_dir_all(place.path().join(".sprag")).expect("removed");
+    flow::execute(&runtime, &runtime.block_on(database.client()), "DELETE FROM sprag_upgrade");
+    let unstated = QUEUE.replace("requires_session = true\n", "").replace("inbox = {}\n", "");
+    fs::write(place.path().join("sprag.toml"), unstated + STORE).expect("written");
+    assert_fails(&place.sprag(&["upgrade", "--apply", "--yes"]), 1, "state each new default");
+    assert_eq!(keep_defaults(&place), ["work: requires_session = false", "work: inbox = false"]);
+    assert_eq!(place.sprag(&["upgrade", "--apply", "--yes", "--json"]).done().json()["status"], "upgraded");
 }
 
 #[test]
