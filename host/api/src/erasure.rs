@@ -18,15 +18,33 @@ pub trait Erasure {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ForgetInput")]
 pub struct Forget {
-    /// The sessions to erase, at all endpoints and in all queues.
+    /// The sessions to erase.
     #[arg(long = "session", value_name = "SESSION", required = true, value_parser = parse_id::<SessionId>)]
-    #[arg(help = "Session to erase, at all endpoints and in all queues. Repeatable")]
+    #[arg(help = "Session to erase. Repeatable")]
     pub sessions: Vec<SessionId>,
-    /// Also erase the state keys that start with one of these prefixes, at all endpoints.
+    /// Also erase the state keys that start with one of these prefixes. Each must end with a separator, such as `/`.
     #[serde(default)]
     #[arg(long = "state-prefix", value_name = "PREFIX", value_parser = parse_id::<String>)]
-    #[arg(help = "Also erase the state keys that start with this, at all endpoints. Repeatable")]
+    #[arg(help = "Also erase the state keys that start with this. It must end with a separator. Repeatable")]
     pub state_prefixes: Vec<String>,
+    /// Also erase exactly these state keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[arg(long = "state-key", value_name = "KEY", value_parser = parse_id::<String>)]
+    #[arg(help = "Also erase exactly this state key. Repeatable")]
+    pub state_keys: Vec<String>,
+    /// Erase only at these endpoints. A session or key that exists at several endpoints needs this or `all_endpoints`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[arg(long = "endpoint", value_name = "NAME", value_parser = parse_id::<EndpointName>)]
+    #[arg(help = "Erase only at this endpoint. Repeatable")]
+    pub endpoints: Vec<EndpointName>,
+    /// Erase a session or key at every endpoint that has it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long, conflicts_with = "endpoints")]
+    pub all_endpoints: bool,
+    /// Also erase workflows that have not ended. Their compensations never run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
+    pub force: bool,
     /// Also erase the sessions of the workflows that these sessions' workflows have called, directly or not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long)]
@@ -53,6 +71,9 @@ pub struct ForgetReport {
     /// The open calls from other sessions' workflows. Each fails as `call-removed`, unless it has been answered.
     #[serde(default)]
     pub callers: Vec<WaitingCaller>,
+    /// In a preview, the workflows that have not ended. Erasing them needs `force`.
+    #[serde(default)]
+    pub running: Vec<UnfinishedWorkflow>,
     pub counts: ErasureCounts,
     /// The keys behind `counts.state_keys`.
     pub state: Vec<ErasedKeys>,
@@ -111,7 +132,16 @@ pub struct WaitingCaller {
     pub called_session: SessionId,
 }
 
-/// The keys under one prefix at one endpoint.
+/// A workflow of a selected session that has not ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UnfinishedWorkflow {
+    pub endpoint: EndpointName,
+    pub session: SessionId,
+    #[serde(rename = "type")]
+    pub event_type: EventType,
+}
+
+/// The keys under one prefix, or one exact key, at one endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ErasedKeys {
     pub endpoint: EndpointName,

@@ -1,6 +1,6 @@
 //! Tells all hosts what has been erased lately, so that they do not store the copies that they still have in memory.
 //!
-//! Sessions and state prefixes are listed only as hashes.
+//! Sessions, state keys and prefixes are listed only as hashes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -21,6 +21,8 @@ pub struct RecentErasure {
     sessions: BTreeSet<String>,
     /// Each with its length in bytes.
     prefixes: Vec<(usize, String)>,
+    #[serde(default)]
+    keys: BTreeSet<String>,
 }
 
 impl RecentErasure {
@@ -29,7 +31,14 @@ impl RecentErasure {
             at,
             sessions: sessions.iter().map(|session| hash(session.as_str())).collect(),
             prefixes: prefixes.iter().map(|prefix| (prefix.len(), hash(prefix))).collect(),
+            keys: BTreeSet::new(),
         }
+    }
+
+    /// Adds state keys that were named exactly.
+    #[must_use]
+    pub fn with_keys(self, keys: &BTreeSet<String>) -> Self {
+        Self { keys: keys.iter().map(|key| hash(key)).collect(), ..self }
     }
 
     pub async fn list(state: &SharedState) -> Result<Vec<Self>> {
@@ -37,7 +46,7 @@ impl RecentErasure {
     }
 
     pub async fn announce(&self, state: &SharedState) -> Result<()> {
-        let name = hash(&format!("{:?}{:?}", self.sessions, self.prefixes));
+        let name = hash(&format!("{:?}{:?}{:?}", self.sessions, self.prefixes, self.keys));
         state.set(&format!("{KEYS}{name}"), self, RETENTION).await?;
         Ok(())
     }
@@ -52,7 +61,8 @@ impl RecentErasure {
     }
 
     pub fn has_key(&self, key: &str) -> bool {
-        self.prefixes.iter().any(|(length, prefix)| key.get(..*length).is_some_and(|start| hash(start) == *prefix))
+        let has_prefix = |(length, prefix): &(usize, String)| key.get(..*length).is_some_and(|it| hash(it) == *prefix);
+        self.prefixes.iter().any(has_prefix) || self.keys.contains(&hash(key))
     }
 }
 

@@ -4,12 +4,14 @@
 //! awaited. Every record is deleted before the one that leads to it, so a repeated batch or request finds what an
 //! interrupted one has left.
 
+mod ambiguity;
 mod callees;
 mod callers;
 mod calls;
 mod events;
 mod queues;
 mod recordings;
+mod request;
 mod state;
 mod stored_job;
 
@@ -31,7 +33,7 @@ use sprag_core::{
     session_keys,
 };
 use sprag_endpoints::{AuditWriter, EndpointDirectory, recent_erasures::RecentErasure};
-use sprag_engine::{Eraser, Selection};
+use sprag_engine::{Eraser, ErasureScope, Selection};
 use sprag_macros::async_trait;
 use sprag_releases::{erase_examples, workflow_endpoints};
 use sprag_store::Store;
@@ -43,16 +45,17 @@ use sprag_worker::{
 
 use self::callees::{CalleeSearch, Callees};
 use crate::{
-    cluster::erase_live_events, job_queue::JobQueue, reason::needs_reason, recovery::engine::WorkflowEngine,
-    sources::atomic_sources,
+    cluster::erase_live_events,
+    job_queue::JobQueue,
+    reason::needs_reason,
+    recovery::engine::WorkflowEngine,
+    sources::{Sources, atomic_sources},
 };
 
 /// How long running handlers are awaited, and then readers of the old file.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// How often the erasure is repeated because new messages of the sessions have arrived during it.
 const ROUNDS: u32 = 5;
-/// The start of all state keys that Sprag itself writes for an endpoint.
-const RESERVED: &str = "$sprag/";
 
 /// The parts of an erasure that depend on the engine and the configuration.
 pub struct ErasureConfig {
@@ -96,20 +99,31 @@ pub(crate) struct ErasureService {
 impl Erasure for ErasureService {
     async fn forget(&self, request: Forget, caller: &Caller) -> Result<ForgetReport> {
         let config = self.config()?;
-        let mut job = Job::new(self, config, &request)?;
+        request::validate(&request)?;
+        let reason = request.confirm.then(|| needs_reason("erasing a session", request.reason.as_deref()));
+        let reason = reason.transpose()?.map(str::to_owned);
+        let mut job = Job::new(self, config, &request).await?;
         let mut not_reached = config.remnants.not_reached()?;
+        let mut callee_notes = Vec::new();
+        if request.follow_calls || !request.confirm {
+            let callees = self.search(&job.selection).find(&job.selection.sessions).await?;
+            job.note_callees(&callees, request.follow_calls, &mut callee_notes);
+        }
+        not_reached.extend(job.check_endpoints(&request).await?);
         let room = config.remnants.check_room();
         if request.confirm {
-            let reason = needs_reason("erasing a session", request.reason.as_deref())?.to_owned();
+            if !request.force {
+                ambiguity::refuse_unfinished(&job.find_unfinished().await?)?;
+            }
             room?;
             if self.directory.endpoints().is_empty() {
                 return Err(Error::Conflict("this host has no endpoint, and therefore no audit log".into()));
             }
-            return self.start(Forget { reason: Some(reason), ..request }, not_reached, caller).await;
+            return self.start(Forget { reason, ..request }, not_reached, caller).await;
         }
         not_reached.extend(room.err().map(|error| NotReached::new("no-room", error.to_string())));
-        let callees = self.search().find(&job.selection.sessions).await?;
-        job.note_callees(&callees, request.follow_calls, &mut not_reached);
+        not_reached.extend(callee_notes);
+        job.report.running = job.find_unfinished().await?;
         job.count_queues(&job.selection.clone(), &[]).await?;
         job.visit_callers().await?;
         job.visit_records().await?;
@@ -123,8 +137,9 @@ impl ErasureService {
         self.config.as_ref().ok_or_else(|| Error::Conflict("this host cannot erase sessions".into()))
     }
 
-    fn search(&self) -> CalleeSearch<'_> {
-        CalleeSearch { directory: &self.directory, handlers: &*self.handlers }
+    fn search(&self, selection: &Selection) -> CalleeSearch<'_> {
+        let named_endpoints = selection.named_endpoints().to_vec();
+        CalleeSearch { directory: &self.directory, handlers: &*self.handlers, named_endpoints }
     }
 }
 
@@ -144,6 +159,9 @@ struct Job<'a> {
     selection: Selection,
     /// None of them starts with another.
     requested_prefixes: Vec<String>,
+    requested_keys: BTreeSet<String>,
+    /// Those of this host's endpoints, and of other hosts' on the same engine.
+    sources: Sources,
     related: BTreeMap<(EntityName, Option<SessionId>), u64>,
     /// Published messages that the history counts but does not list.
     unlisted: u64,
@@ -152,13 +170,17 @@ struct Job<'a> {
 }
 
 impl<'a> Job<'a> {
-    fn new(service: &'a ErasureService, config: &'a ErasureConfig, request: &Forget) -> Result<Self> {
-        if request.sessions.is_empty() || request.sessions.iter().any(|session| session.as_str().is_empty()) {
-            return Err(Error::Invalid("name at least one session; a session id cannot be empty".into()));
-        }
+    async fn new(service: &'a ErasureService, config: &'a ErasureConfig, request: &Forget) -> Result<Self> {
         let sessions = BTreeSet::from_iter(request.sessions.iter().cloned());
         let directory = &service.directory;
-        let sources = directory.endpoints().iter().map(|endpoint| endpoint.source.clone()).collect();
+        let shared = SharedState::new(Arc::clone(&config.store.it));
+        let mut sources = atomic_sources(&shared).await?;
+        sources.extend(directory.endpoints().iter().map(|it| (it.name.clone(), it.source.clone())));
+        let scope = (!request.endpoints.is_empty()).then(|| ErasureScope {
+            endpoints: request.endpoints.clone(),
+            sources: request.endpoints.iter().filter_map(|name| sources.get(name).cloned()).collect(),
+        });
+        let own_sources = directory.endpoints().iter().map(|endpoint| endpoint.source.clone()).collect();
         Ok(Self {
             directory,
             config,
@@ -168,8 +190,10 @@ impl<'a> Job<'a> {
             call_answers: BTreeSet::new(),
             erases: request.confirm,
             stores: once(directory.stores().iter().chain([&config.store])),
-            shared: SharedState::new(Arc::clone(&config.store.it)),
-            requested_prefixes: check_prefixes(&request.state_prefixes)?,
+            shared,
+            requested_prefixes: request::outermost(&request.state_prefixes),
+            requested_keys: request.state_keys.iter().cloned().collect(),
+            sources,
             related: BTreeMap::new(),
             unlisted: 0,
             unreadable_recordings: BTreeSet::new(),
@@ -178,7 +202,7 @@ impl<'a> Job<'a> {
                 sessions: sessions.iter().cloned().collect(),
                 ..ForgetReport::default()
             },
-            selection: Selection { sessions, sources, ..Selection::default() },
+            selection: Selection { sessions, scope, sources: own_sources, ..Selection::default() },
         })
     }
 
@@ -222,9 +246,27 @@ impl<'a> Job<'a> {
         prefixes
     }
 
+    fn has_requested_state(&self) -> bool {
+        !self.requested_prefixes.is_empty() || !self.requested_keys.is_empty()
+    }
+
+    /// The endpoints that are known to keep state in the store.
+    async fn endpoints_in(&self, store: &Named<dyn Store>) -> Result<BTreeSet<EndpointName>> {
+        let configured = self.directory.endpoints().iter().filter(|it| it.records.name == store.name);
+        let mut endpoints = BTreeSet::from_iter(configured.map(|it| it.name.clone()));
+        // Workflows outlast the events that would lead to other hosts' endpoints, and to removed ones.
+        if store.name == self.config.store.name {
+            endpoints.extend(atomic_sources(&self.shared).await?.into_keys());
+            endpoints.extend(workflow_endpoints(&self.shared).await?);
+        }
+        Ok(endpoints)
+    }
+
     /// Everything that is not in a queue or the outbox.
     async fn visit_records(&mut self) -> Result<()> {
-        let erased = RecentErasure::new(&self.selection.sessions, &self.prefixes(), sprag_clock::now());
+        let erased = RecentErasure::new(&self.selection.sessions, &self.prefixes(), sprag_clock::now())
+            .with_keys(&self.requested_keys);
+        let named = self.selection.named_endpoints().to_vec();
         for state in std::iter::once(&self.shared).chain(self.config.remnants.group_state()) {
             if self.erases {
                 erased.announce(state).await?;
@@ -232,24 +274,24 @@ impl<'a> Job<'a> {
             self.report.counts.shadow_examples += erase_examples(state, &erased, self.erases).await?;
         }
         for store in self.stores.clone() {
-            let configured = self.directory.endpoints().iter().filter(|it| it.records.name == store.name);
-            let served = BTreeSet::from_iter(configured.map(|it| it.name.clone()));
-            let mut endpoints = served.clone();
-            // Workflows outlast the events that would lead to other hosts' endpoints, and to removed ones.
-            if store.name == self.config.store.name {
-                endpoints.extend(atomic_sources(&self.shared).await?.into_keys());
-                endpoints.extend(workflow_endpoints(&self.shared).await?);
-            }
+            let mut endpoints = self.endpoints_in(&store).await?;
+            endpoints.retain(|endpoint| self.selection.covers_endpoint(endpoint));
+            let mut served = endpoints.clone();
+            served.retain(|name| self.directory.endpoint(name).is_ok_and(|it| it.records.name == store.name));
             for endpoint in &endpoints {
                 self.visit_state(&*store, endpoint).await?;
             }
             for session in self.selection.sessions.clone() {
-                let actions = if self.erases { store.erase_actions(&session) } else { store.count_actions(&session) };
+                let actions = if self.erases {
+                    store.erase_actions(&session, &named)
+                } else {
+                    store.count_actions(&session, &named)
+                };
                 self.report.counts.actions += actions.await?;
                 self.visit_events(&*store, &session, &mut endpoints).await?;
                 // The store accepts actions on an event until the event is gone.
                 if self.erases {
-                    self.report.counts.actions += store.erase_actions(&session).await?;
+                    self.report.counts.actions += store.erase_actions(&session, &named).await?;
                 }
             }
             self.visit_recordings(&*store).await?;
@@ -262,6 +304,9 @@ impl<'a> Job<'a> {
         }
         if self.erases {
             self.erase_limit_keys().await?;
+        }
+        // All endpoints share a session's Kafka key.
+        if self.erases && named.is_empty() {
             let entries = self.selection.sessions.iter().map(kafka::keys_entry).collect();
             state::delete_keys(&*self.config.store, &kafka::KEYS_NAMESPACE.into(), entries).await?;
         }
@@ -272,7 +317,8 @@ impl<'a> Job<'a> {
 
     /// Follows the queues, so that no erased message joins a limit's line again.
     async fn erase_limit_keys(&self) -> Result<()> {
-        for limiter in self.directory.endpoints().iter().filter_map(|endpoint| endpoint.limiter.as_ref()) {
+        let endpoints = self.directory.endpoints().iter().filter(|it| self.selection.covers_endpoint(&it.name));
+        for limiter in endpoints.filter_map(|endpoint| endpoint.limiter.as_ref()) {
             limiter.remove_sessions(&self.selection.sessions);
         }
         for store in &self.stores {
@@ -284,8 +330,9 @@ impl<'a> Job<'a> {
     fn to_report(&self, mut not_reached: Vec<NotReached>) -> ForgetReport {
         let mut report = self.report.clone();
         report.counts.call_answers += self.call_answers.len() as u64;
-        if self.requested_prefixes.is_empty() {
-            let text = "State keys that were not written with `state.session`. Select them with --state-prefix.";
+        if !self.has_requested_state() {
+            let text = "State keys that were not written with `state.session`. Select them with --state-key or \
+                        --state-prefix.";
             not_reached.insert(0, NotReached::new("state", text));
         } else {
             let text =
@@ -309,31 +356,12 @@ impl<'a> Job<'a> {
             );
             not_reached.insert(0, NotReached::new("unlisted-messages", text));
         }
-        let is_erased = |session: &SessionId| self.report.sessions.contains(session);
-        let related =
-            self.related.clone().into_iter().filter(|((_, session), _)| !session.as_ref().is_some_and(is_erased));
+        let is_erased = |(entity, session): &(EntityName, Option<SessionId>)| {
+            self.selection.covers(entity) && session.as_ref().is_some_and(|it| self.report.sessions.contains(it))
+        };
+        let related = self.related.clone().into_iter().filter(|(place, _)| !is_erased(place));
         let related = related.map(|((entity, session), messages)| RelatedSession { entity, session, messages });
         let related = related.collect();
         ForgetReport { related, not_reached, ..report }
     }
-}
-
-/// Returns the prefixes without those that another one covers.
-fn check_prefixes(prefixes: &[String]) -> Result<Vec<String>> {
-    let mut kept: Vec<String> = Vec::new();
-    for prefix in BTreeSet::from_iter(prefixes) {
-        if prefix.is_empty() {
-            return Err(Error::Invalid("a state prefix cannot be empty: it would erase every key".into()));
-        }
-        if RESERVED.starts_with(prefix.as_str()) || prefix.starts_with(RESERVED) {
-            return Err(Error::Invalid(format!(
-                "the state prefix {prefix:?} reaches the keys under {RESERVED}, which hold the timers and call answers \
-                 of all sessions. Those of the erased session need no prefix"
-            )));
-        }
-        if kept.last().is_none_or(|last| !prefix.starts_with(last.as_str())) {
-            kept.push(prefix.clone());
-        }
-    }
-    Ok(kept)
 }

@@ -20,7 +20,8 @@ Without --yes, nothing is changed. With it, the command waits for the session's 
 engine stops writing while it rewrites its database file. An interrupted erasure continues: see `sprag jobs`.
 
 Examples:
-  sprag forget --session customer-07 --state-prefix order/order-0026
+  sprag forget --session customer-07 --state-key order/order-0026
+  sprag forget --session 17 --endpoint customers --state-prefix cart/17/
   sprag forget --session order-7 --follow-calls
   sprag forget --session order-1 --session order-2 --reason 'erasure request 4711' --yes")]
 pub(crate) struct ForgetArgs {
@@ -46,10 +47,12 @@ pub(crate) fn forget(args: &ForgetArgs) -> Outcome {
         return Ok(Exit::Done);
     }
     print(&report)?;
-    for prefix in &args.request.state_prefixes {
-        if !is_summary && !report.state.iter().any(|found| prefix.starts_with(&found.prefix)) {
-            terminal::warn(&format!("no state key starts with {prefix:?}"));
-        }
+    let is_unmatched = |text: &&String| !is_summary && !report.state.iter().any(|it| text.starts_with(&it.prefix));
+    for prefix in args.request.state_prefixes.iter().filter(is_unmatched) {
+        terminal::warn(&format!("no state key starts with {prefix:?}"));
+    }
+    for key in args.request.state_keys.iter().filter(is_unmatched) {
+        terminal::warn(&format!("there is no state key {key:?}"));
     }
     if !args.request.follow_calls && !report.called.is_empty() {
         let remedy = if report.erased { "Name them with --session" } else { "Add --follow-calls" };
@@ -83,6 +86,17 @@ fn print(report: &ForgetReport) -> Result<(), Failure> {
                 ("keys", |it| cell(it.keys)),
                 ("first", |it| id_cell(&it.first)),
                 ("last", |it| id_cell(&it.last)),
+            ],
+        )?;
+    }
+    if !report.running.is_empty() {
+        output::line("\nRunning workflows. Let them end or cancel them first, or erase them with --force.")?;
+        output::table(
+            &report.running,
+            &[
+                ("endpoint", |it| id_cell(&it.endpoint)),
+                ("session", |it| id_cell(&it.session)),
+                ("type", |it| id_cell(&it.event_type)),
             ],
         )?;
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use sprag_core::{
-    ids::{EntityName, MessageId, SessionId},
+    ids::{EndpointName, EntityName, MessageId, SessionId},
     message::{Message, property},
 };
 use sprag_macros::async_trait;
@@ -12,12 +12,22 @@ use sprag_store::Error;
 /// The messages to erase.
 #[derive(Debug, Clone, Default)]
 pub struct Selection {
-    /// All messages of these sessions, in every entity and subqueue, and the sessions' state.
+    /// All messages of these sessions, in every subqueue, and the sessions' state.
     pub sessions: BTreeSet<SessionId>,
+    /// Where `sessions` are erased. `None` stands for every entity.
+    pub scope: Option<ErasureScope>,
     /// Messages that those sessions published under other session ids, by id. They are erased only from entities that
     /// are not in `sources`: an endpoint would process them as part of the other session.
     pub caused: HashMap<MessageId, Caused>,
     /// The entities that the host's endpoints read.
+    pub sources: Vec<EntityName>,
+}
+
+/// The endpoints to which an erasure is limited.
+#[derive(Debug, Clone)]
+pub struct ErasureScope {
+    pub endpoints: Vec<EndpointName>,
+    /// The entities that they read.
     pub sources: Vec<EntityName>,
 }
 
@@ -32,6 +42,21 @@ pub struct Caused {
 impl Selection {
     pub fn has_session(&self, session: Option<&SessionId>) -> bool {
         session.is_some_and(|session| self.sessions.contains(session))
+    }
+
+    /// Whether the sessions' messages are erased from this entity.
+    pub fn covers(&self, entity: &EntityName) -> bool {
+        let is_entity = |source: &EntityName| source.as_str().eq_ignore_ascii_case(entity.as_str());
+        self.scope.as_ref().is_none_or(|scope| scope.sources.iter().any(is_entity))
+    }
+
+    pub fn covers_endpoint(&self, endpoint: &EndpointName) -> bool {
+        self.scope.as_ref().is_none_or(|scope| scope.endpoints.contains(endpoint))
+    }
+
+    /// Empty if the erasure is not limited to some endpoints.
+    pub fn named_endpoints(&self) -> &[EndpointName] {
+        self.scope.as_ref().map_or(&[], |scope| &scope.endpoints)
     }
 
     pub fn is_source(&self, entity: &EntityName) -> bool {
@@ -80,6 +105,9 @@ pub struct QueueCounts {
 pub trait Eraser: Send + Sync + 'static {
     /// Changes nothing.
     async fn count_messages(&self, selection: &Selection) -> Result<QueueCounts, Error>;
+
+    /// The entities in which each selected session has messages. An entry can repeat. Changes nothing.
+    async fn locate_sessions(&self, selection: &Selection) -> Result<Vec<(SessionId, EntityName)>, Error>;
 
     /// Makes one pass. Once it returns, no message that it has found starts a run or commits, even if a worker has
     /// fetched it: see [`crate::Fencing`].

@@ -11,7 +11,7 @@ mod ingress;
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-pub use erase::{Caused, Eraser, QueueCounts, Selection};
+pub use erase::{Caused, Eraser, ErasureScope, QueueCounts, Selection};
 pub use fencing::{Fencing, Note};
 pub use ingress::{Feed, Inbound, Ingress, POSITIONS, PositionWrite, Rejection};
 use sprag_core::{

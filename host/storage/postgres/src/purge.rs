@@ -163,7 +163,7 @@ async fn run_batch(
 }
 
 pub(crate) const ACTIONS_OF_SESSION: &str =
-    "SELECT id, session FROM sprag_action WHERE hashtext(session) = hashtext($1) AND session = $1";
+    "SELECT id, session, endpoint FROM sprag_action WHERE hashtext(session) = hashtext($1) AND session = $1";
 pub(crate) const ERASE_ACTIONS: &str = "DELETE FROM sprag_action WHERE id = ANY ($1::bigint[])";
 pub(crate) const ERASE_EVENTS: &str = "DELETE FROM sprag_event WHERE hash = ANY ($1::bytea[])";
 pub(crate) const ERASE_RECORDINGS: &str = "UPDATE sprag_event SET recording = NULL WHERE hash = ANY ($1::bytea[])";

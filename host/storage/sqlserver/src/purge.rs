@@ -215,7 +215,7 @@ async fn delete_history(connection: &mut Connection, events: &[Key]) -> Result<(
     Ok(())
 }
 
-pub(crate) const ACTIONS_OF_SESSION: &str = "SELECT id, session_id FROM #action WHERE session_id = ?";
+pub(crate) const ACTIONS_OF_SESSION: &str = "SELECT id, session_id, endpoint FROM #action WHERE session_id = ?";
 /// Dependent rows go first, so that a repeated call finds what an interrupted one has left.
 pub(crate) const ERASE_ACTIONS: &str = "DELETE FROM #action_key WHERE action_id IN (...); \
      DELETE FROM #open_action WHERE action_id IN (...); DELETE FROM #action WHERE id IN (...);";

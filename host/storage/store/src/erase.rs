@@ -44,11 +44,11 @@ pub trait Erase: Send + Sync + 'static {
     /// Deletes only the recordings of events. Unknown ids are ignored.
     async fn erase_recordings(&self, endpoint: &EndpointName, ids: &[EventId]) -> Result<(), Error>;
 
-    /// Counts the open and ended actions on a session and its events, at all endpoints.
-    async fn count_actions(&self, session: &SessionId) -> Result<u64, Error>;
+    /// Counts the open and ended actions on a session and its events at `endpoints`, or at all if that is empty.
+    async fn count_actions(&self, session: &SessionId, endpoints: &[EndpointName]) -> Result<u64, Error>;
 
     /// Deletes those actions and returns their number. Their audit entries stay.
-    async fn erase_actions(&self, session: &SessionId) -> Result<u64, Error>;
+    async fn erase_actions(&self, session: &SessionId, endpoints: &[EndpointName]) -> Result<u64, Error>;
 
     /// Deletes outbox rows and returns their number. A claimed row stays, because its relay may still send it.
     async fn erase_outbox(&self, ids: &[i64]) -> Result<u64, Error>;

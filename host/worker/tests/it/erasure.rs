@@ -201,9 +201,9 @@ impl Fixture {
         let request = Forget {
             sessions: vec![ADA.into()],
             state_prefixes: state_prefixes.iter().map(ToString::to_string).collect(),
-            follow_calls: false,
             reason: Some("requested".into()),
             confirm: true,
+            ..Forget::default()
         };
         let base = assembly::operations_config(&self.setup, &endpoint, script, counters);
         let operations = sprag_operations::build(OperationsConfig { erasure: Some(config), ..base });
@@ -431,7 +431,7 @@ async fn a_resubmission_at_any_step_of_an_erasure_leaves_nothing(bench: Bench) {
         assert!(pause.run(fixture.forget_with(&endpoint, Arc::clone(&eraser), &["ada/"]), resubmit).await);
         assert!(!fixture.has_key(&id).await, "step {step}");
         assert_eq!(fixture.events().await, [""; 0], "step {step}");
-        assert_eq!(world.store.count_actions(&ADA.into()).await.unwrap(), 0, "step {step}");
+        assert_eq!(world.store.count_actions(&ADA.into(), &[]).await.unwrap(), 0, "step {step}");
         if is_event_gone {
             break;
         }

@@ -120,6 +120,13 @@ impl Eraser for EmptyQueues {
         Ok(QueueCounts::default())
     }
 
+    async fn locate_sessions(
+        &self,
+        _: &Selection,
+    ) -> std::result::Result<Vec<(sprag_core::ids::SessionId, sprag_core::ids::EntityName)>, sprag_store::Error> {
+        Ok(Vec::new())
+    }
+
     async fn erase_messages(&self, selection: &Selection) -> std::result::Result<QueueCounts, sprag_store::Error> {
         self.count_messages(selection).await
     }
@@ -229,9 +236,9 @@ fn forget(host: &Operations, caller: Caller) -> JoinHandle<Result<ForgetReport>>
     let request = Forget {
         sessions: ERASED.map(Into::into).into(),
         state_prefixes: vec!["customer-E1/".to_owned()],
-        follow_calls: false,
         reason: Some("requested".to_owned()),
         confirm: true,
+        ..Forget::default()
     };
     let erasure = Arc::clone(&host.erasure);
     tokio::spawn(async move { erasure.forget(request, &caller).await })

@@ -57,9 +57,12 @@ pub async fn events_actions_and_unclaimed_outbox_rows_are_erased(store: &Subject
         assert!(store.kept_message(&endpoint(), &id.into()).await.expect("read").is_some(), "{id}");
     }
 
-    assert_eq!(store.count_actions(&"s".into()).await.expect("counted"), 1);
+    assert_eq!(store.erase_actions(&"s".into(), &["elsewhere".into()]).await.expect("erased"), 0);
+    for (endpoints, expected) in [(vec![], 1), (vec![endpoint()], 1), (vec!["elsewhere".into()], 0)] {
+        assert_eq!(store.count_actions(&"s".into(), &endpoints).await.expect("counted"), expected);
+    }
     for expected in [1, 0] {
-        assert_eq!(store.erase_actions(&"s".into()).await.expect("erased"), expected);
+        assert_eq!(store.erase_actions(&"s".into(), &[]).await.expect("erased"), expected);
         store.erase_events(&endpoint(), &["erased".into(), "unknown".into()]).await.expect("erased");
     }
     for ((id, remains), action) in [("erased", false), ("kept", true)].into_iter().zip(actions) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use sprag_api::{Error, Result, erasure::NotReached};
 use sprag_core::{
-    ids::{SequenceNumber, SessionId},
+    ids::{EndpointName, SequenceNumber, SessionId},
     workflow::{
         Phase, Workflow,
         control::{Control, is_call_id},
@@ -62,6 +62,8 @@ impl Callees {
 pub(super) struct CalleeSearch<'a> {
     pub(super) directory: &'a EndpointDirectory,
     pub(super) handlers: &'a dyn Handlers,
+    /// The endpoints to search. Empty for all.
+    pub(super) named_endpoints: Vec<EndpointName>,
 }
 
 impl CalleeSearch<'_> {
@@ -91,7 +93,8 @@ impl CalleeSearch<'_> {
     }
 
     fn endpoints(&self) -> impl Iterator<Item = &EndpointConfig> {
-        self.directory.endpoints().iter().filter(|endpoint| endpoint.is_atomic())
+        let is_searched = |name: &EndpointName| self.named_endpoints.is_empty() || self.named_endpoints.contains(name);
+        self.directory.endpoints().iter().filter(move |endpoint| endpoint.is_atomic() && is_searched(&endpoint.name))
     }
 
     async fn called_by(
@@ -118,7 +121,12 @@ impl CalleeSearch<'_> {
                 }
             }
         }
-        sent.add_published(self.directory, None, usize::MAX).await?;
+        if self.named_endpoints.is_empty() {
+            sent.add_published(self.directory, None, usize::MAX).await?;
+        }
+        for endpoint in &self.named_endpoints {
+            sent.add_published(self.directory, Some(endpoint), usize::MAX).await?;
+        }
         for call in sent.messages.into_iter().filter(|message| message.is_call) {
             if !called.contains(&call.session) && self.is_for_workflow(&call).await? {
                 called.insert(call.session);

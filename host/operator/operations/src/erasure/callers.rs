@@ -17,9 +17,13 @@ impl Job<'_> {
             let workflow = &caller.workflow;
             let mut calls = Vec::from_iter(workflow.unanswered_calls().into_iter().cloned());
             calls.retain(|sent| {
-                self.selection.sessions.contains(&sent.session) && self.open_calls.insert(sent.id.clone())
+                self.selection.sessions.contains(&sent.session)
+                    && self.selection.covers(&sent.entity)
+                    && self.open_calls.insert(sent.id.clone())
             });
-            if calls.is_empty() || self.report.sessions.contains(&workflow.session) {
+            let is_erased =
+                self.report.sessions.contains(&workflow.session) && self.selection.covers_endpoint(&caller.endpoint);
+            if calls.is_empty() || is_erased {
                 continue;
             }
             self.report.callers.extend(calls.iter().map(|sent| WaitingCaller {
@@ -47,7 +51,7 @@ impl Job<'_> {
     /// Erases the selected sessions' messages, after marking their workflows so that no host sends those again.
     pub(super) async fn stop_sessions(&mut self) -> Result<()> {
         let store = &self.workflows.store;
-        for endpoint in self.workflows.sources().await?.keys() {
+        for endpoint in self.workflows.sources().await?.keys().filter(|it| self.selection.covers_endpoint(it)) {
             for session in &self.selection.sessions {
                 if !store.state_scan(endpoint, &keys::records_of(session), None, 1).await?.is_empty() {
                     let mut write = StoreWrite::default();

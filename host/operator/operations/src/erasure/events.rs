@@ -33,7 +33,7 @@ impl Job<'_> {
         loop {
             let listing = store.events(&filter, &page).await?;
             let mut by_endpoint = BTreeMap::<_, Vec<_>>::new();
-            for row in listing.items {
+            for row in listing.items.into_iter().filter(|row| self.selection.covers_endpoint(&row.endpoint)) {
                 by_endpoint.entry(row.endpoint.clone()).or_default().push(row);
             }
             for (endpoint, rows) in by_endpoint {
@@ -97,7 +97,7 @@ impl Job<'_> {
         Ok(store.erase_events(endpoint, &events).await?)
     }
 
-    /// Selects what a run published under other session ids, and notes the sessions that keep such messages.
+    /// Selects what a run published beyond the erased sessions, and notes the sessions that keep such messages.
     async fn add_published(
         &mut self,
         endpoint: &EndpointName,
@@ -111,7 +111,10 @@ impl Job<'_> {
             .directory
             .endpoint(endpoint)
             .is_ok_and(|it| engine.is_none_or(|engine| !Arc::ptr_eq(engine, &it.transport)));
-        for message in published.first.iter().filter(|it| !self.selection.has_session(it.session.as_ref())) {
+        for message in &published.first {
+            if self.selection.has_session(message.session.as_ref()) && self.selection.covers(&message.entity) {
+                continue;
+            }
             // The calling workflow needs its answer, also at an endpoint that only other hosts serve.
             let is_answer = message.message_id.as_ref().is_some_and(|id| keys::slot_in(id.as_str()).is_some());
             // An endpoint may read it there, so it also stays in the outbox.

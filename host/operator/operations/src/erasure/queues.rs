@@ -67,14 +67,14 @@ impl Job<'_> {
 
     /// Counts the delayed messages for RabbitMQ and Kafka, and optionally erases them.
     async fn visit_delayed(&self, selection: &Selection, erases: bool) -> Result<u64> {
-        let is_selected = |Outgoing { message, .. }: &Outgoing| {
-            let caused = message.message_id.as_ref().and_then(|id| selection.caused.get(id));
-            selection.has_session(message.session_id.as_ref())
-                || caused.is_some_and(|caused| caused.session == message.session_id)
-        };
         let mut count = 0;
         for store in &self.stores {
             for endpoint in delayed::senders(&**store).await?.into_keys() {
+                let is_selected = |Outgoing { message, .. }: &Outgoing| {
+                    let caused = message.message_id.as_ref().and_then(|id| selection.caused.get(id));
+                    selection.has_session(message.session_id.as_ref()) && selection.covers_endpoint(&endpoint)
+                        || caused.is_some_and(|caused| caused.session == message.session_id)
+                };
                 let keys = delayed::find(&**store, &endpoint, &is_selected).await?;
                 if erases {
                     delayed::erase(&**store, &endpoint, &keys).await?;
@@ -99,6 +99,7 @@ impl Job<'_> {
 }
 
 async fn find_in_outbox(store: &dyn Store, selection: &Selection, events: &[EventId]) -> Result<Vec<i64>> {
+    let is_own = |row: &OutboxListRow| selection.has_session(row.session.as_ref()) && selection.covers(&row.entity);
     let is_caused = |row: &OutboxListRow| {
         let caused = row.message_id.as_ref().and_then(|id| selection.caused.get(id));
         caused.is_some_and(|caused| caused.session == row.session)
@@ -109,7 +110,7 @@ async fn find_in_outbox(store: &dyn Store, selection: &Selection, events: &[Even
     let mut ids = Vec::new();
     loop {
         let listing = store.outbox(&page).await?;
-        let selected = listing.items.iter().filter(|row| selection.has_session(row.session.as_ref()) || is_caused(row));
+        let selected = listing.items.iter().filter(|row| is_own(row) || is_caused(row));
         ids.extend(selected.map(|row| row.id));
         page.after = listing.next;
         if page.after.is_none() {

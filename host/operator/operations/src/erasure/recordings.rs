@@ -1,5 +1,7 @@
 //! Other sessions' recordings of runs that read or wrote an erased state key.
 
+use std::collections::BTreeSet;
+
 use sprag_api::Result;
 use sprag_replay::Recording;
 use sprag_store::{
@@ -16,16 +18,16 @@ impl Job<'_> {
     /// The whole recording is erased, because the run may have copied the value into any of its effects.
     pub(super) async fn visit_recordings(&mut self, store: &dyn Store) -> Result<()> {
         let prefixes = self.prefixes();
-        let scope = if self.requested_prefixes.is_empty() { RecordingScope::CrossSession } else { RecordingScope::All };
+        let scope = if self.has_requested_state() { RecordingScope::All } else { RecordingScope::CrossSession };
         let mut page = Page { after: None, limit: PAGE_SIZE };
         loop {
             let listing = store.recordings(scope, &page).await?;
             for RecordingRow { endpoint, event_id, session, recording } in listing.items {
-                if self.selection.has_session(session.as_ref()) {
+                if self.selection.has_session(session.as_ref()) || !self.selection.covers_endpoint(&endpoint) {
                     continue;
                 }
                 match Recording::decode(&recording) {
-                    Ok(recording) if has_erased_key(&recording, &prefixes) => {
+                    Ok(recording) if has_erased_key(&recording, &prefixes, &self.requested_keys) => {
                         self.report.counts.recordings += 1;
                         if self.erases {
                             store.erase_recordings(&endpoint, &[event_id]).await?;
@@ -45,12 +47,14 @@ impl Job<'_> {
     }
 }
 
-fn has_erased_key(recording: &Recording, prefixes: &[String]) -> bool {
+fn has_erased_key(recording: &Recording, prefixes: &[String], keys: &BTreeSet<String>) -> bool {
     let read = recording.reads.iter().map(|(key, _)| key);
     let scanned = recording.scans.iter().flat_map(|scan| {
         let found = scan.entries.iter().map(|(key, _)| key);
         found.chain([&scan.prefix]).chain(&scan.after)
     });
     let written = recording.writes.iter().map(|write| &write.key);
-    read.chain(scanned).chain(written).any(|key| prefixes.iter().any(|prefix| key.starts_with(prefix)))
+    read.chain(scanned)
+        .chain(written)
+        .any(|key| keys.contains(key) || prefixes.iter().any(|prefix| key.starts_with(prefix)))
 }

@@ -1,4 +1,4 @@
-//! Timers, workflows, session state, and the state keys under the requested prefixes.
+//! Timers, workflows, session state, and the requested state keys.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -32,12 +32,16 @@ impl Job<'_> {
                 erase_links(store, endpoint, session).await?;
             }
         }
-        for prefix in &self.prefixes() {
-            if let Some(found) = visit_prefix(store, endpoint, prefix, self.erases).await? {
-                self.report.counts.state_keys += found.keys;
-                self.report.state.push(found);
-            }
+        let prefixes = self.prefixes();
+        let mut found = Vec::new();
+        for prefix in &prefixes {
+            found.extend(visit_prefix(store, endpoint, prefix, self.erases).await?);
         }
+        for key in self.requested_keys.iter().filter(|key| !prefixes.iter().any(|prefix| key.starts_with(prefix))) {
+            found.extend(visit_key(store, endpoint, key, self.erases).await?);
+        }
+        self.report.counts.state_keys += found.iter().map(|it| it.keys).sum::<u64>();
+        self.report.state.extend(found);
         if self.erases {
             self.fence_late_writes(store, endpoint).await?;
             if let Ok(config) = self.directory.endpoint(endpoint) {
@@ -107,6 +111,17 @@ async fn erase_kept_calls(store: &dyn Store, endpoint: &EndpointName, session: &
         keys.insert(key);
     }
     if keys.is_empty() { Ok(()) } else { delete_keys(store, endpoint, Vec::from_iter(keys)).await }
+}
+
+async fn visit_key(store: &dyn Store, endpoint: &EndpointName, key: &str, erases: bool) -> Result<Option<ErasedKeys>> {
+    if store.state_get(endpoint, key).await?.is_none() {
+        return Ok(None);
+    }
+    let key = key.to_owned();
+    if erases {
+        delete_keys(store, endpoint, vec![key.clone()]).await?;
+    }
+    Ok(Some(ErasedKeys { endpoint: endpoint.clone(), prefix: key.clone(), keys: 1, first: key.clone(), last: key }))
 }
 
 async fn visit_prefix(

@@ -130,7 +130,7 @@ impl ErasureService {
 
     async fn erase_rows(&self, run: &JobRun, request: &Forget, cursor: &mut Cursor) -> Result<ForgetReport> {
         let config = self.config()?;
-        let mut job = Job::new(self, config, request)?;
+        let mut job = Job::new(self, config, request).await?;
         job.report.counts = cursor.summary.counts.clone();
         let mut not_reached = cursor.summary.not_reached.clone();
         if cursor.batches.is_empty() {
@@ -169,11 +169,11 @@ impl ErasureService {
         let requested = job.selection.sessions.clone();
         self.write_audit(run, request, &requested).await?;
         if !request.follow_calls {
-            return self.search().find(&requested).await;
+            return self.search(&job.selection).find(&requested).await;
         }
         loop {
             job.stop_sessions().await?;
-            let callees = self.search().find(&requested).await?;
+            let callees = self.search(&job.selection).find(&requested).await?;
             let found = &callees.called() - &job.selection.sessions;
             if found.is_empty() {
                 return Ok(callees);

@@ -1,7 +1,7 @@
 //! Erases the messages and records of sessions. `compact` then removes what SQLite leaves of them in the files.
 
 use rusqlite::Connection;
-use sprag_core::ids::{EndpointName, EventId, SessionId};
+use sprag_core::ids::{EndpointName, EntityName, EventId, SessionId};
 use sprag_engine::{Eraser, QueueCounts, Selection};
 use sprag_entities::{EntityIndex, Topology};
 use sprag_macros::async_trait;
@@ -48,6 +48,13 @@ impl Eraser for Engine {
         Ok(counts)
     }
 
+    async fn locate_sessions(&self, selection: &Selection) -> Result<Vec<(SessionId, EntityName)>, Error> {
+        let found = self.find_selected(selection).await?;
+        let topology = self.shared.topology();
+        let locate = |it: Found| Some((it.session?, topology.entities[it.entity].spec.name.clone()));
+        Ok(found.into_iter().filter_map(locate).collect())
+    }
+
     async fn erase_messages(&self, selection: &Selection) -> Result<QueueCounts, Error> {
         self.shared.refuse_when_closed()?;
         let (found, mut counts) = (self.find_selected(selection).await?, QueueCounts::default());
@@ -57,7 +64,8 @@ impl Eraser for Engine {
         found.iter().for_each(|found| self.shared.cache.lock().remove(found.seq));
         let undo = plan.detached.iter().map(|message| Change::PutBack { message: message.clone() }).collect();
         let (sessions, bytes) = (Vec::from_iter(selection.sessions.iter().cloned()), 64 * found.len());
-        let (queued, reply) = Queued::new(bytes, move |tx| apply(tx, &plan, &sessions));
+        let endpoints = serde_json::json!(selection.named_endpoints()).to_string();
+        let (queued, reply) = Queued::new(bytes, move |tx| apply(tx, &plan, &sessions, &endpoints));
         self.shared.queue.push_now(queued.with_undo(undo));
         self.shared.result(reply).await?;
         Ok(counts)
@@ -93,7 +101,8 @@ fn find(connection: &Connection, topology: &Topology, selection: &Selection) -> 
             let message = codec::decode(header, &[], session.as_ref().map(SessionId::as_str));
             !place.is_parked() && message.is_ok_and(|it| selection.is_caused(&topology.entities[entity].spec.name, &it))
         };
-        if selection.has_session(session.as_ref()) || is_caused() {
+        let is_own = selection.has_session(session.as_ref()) && selection.covers(&topology.entities[entity].spec.name);
+        if is_own || is_caused() {
             found.push(Found { seq: row.get(0)?, entity, session, place });
         }
     }
@@ -135,7 +144,8 @@ fn plan(
         count(counts, selection, it);
     }
     plan.states = stored_states(index, topology, selection);
-    for (entity, stored) in topology.entities.iter().enumerate().filter(|(_, it)| selection.is_source(&it.spec.name)) {
+    let is_erased_source = |name: &EntityName| selection.is_source(name) && selection.covers(name);
+    for (entity, stored) in topology.entities.iter().enumerate().filter(|(_, it)| is_erased_source(&it.spec.name)) {
         // A held message has no row after the first pass, but its handler may still be running.
         if !stored.is_gone() {
             counts.in_flight += index.count_held_erased(entity) as u64;
@@ -151,13 +161,21 @@ fn plan(
 }
 
 fn stored_states(index: &Index, topology: &Topology, selection: &Selection) -> Vec<(EntityIndex, SessionId)> {
-    let all = (0..topology.entities.len()).flat_map(|entity| selection.sessions.iter().map(move |id| (entity, id)));
+    let covered = (0..topology.entities.len()).filter(|entity| selection.covers(&topology.entities[*entity].spec.name));
+    let all = covered.flat_map(|entity| selection.sessions.iter().map(move |id| (entity, id)));
     all.filter(|(entity, id)| index.entities[*entity].sessions.get(*id).is_some_and(|it| it.state.is_some()))
         .map(|(entity, id)| (entity, id.clone()))
         .collect()
 }
 
-fn apply(tx: &mut Tx<'_>, plan: &Plan, sessions: &[SessionId]) -> Result<(), Stop> {
+/// The ids of the endpoints in the JSON array `?2`, or of all if it is empty.
+macro_rules! selected_endpoints {
+    () => {
+        "(SELECT id FROM endpoint WHERE ?2 = '[]' OR name IN (SELECT value FROM json_each(?2)))"
+    };
+}
+
+fn apply(tx: &mut Tx<'_>, plan: &Plan, sessions: &[SessionId], endpoints: &str) -> Result<(), Stop> {
     for message in &plan.detached {
         tx.execute("DELETE FROM message WHERE seq = ?1", [message.slot.seq])?;
         tx.change(Change::Moved { message: message.clone(), to: None });
@@ -176,8 +194,8 @@ fn apply(tx: &mut Tx<'_>, plan: &Plan, sessions: &[SessionId]) -> Result<(), Sto
     }
     for session in sessions {
         // The index starts with the endpoint.
-        let sql = "DELETE FROM sprag_fence WHERE endpoint IN (SELECT id FROM endpoint) AND session = ?1";
-        tx.execute(sql, [session.as_str()])?;
+        let sql = concat!("DELETE FROM sprag_fence WHERE session = ?1 AND endpoint IN ", selected_endpoints!());
+        tx.execute(sql, [session.as_str(), endpoints])?;
     }
     Ok(())
 }
@@ -234,16 +252,17 @@ impl Erase for Engine {
         self.change_events(endpoint, ids, |tx, event| tx.execute(ERASE, [event]).map(drop)).await
     }
 
-    async fn count_actions(&self, session: &SessionId) -> Result<u64, Error> {
-        let (sql, session) = ("SELECT count(*) FROM action WHERE session = ?1", session.clone());
-        let count =
-            self.shared.read_long(move |db| Ok(db.query_row(sql, [session.as_str()], |row| row.get::<_, i64>(0))?));
+    async fn count_actions(&self, session: &SessionId, endpoints: &[EndpointName]) -> Result<u64, Error> {
+        let sql = concat!("SELECT count(*) FROM action WHERE session = ?1 AND +endpoint IN ", selected_endpoints!());
+        let values = [session.to_string(), serde_json::json!(endpoints).to_string()];
+        let count = self.shared.read_long(move |db| Ok(db.query_row(sql, values, |row| row.get::<_, i64>(0))?));
         Ok(count.await?.unsigned_abs())
     }
 
-    async fn erase_actions(&self, session: &SessionId) -> Result<u64, Error> {
-        let (sql, session) = ("DELETE FROM action WHERE session = ?1", session.clone());
-        Ok(self.shared.write(256, move |tx| tx.execute(sql, [session.as_str()])).await? as u64)
+    async fn erase_actions(&self, session: &SessionId, endpoints: &[EndpointName]) -> Result<u64, Error> {
+        let sql = concat!("DELETE FROM action WHERE session = ?1 AND +endpoint IN ", selected_endpoints!());
+        let (session, endpoints) = (session.clone(), serde_json::json!(endpoints).to_string());
+        Ok(self.shared.write(256, move |tx| tx.execute(sql, [session.as_str(), &endpoints])).await? as u64)
     }
 
     async fn erase_outbox(&self, ids: &[i64]) -> Result<u64, Error> {

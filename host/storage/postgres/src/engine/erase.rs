@@ -3,7 +3,7 @@
 //! The rows of fetched messages are deleted too. Their holder's commits and notes require those rows, so it writes
 //! nothing more and releases the lane.
 
-use sprag_core::ids::SessionId;
+use sprag_core::ids::{EntityName, SessionId};
 use sprag_engine::{Eraser, QueueCounts, Selection};
 use sprag_macros::async_trait;
 use sprag_sql::common::fault::Fault;
@@ -35,14 +35,25 @@ macro_rules! marker {
 }
 
 /// The session is in the JSON header, before the fields of unbounded size.
+macro_rules! staged_session {
+    () => {
+        r#"substring(left(header, 8192) FROM ', "session" : ("(?:[^"\\]|\\.)*")')"#
+    };
+}
+
+/// The rows of the sessions `$1`, except in the entities `$2`.
 macro_rules! staged {
     () => {
-        r#"FROM sprag_staged WHERE substring(left(header, 8192) FROM ', "session" : ("(?:[^"\\]|\\.)*")')
-           IN (SELECT to_json(session)::text FROM unnest($1::text[]) AS session)"#
+        concat!(
+            "FROM sprag_staged WHERE entity <> ALL ($2::int[]) AND ",
+            staged_session!(),
+            " IN (SELECT to_json(session)::text FROM unnest($1::text[]) AS session)"
+        )
     };
 }
 
 const COUNT_STAGED: &str = concat!("SELECT count(*) ", staged!());
+const LOCATE_STAGED: &str = concat!("SELECT DISTINCT entity, (", staged_session!(), ")::json #>> '{}' ", staged!());
 const ERASE_STAGED: &str = concat!("WITH erased AS (DELETE ", staged!(), " RETURNING 1) SELECT count(*) FROM erased");
 /// Only lanes of single messages are marked. Their keys start with one of `$2`, and eight bytes follow.
 const FIND_LANES: &str = concat!(
@@ -73,7 +84,8 @@ const MARK: &str =
 /// Without its token, the holder of an expired lease cannot commit.
 const RESET: &str =
     concat!("UPDATE sprag_lane SET token = NULL, state = NULL WHERE lane = ANY ($1::bytea[]) AND NOT ", is_held!());
-const DELETE_STEPS: &str = "DELETE FROM sprag_step WHERE substring(lane FROM 5) = ANY ($1::bytea[])";
+const DELETE_STEPS: &str = "DELETE FROM sprag_step WHERE substring(lane FROM 5) = ANY ($1::bytea[]) \
+     AND substring(lane FOR 4) NOT IN (SELECT int4send(id) FROM unnest($2::int[]) AS id)";
 const DELETE_EMPTY_LANES: &str = "DELETE FROM sprag_lane l WHERE lane = ANY ($1::bytea[]) AND token IS NULL \
      AND state IS NULL AND NOT EXISTS (SELECT FROM sprag_message WHERE lane = l.lane AND part = 0) \
      AND NOT EXISTS (SELECT FROM sprag_message WHERE lane = l.lane AND part = 2)";
@@ -84,6 +96,7 @@ struct Found {
     part: i16,
     seq: i64,
     lane: Lane,
+    session: Option<SessionId>,
     /// Of one of the erased sessions, and not only caused by it.
     is_own: bool,
 }
@@ -92,17 +105,34 @@ struct Found {
 impl Eraser for PostgresEngine {
     async fn count_messages(&self, selection: &Selection) -> Result<QueueCounts, Error> {
         let (queues, mut counts) = (&self.queues, QueueCounts::default());
-        counts.staged = queues.count(COUNT_STAGED, vec![sessions(selection)]).await?;
+        queues.load_catalog().await?;
+        counts.staged = queues.count(COUNT_STAGED, vec![sessions(selection), spared(queues, selection)]).await?;
         counts.session_states = find_lanes(queues, selection).await?.iter().filter(|it| it.has_state).count() as u64;
         find_messages(queues, selection, &mut counts).await?;
         Ok(counts)
+    }
+
+    async fn locate_sessions(&self, selection: &Selection) -> Result<Vec<(SessionId, EntityName)>, Error> {
+        let queues = &self.queues;
+        queues.load_catalog().await?;
+        let mut found: Vec<(i32, SessionId)> = Vec::new();
+        for row in queues.rows(LOCATE_STAGED, vec![sessions(selection), spared(queues, selection)]).await? {
+            found.push((row.read(0)?, row.read::<Text<String>>(1)?.0.into()));
+        }
+        let messages = find_messages(queues, selection, &mut QueueCounts::default()).await?;
+        found.extend(messages.into_iter().filter_map(|it| Some((it.entity, it.session?))));
+        let catalog = queues.catalog();
+        // A deleted entity has no endpoint.
+        let name_of = |id: i32| Some(catalog.by_id(id).ok()?.spec.name.clone());
+        Ok(found.into_iter().filter_map(|(entity, session)| Some((session, name_of(entity)?))).collect())
     }
 
     async fn erase_messages(&self, selection: &Selection) -> Result<QueueCounts, Error> {
         // A message moves from the staging table to a lane, and a holder's commit adds messages. Looking in this
         // order finds everything in at least one place.
         let (queues, mut counts) = (&self.queues, QueueCounts::default());
-        counts.staged = queues.count(ERASE_STAGED, vec![sessions(selection)]).await?;
+        queues.load_catalog().await?;
+        counts.staged = queues.count(ERASE_STAGED, vec![sessions(selection), spared(queues, selection)]).await?;
         let lanes = find_lanes(queues, selection).await?;
         counts.in_flight = lanes.iter().filter(|it| it.is_held).count() as u64;
         counts.session_states = lanes.iter().filter(|it| it.has_state && !it.is_held).count() as u64;
@@ -126,7 +156,7 @@ impl Eraser for PostgresEngine {
         ];
         queues.transaction(steps).await?;
         let ids = Vec::from_iter(selection.sessions.iter().map(|session| session.as_str().as_bytes().to_vec()));
-        queues.rows(DELETE_STEPS, vec![Box::new(ids)]).await?;
+        queues.rows(DELETE_STEPS, vec![Box::new(ids), spared(queues, selection)]).await?;
         if !in_lanes.is_empty() {
             tokio::time::sleep(ERASURE_WAIT).await;
         }
@@ -140,12 +170,14 @@ struct FoundLane {
     has_state: bool,
 }
 
-/// The lanes of the sessions in all entities, and the marked ones.
+/// The lanes of the sessions in the covered entities, and the marked ones.
 async fn find_lanes(queues: &Queues, selection: &Selection) -> Result<Vec<FoundLane>, Error> {
-    queues.load_catalog().await?;
     let mut keys = Vec::new();
     let mut prefixes = Vec::new();
     for entity in queues.catalog().all() {
+        if !selection.covers(&entity.spec.name) {
+            continue;
+        }
         prefixes.push(Lane::single_prefix(entity.id));
         keys.extend(selection.sessions.iter().map(|session| Lane::session(entity.id, session).0));
     }
@@ -165,6 +197,9 @@ async fn find_messages(queues: &Queues, selection: &Selection, counts: &mut Queu
         let (entity, part): (i32, i16) = (row.read(0)?, row.read(1)?);
         let session = row.read::<Option<Text<String>>>(4)?.map(|it| SessionId::from(it.0));
         let is_own = selection.has_session(session.as_ref());
+        if is_own && selection.scope.is_some() && !selection.covers(&catalog.by_id(entity)?.spec.name) {
+            continue;
+        }
         if !is_own {
             let (name, session) = (&catalog.by_id(entity)?.spec.name, session.as_ref().map(SessionId::as_str));
             if !codec::decode(row.read(5)?, &[], session).is_ok_and(|message| selection.is_caused(name, &message)) {
@@ -178,13 +213,19 @@ async fn find_messages(queues: &Queues, selection: &Selection, counts: &mut Queu
             part::PARKED => &mut counts.parked,
             _ => &mut counts.dead_letters,
         } += 1;
-        found.push(Found { entity, part, seq: row.read(2)?, lane: Lane(row.read(3)?), is_own });
+        found.push(Found { entity, part, seq: row.read(2)?, lane: Lane(row.read(3)?), session, is_own });
     }
     Ok(found)
 }
 
 fn sessions(selection: &Selection) -> Value<'static> {
     Box::new(Vec::from_iter(selection.sessions.iter().cloned().map(Text)))
+}
+
+/// The ids of the entities that keep the sessions' messages.
+fn spared(queues: &Queues, selection: &Selection) -> Value<'static> {
+    let catalog = queues.catalog();
+    Box::new(Vec::from_iter(catalog.all().filter(|it| !selection.covers(&it.spec.name)).map(|it| it.id)))
 }
 
 fn keys(messages: &[&Found]) -> Vec<Value<'static>> {

@@ -1,7 +1,7 @@
 //! Finds the actions and recordings that an erasure has to examine.
 
 use bytes::Bytes;
-use sprag_core::ids::SessionId;
+use sprag_core::ids::{EndpointName, SessionId};
 use sprag_store::query::{Listing, Page, RecordingRow, RecordingScope};
 
 use super::{
@@ -13,12 +13,17 @@ use crate::common::{
     row::{bytes, number, optional_bytes, optional_text, text},
 };
 
-/// The ids of the session's actions.
-pub(super) async fn actions(link: &mut Link, session: &SessionId) -> Result<Vec<i64>, Fault> {
+/// The ids of the session's actions at `endpoints`, or at all if that is empty.
+pub(super) async fn actions(
+    link: &mut Link,
+    session: &SessionId,
+    endpoints: &[EndpointName],
+) -> Result<Vec<i64>, Fault> {
     let mut ids = Vec::new();
     for row in sql!(link.rows(actions_of_session, session.to_string()))? {
+        let is_in_scope = endpoints.is_empty() || endpoints.contains(&text(&row, 2)?.into());
         // SQL Server ignores trailing spaces when it compares text.
-        if text(&row, 1)? == session.as_str() {
+        if is_in_scope && text(&row, 1)? == session.as_str() {
             ids.push(number(&row, 0)?);
         }
     }

@@ -47,14 +47,14 @@ impl Erase for MemoryStore {
         Ok(())
     }
 
-    async fn count_actions(&self, session: &SessionId) -> Result<u64, Error> {
+    async fn count_actions(&self, session: &SessionId, endpoints: &[EndpointName]) -> Result<u64, Error> {
         let tables = self.tables.lock();
-        Ok(tables.actions.values().filter(|action| action.session.as_ref() == Some(session)).count() as u64)
+        Ok(tables.actions.values().filter(|action| is_selected(action, session, endpoints)).count() as u64)
     }
 
-    async fn erase_actions(&self, session: &SessionId) -> Result<u64, Error> {
+    async fn erase_actions(&self, session: &SessionId, endpoints: &[EndpointName]) -> Result<u64, Error> {
         let Tables { actions, idempotency_keys, audit, .. } = &mut *self.tables.lock();
-        let count = actions.extract_if(.., |_, action| action.session.as_ref() == Some(session)).count();
+        let count = actions.extract_if(.., |_, action| is_selected(action, session, endpoints)).count();
         idempotency_keys.retain(|_, id| actions.contains_key(id));
         audit.values_mut().for_each(|(_, accepted)| accepted.retain(|id| actions.contains_key(id)));
         Ok(count as u64)
@@ -66,4 +66,8 @@ impl Erase for MemoryStore {
             tables.outbox.extract_if(.., |id, row| ids.contains(id) && row.claimed_until.is_none_or(|at| at <= now));
         Ok(erased.count() as u64)
     }
+}
+
+fn is_selected(action: &sprag_core::action::Action, session: &SessionId, endpoints: &[EndpointName]) -> bool {
+    action.session.as_ref() == Some(session) && (endpoints.is_empty() || endpoints.contains(&action.endpoint))
 }

@@ -105,9 +105,9 @@ impl Scenario for Erasure {
             let request = Forget {
                 sessions: vec![SESSION.into()],
                 state_prefixes: vec![format!("{SESSION}/")],
-                follow_calls: false,
                 reason: Some("planned".to_owned()),
                 confirm: true,
+                ..Forget::default()
             };
             host.operations.erasure.forget(request, &operator()).await
         };
@@ -181,7 +181,7 @@ impl Erasure {
                 remains.push(format!("a message in {entity} ({part:?})"));
             }
         }
-        if storage.store.count_actions(&SESSION.into()).await.expect(READABLE) > 0 {
+        if storage.store.count_actions(&SESSION.into(), &[]).await.expect(READABLE) > 0 {
             remains.push("an action".to_owned());
         }
         if storage.broker.describe(&SOURCE.into()).await.expect(READABLE).requires_session {
@@ -203,6 +203,13 @@ struct ObservedEraser {
 impl Eraser for ObservedEraser {
     async fn count_messages(&self, selection: &Selection) -> Result<QueueCounts, sprag_store::Error> {
         self.faults.intercept(Call::Listing, self.engine.count_messages(selection)).await?
+    }
+
+    async fn locate_sessions(
+        &self,
+        selection: &Selection,
+    ) -> Result<Vec<(sprag_core::ids::SessionId, sprag_core::ids::EntityName)>, sprag_store::Error> {
+        self.faults.intercept(Call::Listing, self.engine.locate_sessions(selection)).await?
     }
 
     async fn erase_messages(&self, selection: &Selection) -> Result<QueueCounts, sprag_store::Error> {

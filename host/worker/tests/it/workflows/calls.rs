@@ -301,13 +301,7 @@ async fn a_dead_letter_can_be_erased_after_the_retention(bench: Bench) {
     let base = assembly::operations_config(&Setup::default(), &world.endpoint, &world.script, &world.counters);
     let operations = sprag_operations::build(OperationsConfig { erasure: Some(erasure), ..base });
     let sessions = vec!["invoice".into()];
-    let request = Forget {
-        sessions,
-        state_prefixes: Vec::new(),
-        follow_calls: false,
-        reason: Some("requested".into()),
-        confirm: true,
-    };
+    let request = Forget { sessions, reason: Some("requested".into()), confirm: true, ..Forget::default() };
     operations.erasure.forget(request, &operator()).await.expect("the session is erased");
     assert_eq!(count_callee_keys(&fixture).await, 0);
     fixture.world.end().await;
