@@ -8,5 +8,5 @@ pub(crate) use deploy::DeployCheck;
 pub use deploy::needed;
 pub(crate) use status::MigrationHealth;
 pub use status::warnings;
-pub use targets::{Target, targets, targets_in};
+pub use targets::{MigrationPlan, Target, targets, targets_in};
 pub(crate) use targets::{apply_and_watch, failure, store_names};

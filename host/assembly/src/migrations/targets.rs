@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use sprag_config::{Config, StoreKind, StoreRef};
 use sprag_embedded::Engine;
-use sprag_migrations::{self as migrations, Dialect, History, Migration, MigrationError};
+use sprag_migrations::{self as migrations, Baseline, Dialect, History, Migration, MigrationError};
 use sprag_postgres::PostgresStore;
 use sprag_sqlserver::SqlServerStore;
 
@@ -27,6 +27,13 @@ pub struct Target {
     pub migrations: Vec<Migration>,
     /// Subdirectories with SQL files that belong to no store.
     pub(super) skipped: Vec<PathBuf>,
+}
+
+/// What a migration of one store would do.
+pub struct MigrationPlan {
+    /// The files that are recorded as applied, without running.
+    baseline: History,
+    pending: Vec<usize>,
 }
 
 /// Reads the files of every store that has an endpoint with SQL. A subdirectory named after a store replaces the
@@ -90,9 +97,31 @@ fn print_wait(text: &str) {
 }
 
 impl Target {
+    /// Decides which files count as applied by another tool. Changes nothing, and fails if the user has to decide.
+    pub async fn plan(&self, config: &Config, baseline: Option<&Baseline>) -> Result<MigrationPlan, Failure> {
+        let tables = self.foreign_tables(config).await?.map_err(failure)?;
+        let history = self.history(config).await?.map_err(failure)?;
+        let rows = migrations::baseline_rows(&self.migrations, &history, &tables, baseline).map_err(|error| {
+            let refusal = failure(error);
+            Failure { text: format!("store {}: {}", self.store.name(), refusal.text), ..refusal }
+        })?;
+        let history = History::from_iter(history.into_iter().chain(rows.clone()));
+        Ok(MigrationPlan { pending: migrations::pending(&self.migrations, &history).map_err(failure)?, baseline: rows })
+    }
+
     /// Applies and prints the pending migrations, and returns their number. The embedded store needs `engine`. A file
     /// that cannot get its locks is retried for `lock_wait`.
-    pub async fn apply(&self, config: &Config, engine: Option<&Engine>, lock_wait: Duration) -> Result<usize, Failure> {
+    pub async fn apply(
+        &self,
+        config: &Config,
+        plan: &MigrationPlan,
+        engine: Option<&Engine>,
+        lock_wait: Duration,
+    ) -> Result<usize, Failure> {
+        if !plan.baseline.is_empty() {
+            self.record_baseline(config, engine, &plan.baseline).await?.map_err(failure)?;
+            self.print_baseline(plan);
+        }
         let mut count = 0;
         let mut first_attempt = sprag_clock::real::instant();
         loop {
@@ -113,12 +142,18 @@ impl Target {
     }
 
     /// Prints the pending migrations and returns their number.
-    pub async fn print_pending(&self, config: &Config) -> Result<usize, Failure> {
-        let pending = self.pending(config).await?.map_err(failure)?;
-        for index in &pending {
+    pub fn print_pending(&self, plan: &MigrationPlan) -> usize {
+        self.print_baseline(plan);
+        for index in &plan.pending {
             self.print(&format!("{WAITING}pending{WAITING:#}"), &self.migrations[*index]);
         }
-        Ok(pending.len())
+        plan.pending.len()
+    }
+
+    fn print_baseline(&self, plan: &MigrationPlan) {
+        for migration in self.migrations.iter().filter(|it| plan.baseline.contains_key(&it.name)) {
+            self.print("skipped", migration);
+        }
     }
 
     fn print(&self, status: &str, migration: &Migration) {
@@ -166,6 +201,45 @@ impl Target {
         }
     }
 
+    async fn foreign_tables(&self, config: &Config) -> Result<Result<Vec<String>, MigrationError>, Failure> {
+        let name = self.store.name();
+        match config.stores.get(name) {
+            None => Ok(Engine::foreign_tables(&config.host.data)),
+            Some(database) if database.kind == StoreKind::SqlServer => {
+                SqlServerStore::foreign_tables(&sqlserver_options(config, name, database))
+                    .await
+                    .map(Ok)
+                    .map_err(|error| not_opened(name, &error.into()))
+            }
+            Some(database) => PostgresStore::foreign_tables(&postgres_options(config, name, database))
+                .await
+                .map_err(|error| not_opened(name, &error.into())),
+        }
+    }
+
+    async fn record_baseline(
+        &self,
+        config: &Config,
+        engine: Option<&Engine>,
+        rows: &History,
+    ) -> Result<Result<(), MigrationError>, Failure> {
+        let name = self.store.name();
+        match config.stores.get(name) {
+            None => Ok(engine.expect("the caller opens the embedded engine").record_baseline(rows).await),
+            Some(database) if database.kind == StoreKind::SqlServer => {
+                SqlServerStore::record_baseline(&sqlserver_options(config, name, database), rows)
+                    .await
+                    .map_err(|error| not_opened(name, &error.into()))
+            }
+            Some(database) => {
+                let options = postgres_options(config, name, database);
+                PostgresStore::record_baseline(&options, &self.migrations, rows, &print_wait)
+                    .await
+                    .map_err(|error| not_opened(name, &error.into()))
+            }
+        }
+    }
+
     async fn apply_next(
         &self,
         config: &Config,
@@ -195,11 +269,15 @@ async fn apply_all(
     engine: Option<&Engine>,
     on_save: bool,
 ) -> Result<(), Failure> {
-    for target in targets {
+    let mut plans = Vec::new();
+    for target in &targets {
+        plans.push(target.plan(config, None).await?);
+    }
+    for (target, plan) in targets.iter().zip(&plans) {
         // An autosaved file may be incomplete, and a migration on a server cannot be undone.
         if !on_save || !config.stores.contains_key(target.store.name()) {
-            target.apply(config, engine, DEV_LOCK_WAIT).await?;
-        } else if target.print_pending(config).await? > 0 {
+            target.apply(config, plan, engine, DEV_LOCK_WAIT).await?;
+        } else if target.print_pending(plan) > 0 {
             anstream::println!("run `sprag migrate` or restart `sprag dev` to apply pending migrations");
         }
     }

@@ -8,6 +8,7 @@ use sprag_assembly::{
     migrations, resources, terminal,
 };
 use sprag_config::{Config, StoreRef};
+use sprag_migrations::Baseline;
 
 use crate::output;
 
@@ -18,11 +19,15 @@ it has the line `-- no-transaction`.
 
 Examples:
   sprag migrate
-  sprag migrate --dry-run --store main")]
+  sprag migrate --dry-run --store main
+  sprag migrate --baseline 12")]
 pub(crate) struct MigrateArgs {
     /// List pending migrations without applying them
     #[arg(long)]
     dry_run: bool,
+    /// The last migration that another tool has applied. Required for the first migration of a database with tables
+    #[arg(long, value_name = "VERSION|none")]
+    baseline: Option<Baseline>,
     /// Migrate only this store [default: every store in which handlers run SQL]
     #[arg(long, value_name = "NAME")]
     store: Option<String>,
@@ -53,11 +58,16 @@ pub(crate) fn migrate(args: &MigrateArgs) -> Outcome {
             true => Some(sprag_assembly::engine::open_embedded(&config).await.map_err(explain_lock)?),
             false => None,
         };
+        // No store changes unless all can be migrated.
+        let mut plans = Vec::new();
         for target in &targets {
             target.skipped().for_each(|text| terminal::warn(&text));
+            plans.push(target.plan(&config, args.baseline.as_ref()).await?);
+        }
+        for (target, plan) in targets.iter().zip(&plans) {
             let count = match args.dry_run {
-                true => target.print_pending(&config).await?,
-                false => target.apply(&config, engine.as_ref(), args.lock_wait).await?,
+                true => target.print_pending(plan),
+                false => target.apply(&config, plan, engine.as_ref(), args.lock_wait).await?,
             };
             if count == 0 {
                 let store = target.store.name();

@@ -34,6 +34,9 @@ pub enum MigrationError {
     /// The attempt released its locks and can be repeated.
     #[error("{location} needs a lock that is held by {blocker}")]
     Blocked { location: String, blocker: String },
+    /// It is not known which files another tool has applied.
+    #[error("{0}")]
+    Baseline(String),
     /// The history cannot be identified, read or written.
     #[error("{0}")]
     History(String),

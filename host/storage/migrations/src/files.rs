@@ -93,7 +93,11 @@ pub fn load(directory: &Path, dialect: Dialect, stores: &[&str]) -> Result<Direc
                 is_repeatable: matches!(position, SortKey::Repeatable(_)),
                 file,
             };
-            migrations.push(Migration::new(name, directory, source));
+            let version = match position {
+                SortKey::Version(version) => Some(version),
+                SortKey::Repeatable(_) => None,
+            };
+            migrations.push(Migration::new(name, version, directory, source));
         }
     }
     Ok(Directory { migrations, skipped })

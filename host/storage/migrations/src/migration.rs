@@ -27,6 +27,8 @@ pub struct Migration {
     /// The key in the history: the file name without extensions, or the name of the migration's own directory.
     pub name: String,
     pub file: PathBuf,
+    /// `None` for a repeatable file.
+    pub(crate) version: Option<Vec<u128>>,
     /// The directory that was loaded. Each has its own order.
     directory: PathBuf,
     source: SourceFile,
@@ -43,8 +45,15 @@ impl PartialEq for Migration {
 }
 
 impl Migration {
-    pub(crate) fn new(name: String, directory: &Path, source: SourceFile) -> Self {
-        Self { name, file: source.file.clone(), directory: directory.to_owned(), source, script: OnceLock::new() }
+    pub(crate) fn new(name: String, version: Option<Vec<u128>>, directory: &Path, source: SourceFile) -> Self {
+        Self {
+            name,
+            version,
+            file: source.file.clone(),
+            directory: directory.to_owned(),
+            source,
+            script: OnceLock::new(),
+        }
     }
 
     pub fn checksum(&self) -> String {

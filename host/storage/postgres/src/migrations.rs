@@ -45,7 +45,51 @@ const INVALID_INDEXES: &str = "SELECT c.oid, relname::text, format('%s.%I', reln
     FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid WHERE NOT indisvalid AND relkind = 'i' \
     AND c.oid NOT IN (SELECT index_relid FROM pg_stat_progress_create_index WHERE index_relid IS NOT NULL)";
 
+/// Leaves out the tables of extensions, and schemas off the search path that have another store's history.
+const FOREIGN_TABLES: &str = "SELECT c.oid::regclass::text FROM pg_class AS c \
+    JOIN pg_namespace AS n ON n.oid = relnamespace \
+    WHERE relkind IN ('r', 'p', 'f') AND NOT starts_with(relname, 'sprag_') \
+    AND NOT starts_with(nspname, 'pg_') AND nspname <> 'information_schema' \
+    AND c.oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e') \
+    AND (nspname = ANY (current_schemas(false)) \
+        OR n.oid NOT IN (SELECT relnamespace FROM pg_class WHERE relname = 'sprag_migration')) ORDER BY 1";
+
 impl PostgresStore {
+    /// Returns the names of the database's tables that are not Sprag's own. Changes nothing.
+    pub async fn foreign_tables(options: &Options) -> Result<Result<Vec<String>, MigrationError>, OpenError> {
+        let connections = connect(options).await?;
+        let result = async {
+            let lease = connections.lend().await.map_err(Fault::from)?;
+            Ok(lease.connection().rows(FOREIGN_TABLES, &[]).await?.iter().map(|row| row.get(0)).collect())
+        };
+        Ok(result.await)
+    }
+
+    /// Records files as applied, all or none, without running them.
+    pub async fn record_baseline(
+        options: &Options,
+        migrations: &[Migration],
+        rows: &History,
+        on_wait: &(dyn Fn(&str) + Sync),
+    ) -> Result<Result<(), MigrationError>, OpenError> {
+        let connections = connect(options).await?;
+        let result = async {
+            let guard = connections.lend().await.map_err(Fault::from)?;
+            lock(guard.connection(), on_wait).await?;
+            let lease = connections.lend().await.map_err(Fault::from)?;
+            let connection = lease.connection();
+            let mut history = HistoryTable::find(connection, options, migrations).await?;
+            connection.begin().await?;
+            history.create(connection).await?;
+            for (name, checksum) in rows {
+                history.record(connection, options.sql_role.as_deref(), name, checksum.clone()).await?;
+            }
+            connection.batch("COMMIT").await?;
+            Ok(guard.connection().batch("ROLLBACK").await?)
+        };
+        Ok(result.await)
+    }
+
     /// Returns the applied migrations. Changes nothing, and does not wait for a running migration. Fails if one of
     /// `migrations` is recorded only in another history table.
     pub async fn migration_history(

@@ -35,7 +35,33 @@ const AMBIGUOUS_NAMES: &str = "SELECT t.name, s.name, hs.name FROM sys.tables AS
     INNER JOIN sys.database_principals AS p ON p.default_schema_name = hs.name \
     WHERE p.name = ? AND s.name IN (SCHEMA_NAME(), 'dbo') AND hs.name <> SCHEMA_NAME()";
 
+const TABLES: &str = "SELECT s.name, t.name FROM sys.tables AS t \
+    INNER JOIN sys.schemas AS s ON s.schema_id = t.schema_id WHERE t.is_ms_shipped = 0 ORDER BY s.name, t.name";
+
 impl SqlServerStore {
+    /// Returns the names of the database's tables that are not Sprag's own. Changes nothing.
+    pub async fn foreign_tables(options: &Options) -> Result<Vec<String>, OpenError> {
+        Connections::new(options)?.open(|connection| Box::pin(async { Ok(foreign_tables(connection).await?) })).await
+    }
+
+    /// Records files as applied, all or none, without running them.
+    pub async fn record_baseline(options: &Options, rows: &History) -> Result<Result<(), MigrationError>, OpenError> {
+        let connections = prepare(options).await?;
+        let result = async {
+            let mut guard = connections.lend().await.map_err(Fault::from)?;
+            lock(guard.connection()).await?;
+            let mut lease = connections.lend().await.map_err(Fault::from)?;
+            let connection = lease.connection();
+            let mut history = create_history(connection).await?;
+            connection.begin().await?;
+            for (name, checksum) in rows {
+                record(connection, &mut history, name, checksum.clone()).await?;
+            }
+            Ok(connection.end(Ok(())).await?)
+        };
+        Ok(result.await)
+    }
+
     /// Returns the applied migrations. Changes nothing.
     pub async fn migration_history(options: &Options) -> Result<History, OpenError> {
         let connections = Connections::new(options)?;
@@ -49,21 +75,51 @@ impl SqlServerStore {
         options: &Options,
         migrations: &[Migration],
     ) -> Result<Result<Vec<usize>, MigrationError>, OpenError> {
-        // For the lock, the file and the search for blockers.
-        let connections = Connections::new(&Options { pool_size: 3, ..options.clone() })?;
-        let auto_create = options.auto_create_table;
-        connections.open(move |connection| Box::pin(schema::prepare(connection, auto_create))).await?;
+        let connections = prepare(options).await?;
         let result = async {
             let mut guard = connections.lend().await.map_err(Fault::from)?;
-            let guard = guard.connection();
-            guard.set_lock_timeout(Some(sprag_sql::MIGRATION_TIMEOUT)).await?;
-            guard.begin().await?;
-            guard.long_batch(&guard.names().fill(LOCK)).await?;
-            // Closing the connection releases the lock.
+            lock(guard.connection()).await?;
             migrate(&connections, options.sql_role.as_deref(), migrations).await
         };
         Ok(result.await)
     }
+}
+
+/// A pool with room for the lock, the file and the search for blockers.
+async fn prepare(options: &Options) -> Result<Connections, OpenError> {
+    let connections = Connections::new(&Options { pool_size: 3, ..options.clone() })?;
+    let auto_create = options.auto_create_table;
+    connections.open(move |connection| Box::pin(schema::prepare(connection, auto_create))).await?;
+    Ok(connections)
+}
+
+/// Closing the connection releases the lock.
+async fn lock(connection: &mut Connection) -> Result<(), Fault> {
+    connection.set_lock_timeout(Some(sprag_sql::MIGRATION_TIMEOUT)).await?;
+    connection.begin().await?;
+    connection.long_batch(&connection.names().fill(LOCK)).await.map(drop)
+}
+
+async fn foreign_tables(connection: &mut Connection) -> Result<Vec<String>, Fault> {
+    let names = connection.names();
+    let own = Vec::from_iter(schema::tables(&names).chain([names.fill("#sprag_migration")]));
+    let mut tables = Vec::new();
+    for row in connection.rows(Script::of(TABLES, vec![])).await? {
+        let table = format!("[{}].[{}]", text(&row, 0)?, text(&row, 1)?);
+        if !own.iter().any(|own| own.eq_ignore_ascii_case(&table)) {
+            tables.push(table);
+        }
+    }
+    Ok(tables)
+}
+
+/// Returns the history, whose table exists from then on.
+async fn create_history(connection: &mut Connection) -> Result<History, Fault> {
+    let history = history(connection).await?;
+    if history.is_none() {
+        connection.batch(&connection.names().fill(HISTORY)).await?;
+    }
+    Ok(history.unwrap_or_default())
 }
 
 async fn history(connection: &mut Connection) -> Result<Option<History>, Fault> {
@@ -83,12 +139,7 @@ async fn migrate(
 ) -> Result<Vec<usize>, MigrationError> {
     let mut lease = connections.lend().await.map_err(Fault::from)?;
     let connection = lease.connection();
-    let names = connection.names();
-    let history = history(connection).await?;
-    if history.is_none() {
-        connection.batch(&names.fill(HISTORY)).await?;
-    }
-    let mut history = history.unwrap_or_default();
+    let mut history = create_history(connection).await?;
     let pending = pending(migrations, &history)?;
     let Some(migration) = pending.first().map(|index| &migrations[*index]) else { return Ok(pending) };
     let (script, completed) = (migration.script()?, migration.completed_steps(&history)?);
@@ -110,7 +161,7 @@ async fn migrate(
         };
         result.map_err(|fault| describe(migration, script.in_transaction, step, fault, blocker))?;
         if !script.in_transaction && step.kind != StepKind::Setting {
-            record(connection, &mut history, migration, migration.checksum_after(index + 1)?).await?;
+            record(connection, &mut history, &migration.name, migration.checksum_after(index + 1)?).await?;
         }
     }
     if script.in_transaction {
@@ -119,21 +170,16 @@ async fn migrate(
     {
         return Err(migration.incomplete(None, "the file leaves a transaction open; add COMMIT", ""));
     }
-    record(connection, &mut history, migration, migration.checksum()).await?;
+    record(connection, &mut history, &migration.name, migration.checksum()).await?;
     if script.in_transaction {
         connection.end(Ok(())).await?;
     }
     Ok(pending)
 }
 
-async fn record(
-    connection: &mut Connection,
-    history: &mut History,
-    migration: &Migration,
-    checksum: String,
-) -> Result<(), Fault> {
-    let sql = if history.insert(migration.name.clone(), checksum.clone()).is_some() { UPDATE } else { INSERT };
-    let values = vec![checksum.as_str().into(), migration.name.as_str().into()];
+async fn record(connection: &mut Connection, history: &mut History, name: &str, checksum: String) -> Result<(), Fault> {
+    let sql = if history.insert(name.to_owned(), checksum.clone()).is_some() { UPDATE } else { INSERT };
+    let values = vec![checksum.as_str().into(), name.into()];
     connection.execute(Script::of(sql, values)).await.map(drop)
 }
 

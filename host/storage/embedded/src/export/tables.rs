@@ -15,10 +15,8 @@ fn names(connection: &Connection, sql: &str, parameters: impl rusqlite::Params) 
 }
 
 pub(super) fn list(connection: &Connection) -> Result<Vec<Table>> {
-    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' \
-        AND lower(name) NOT GLOB 'sqlite_*' AND lower(name) NOT GLOB 'sprag_*' ORDER BY name";
     let mut tables = Vec::new();
-    for name in names(connection, sql, [])?.into_iter().filter(|name| !schema::TABLES.contains(&name.as_str())) {
+    for name in schema::handler_tables(connection)? {
         let columns = names(connection, "SELECT name FROM pragma_table_xinfo(?1) ORDER BY cid", [&name])?;
         let count = format!("SELECT count(*) FROM {}", quoted(&name));
         let rows = connection.query_row(&count, [], |row| row.get::<_, i64>(0))?.unsigned_abs();

@@ -12,10 +12,11 @@ use sprag_migrations::{History, Migration, MigrationError, pending};
 use sprag_store::Sql;
 
 use super::{guard::why_not, migration_hint::migration_hint};
-use crate::{Engine, FILE, shared::Shared};
+use crate::{Engine, FILE, schema, shared::Shared};
 
 const HISTORY: &str = "CREATE TABLE IF NOT EXISTS sprag_migration \
     (name TEXT PRIMARY KEY, checksum TEXT NOT NULL, applied_at INTEGER NOT NULL)";
+const RECORD: &str = "INSERT OR REPLACE INTO sprag_migration VALUES (?1, ?2, ?3)";
 const FOREIGN_KEY_PRAGMAS: [&str; 3] = ["foreign_keys", "defer_foreign_keys", "foreign_key_check"];
 
 /// Applies the restrictions of handlers' SQL to the statement that is running.
@@ -57,15 +58,27 @@ impl Authorizer {
 impl Engine {
     /// Returns the applied migrations of the engine in `directory`, whether or not a host has it open.
     pub fn migration_history(directory: &Path) -> Result<History, MigrationError> {
-        let file = directory.join(FILE);
-        if !file.try_exists().map_err(unavailable)? {
-            return Ok(History::new());
-        }
-        // A read-only connection could not remove the log files that it creates.
-        let has_log = directory.join(format!("{FILE}-wal")).exists();
-        let flags = if has_log { OpenFlags::SQLITE_OPEN_READ_ONLY } else { OpenFlags::SQLITE_OPEN_READ_WRITE };
-        let connection = Connection::open_with_flags(file, flags).map_err(unavailable)?;
-        history(&connection).map_err(unavailable)
+        read(directory, history)
+    }
+
+    /// Returns the names of the tables that are not the engine's own, in the same way.
+    pub fn foreign_tables(directory: &Path) -> Result<Vec<String>, MigrationError> {
+        read(directory, schema::handler_tables)
+    }
+
+    /// Records files as applied, all or none, without running them.
+    pub async fn record_baseline(&self, rows: &History) -> Result<(), MigrationError> {
+        let (engine, rows) = (self.clone(), rows.clone());
+        let task = tokio::task::spawn_blocking(move || {
+            let mut connection = connect(&engine.shared, Arc::default())?;
+            let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+            transaction.execute_batch(HISTORY)?;
+            for (name, checksum) in rows {
+                transaction.execute(RECORD, (name, checksum, sprag_clock::now().0))?;
+            }
+            transaction.commit()
+        });
+        task.await.map_err(unavailable)?.map_err(unavailable)
     }
 
     /// Applies the first pending migration and returns those that were pending.
@@ -80,6 +93,18 @@ impl Engine {
         });
         task.await.map_err(unavailable)?
     }
+}
+
+/// An engine that does not exist yet is empty.
+fn read<T: Default>(directory: &Path, query: fn(&Connection) -> rusqlite::Result<T>) -> Result<T, MigrationError> {
+    let file = directory.join(FILE);
+    if !file.try_exists().map_err(unavailable)? {
+        return Ok(T::default());
+    }
+    // A read-only connection could not remove the log files that it creates.
+    let has_log = directory.join(format!("{FILE}-wal")).exists();
+    let flags = if has_log { OpenFlags::SQLITE_OPEN_READ_ONLY } else { OpenFlags::SQLITE_OPEN_READ_WRITE };
+    query(&Connection::open_with_flags(file, flags).map_err(unavailable)?).map_err(unavailable)
 }
 
 fn unavailable(error: impl Display) -> MigrationError {
@@ -107,7 +132,7 @@ fn apply(shared: &Shared, migrations: &[Migration]) -> Result<Vec<usize>, Migrat
         return Err(migration.failed(None, format!("a row of {table} violates a foreign key")));
     }
     let row = (&migration.name, migration.checksum(), sprag_clock::now().0);
-    transaction.execute("INSERT OR REPLACE INTO sprag_migration VALUES (?1, ?2, ?3)", row).map_err(unavailable)?;
+    transaction.execute(RECORD, row).map_err(unavailable)?;
     transaction.commit().map_err(unavailable)?;
     Ok(pending)
 }

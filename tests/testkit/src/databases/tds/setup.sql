@@ -35,7 +35,8 @@ CREATE VIEW sys.information_schema_constraint_column_usage AS SELECT lower(n.nsp
   FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid JOIN pg_namespace n ON n.oid = c.relnamespace
   JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = ANY (k.conkey);
 CREATE VIEW sys.schemas AS SELECT oid::bigint AS schema_id, lower(nspname::text) AS name FROM pg_namespace;
-CREATE VIEW sys.tables AS SELECT oid::bigint AS object_id, relnamespace::bigint AS schema_id, lower(relname::text) AS name FROM pg_class WHERE relkind = 'r';
+CREATE VIEW sys.tables AS SELECT oid::bigint AS object_id, relnamespace::bigint AS schema_id, lower(relname::text) AS name,
+  (relnamespace::regnamespace::text IN ('pg_catalog', 'information_schema', 'sys'))::int AS is_ms_shipped FROM pg_class WHERE relkind = 'r';
 CREATE VIEW sys.columns AS SELECT attrelid::bigint AS object_id, attnum::bigint AS column_id, lower(attname::text) AS name FROM pg_attribute
   WHERE attnum > 0 AND NOT attisdropped;
 CREATE VIEW sys.indexes AS SELECT i.indrelid::bigint AS object_id, i.indexrelid::bigint AS index_id, lower(c.relname::text) AS name, i.indisunique::int AS is_unique,
