@@ -108,6 +108,7 @@ pub struct Deploy {
 #[schemars(rename = "RollbackInput")]
 pub struct Rollback {
     /// Version number, from `sprag handlers history`. Default: the version that the live one replaced.
+    /// Required after a canary has ended without promotion.
     #[arg(long, value_name = "VERSION")]
     pub to: Option<u32>,
     /// Switch even if waiting messages would lose their handler.

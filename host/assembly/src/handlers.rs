@@ -129,12 +129,13 @@ pub(crate) fn start(
 pub(crate) async fn open_versions(
     runtime: &Runtime,
     registry: &Arc<Registry>,
-    config: &Config,
+    plan: &Plan,
     engine: &HostEngine,
     group: Option<&HostGroup>,
     membership: &sprag_store::membership::Membership,
     files: &FileStates,
 ) -> Result<HandlerVersions, Failure> {
+    let config = &plan.config;
     let opened = HandlerVersions::open(VersionsConfig {
         membership: membership.clone(),
         state: SharedState::new(engine.store()),
@@ -145,6 +146,7 @@ pub(crate) async fn open_versions(
         configs: configs(config),
         migrations: Arc::new(DeployCheck(config.clone())),
         handlers_folder: config.host.handlers.clone(),
+        file_policy: plan.file_policy(),
         data_folder: config.host.data.clone(),
         has_scanned: files.has_scanned(),
     });

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use sprag_config::Config;
+use sprag_releases::FilePolicy;
 
 /// The configuration, and the differences between `dev` and `run`.
 #[derive(Clone)]
@@ -15,6 +16,12 @@ pub(crate) struct Plan {
     pub watch: bool,
     /// Set by `dev`, which prints lines for a person instead of a log.
     pub show: Option<Show>,
+}
+
+impl Plan {
+    pub(crate) fn file_policy(&self) -> FilePolicy {
+        if self.show.is_some() { FilePolicy::Replace } else { FilePolicy::Decline }
+    }
 }
 
 /// The output of `dev`.

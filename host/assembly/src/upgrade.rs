@@ -25,7 +25,9 @@ use sprag_embedded::Upgrade;
 pub use sprag_releases::{HandlerFinding, HandlerVerdict};
 use sprag_runtime::Runtime;
 
-pub use self::report::{ChangedDefault, Obstacle, OutdatedStore, REFUSED, Report, Section, Status, WorkflowFinding, WorkflowVerdict};
+pub use self::report::{
+    ChangedDefault, Obstacle, OutdatedStore, REFUSED, Report, Section, Status, WorkflowFinding, WorkflowVerdict,
+};
 use self::survey::{Installation, Survey};
 use crate::{
     backup,
@@ -55,7 +57,7 @@ pub async fn report(settings: &HostSettings, folder: &Path) -> Result<Report, Fa
     Ok(Survey::take(Installation::new(settings, folder, &runtime), outdated).await?.report)
 }
 
-/// The deployed versions that a host would serve, but cannot load. The stores must be up to date.
+/// The deployed versions that a host would serve, but cannot load, and the declined files. The stores must be up to date.
 pub async fn unloadable_versions(config: &Config) -> Result<Vec<HandlerFinding>, Failure> {
     survey::unloadable_versions(config).await
 }
@@ -81,7 +83,13 @@ pub async fn apply(settings: &HostSettings, folder: &Path, consent: Consent) -> 
 /// Upgrades the embedded engine of a host that has no other store, unless its user has something to decide.
 pub(crate) async fn at_start(plan: &Plan, runtime: &Runtime) -> Result<(), Failure> {
     let Plan { config, has_default_endpoint, folder, .. } = plan;
-    let installation = Installation { config, has_default_endpoint: *has_default_endpoint, folder, runtime };
+    let installation = Installation {
+        config,
+        has_default_endpoint: *has_default_endpoint,
+        folder,
+        runtime,
+        file_policy: plan.file_policy(),
+    };
     let report = run(installation, |report| !report.needs_decision()).await?;
     if matches!(report.status, Status::Ready | Status::Blocked) {
         return Err(report.start_failure(&config.host.data.join(sprag_embedded::FILE)));

@@ -115,8 +115,7 @@ impl LoadedHandlers {
         let registry = Registry::new(endpoints);
         handlers::add_services(&wasm, &registry, &plan.config)?;
         let roster = shared::roster(&plan.config, shared_state.as_ref()).await?;
-        let versions =
-            handlers::open_versions(&wasm, &registry, &plan.config, engine, group, membership, &files).await?;
+        let versions = handlers::open_versions(&wasm, &registry, plan, engine, group, membership, &files).await?;
         if let Some(group) = group {
             group.remember(engine.store()).await?;
         }

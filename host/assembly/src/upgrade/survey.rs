@@ -7,7 +7,7 @@ use sprag_core::{
     format::FormatConfig,
     ids::{EndpointName, EntityName},
 };
-use sprag_releases::{FileStates, HandlerFinding, NextStart, ROSTER_KEY, StartInputs, StoredReleases};
+use sprag_releases::{FilePolicy, FileStates, HandlerFinding, NextStart, ROSTER_KEY, StartInputs, StoredReleases};
 use sprag_runtime::{
     Registry, Runtime,
     watch::{self, Roster, WatchConfig},
@@ -35,11 +35,18 @@ pub(super) struct Installation<'a> {
     pub has_default_endpoint: bool,
     pub folder: &'a Path,
     pub runtime: &'a Runtime,
+    pub file_policy: FilePolicy,
 }
 
 impl<'a> Installation<'a> {
     pub(super) fn new(settings: &'a HostSettings, folder: &'a Path, runtime: &'a Runtime) -> Self {
-        Self { config: &settings.config, has_default_endpoint: settings.has_default_endpoint, folder, runtime }
+        Self {
+            config: &settings.config,
+            has_default_endpoint: settings.has_default_endpoint,
+            folder,
+            runtime,
+            file_policy: FilePolicy::Replace,
+        }
     }
 }
 
@@ -113,7 +120,13 @@ pub(super) async fn unloadable_versions(config: &Config) -> Result<Vec<HandlerFi
         return Ok(Vec::new());
     }
     let runtime = &resources::runtime(config).await?;
-    let installation = Installation { config, has_default_endpoint: false, folder: Path::new("."), runtime };
+    let installation = Installation {
+        config,
+        has_default_endpoint: false,
+        folder: Path::new("."),
+        runtime,
+        file_policy: FilePolicy::Decline,
+    };
     Ok(plan_start(installation, &stores, &releases, false).await?.2.findings)
 }
 
@@ -152,7 +165,7 @@ async fn plan_start(
     releases: &StoredReleases<'_>,
     is_upgrade: bool,
 ) -> Result<(Config, Arc<Registry>, NextStart), Failure> {
-    let Installation { config, has_default_endpoint, folder, runtime } = installation;
+    let Installation { config, has_default_endpoint, folder, runtime, file_policy } = installation;
     let registry = Registry::new(if has_default_endpoint { Vec::new() } else { resources::handlers_of(config) });
     handlers::add_services(runtime, &registry, config)?;
     releases.override_files(&registry);
@@ -175,6 +188,7 @@ async fn plan_start(
         configs: handlers::configs(&config),
         data_folder: &config.host.data,
         is_upgrade,
+        file_policy,
     });
     let plan = planned.await.map_err(|error| Failure::failed(format!("cannot load the handlers: {error}")))?;
     Ok((config, registry, plan))

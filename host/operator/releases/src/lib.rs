@@ -66,6 +66,7 @@ pub use self::{
     },
     group::{GroupConfig, adopt_versions, return_versions},
     next_start::{HandlerFinding, HandlerVerdict, NextStart, StartInputs, StoredReleases},
+    record::FilePolicy,
     retirement::Retirement,
     service::ReleaseService,
     shadow::{erase::erase_examples, upgrade::convert_examples},

@@ -25,9 +25,9 @@ use crate::{
     chunks,
     claims::endpoints_of,
     components::ComponentLoader,
-    folder::{memory::FileMemory, states::FileStates},
+    folder::{memory::FileMemory, notices::explain_declined, states::FileStates},
     plan::ServingPlan,
-    record::{Release, ReleaseRecord},
+    record::{FilePolicy, Release, ReleaseRecord},
     store::{RECORD, ReleaseStore, version_of},
 };
 
@@ -36,6 +36,8 @@ use crate::{
 pub enum HandlerVerdict {
     /// The file in the folder becomes the live version.
     Replaced,
+    /// The file in the folder is new, but a command has chosen the live version.
+    Declined,
     /// A version that would serve cannot load.
     NeedsRebuild,
     TrialEnds,
@@ -63,8 +65,9 @@ pub struct StartInputs<'a> {
     pub runtime: Runtime,
     pub configs: Configs,
     pub data_folder: &'a Path,
-    /// Otherwise only the stored versions that cannot load are reported.
+    /// Otherwise only declined files, and the stored versions that cannot load, are reported.
     pub is_upgrade: bool,
+    pub file_policy: FilePolicy,
 }
 
 /// The result of [`StoredReleases::plan`].
@@ -98,12 +101,13 @@ impl<'a> StoredReleases<'a> {
     }
 
     pub async fn plan(&self, inputs: StartInputs<'_>) -> Result<NextStart> {
-        let StartInputs { registry, files, is_upgrade, .. } = inputs;
+        let StartInputs { registry, files, is_upgrade, file_policy, .. } = inputs;
         let mut planner = Planner {
             releases: self,
             registry,
             files,
             is_upgrade,
+            file_policy,
             memory: FileMemory::open(inputs.data_folder)?,
             loader: ComponentLoader::new(inputs.runtime, inputs.configs),
             plan: NextStart::default(),
@@ -131,6 +135,7 @@ struct Planner<'a> {
     registry: &'a Registry,
     files: &'a FileStates,
     is_upgrade: bool,
+    file_policy: FilePolicy,
     memory: FileMemory,
     loader: ComponentLoader,
     plan: NextStart,
@@ -157,6 +162,11 @@ impl Planner<'_> {
         let file = self.registry.file(name);
         if let Some(file) = file.clone().filter(|file| self.is_new_release(release, file)) {
             return self.serve_file(file);
+        }
+        let is_declined =
+            |file: &Handler| release.declines_file(&file.digest().to_string(), self.memory.previous(file));
+        if !self.is_upgrade && file.as_deref().is_some_and(is_declined) {
+            self.note(name, HandlerVerdict::Declined, explain_declined(&self.files.path_of(name)));
         }
         if release.is_retired {
             return Ok(Deployment::Retired);
@@ -191,7 +201,7 @@ impl Planner<'_> {
     fn is_new_release(&self, release: &Release, file: &Handler) -> bool {
         let digest = file.digest().to_string();
         let is_live = !release.is_retired && release.live_version().is_some_and(|live| live.digest == digest);
-        !is_live && release.yields_to_file(&digest, self.memory.previous(file))
+        !is_live && release.yields_to_file(&digest, self.memory.previous(file), self.file_policy)
     }
 
     fn is_obsolete(&self, error: &VersionError) -> bool {

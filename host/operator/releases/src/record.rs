@@ -43,6 +43,18 @@ struct KnownFile {
     digest: String,
     /// A command has chosen the live version since this file last did.
     is_superseded: bool,
+    /// It has arrived since the last command, whose version it may not replace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_declined: bool,
+}
+
+/// What a new file in the handlers folder does to a version that a command has made live.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FilePolicy {
+    /// Nothing. A rebuilt image must not undo a deployment or a rollback.
+    Decline,
+    /// It replaces that version, as in `sprag dev` and `sprag upgrade --apply`.
+    Replace,
 }
 
 /// What made the live version live.
@@ -166,19 +178,59 @@ impl Release {
         number
     }
 
-    /// Whether loading this file is a release. `previous` is the file that the host had before, if it remembers one.
-    pub(crate) fn yields_to_file(&self, digest: &str, previous: Option<&str>) -> bool {
-        match (self.files.iter().find(|known| known.digest == digest), previous) {
+    /// The canary that was the latest deployment, if it has ended without a promotion.
+    pub(crate) fn ended_canary(&self) -> Option<u32> {
+        let (number, latest) = self.versions.iter().max_by_key(|(_, version)| version.at)?;
+        (latest.canary_since.is_some() && latest.withdrawal.is_some()).then_some(*number)
+    }
+
+    /// Whether the file is meant as a release. `previous` is the file that the host had before, if it remembers one.
+    pub(crate) fn is_new_file(&self, digest: &str, previous: Option<&str>) -> bool {
+        match (self.known_file(digest), previous) {
+            _ if self.has_declined(digest) => true,
             (Some(_), Some(previous)) if self.overrides_folder() => previous != digest,
             (Some(known), None) => !known.is_superseded,
             _ => true,
         }
     }
 
+    /// Whether loading this file makes it the live version.
+    pub(crate) fn yields_to_file(&self, digest: &str, previous: Option<&str>, policy: FilePolicy) -> bool {
+        self.is_new_file(digest, previous) && (policy == FilePolicy::Replace || self.source != LiveSource::Command)
+    }
+
+    /// Whether the file is meant as a release that only a command can make. Putting an earlier file back in place of a
+    /// declined one is no release.
+    pub(crate) fn declines_file(&self, digest: &str, previous: Option<&str>) -> bool {
+        let is_chosen = self.number_of(digest).is_some_and(|number| self.is_live_or_candidate(number));
+        let is_put_back = self.known_file(digest).is_some_and(|known| !known.is_declined)
+            && previous.is_some_and(|previous| self.has_declined(previous));
+        self.source == LiveSource::Command && self.is_new_file(digest, previous) && !is_chosen && !is_put_back
+    }
+
+    /// Whether a host has declined this file since the last command.
+    pub(crate) fn has_declined(&self, digest: &str) -> bool {
+        self.source == LiveSource::Command && self.known_file(digest).is_some_and(|known| known.is_declined)
+    }
+
+    fn known_file(&self, digest: &str) -> Option<&KnownFile> {
+        self.files.iter().find(|known| known.digest == digest)
+    }
+
     /// Records a file that a host has loaded.
-    pub(crate) fn add_file(&mut self, file: StoredVersion, previous: Option<&str>) {
-        if self.yields_to_file(&file.digest, previous) {
+    pub(crate) fn add_file(&mut self, file: StoredVersion, previous: Option<&str>, policy: FilePolicy) {
+        if self.yields_to_file(&file.digest, previous, policy) {
             self.serve_file(file);
+        } else {
+            self.add_unserved_file(&file.digest, previous);
+        }
+    }
+
+    /// Records a file that a host has loaded, and that does not become the live version.
+    pub(crate) fn add_unserved_file(&mut self, digest: &str, previous: Option<&str>) {
+        if self.is_new_file(digest, previous) && !self.has_declined(digest) {
+            let is_declined = self.declines_file(digest, previous);
+            self.push_file(KnownFile { digest: digest.to_owned(), is_superseded: true, is_declined });
         }
     }
 
@@ -194,8 +246,12 @@ impl Release {
     }
 
     pub(crate) fn note_file(&mut self, digest: &str, is_superseded: bool) {
-        self.files.retain(|known| known.digest != digest);
-        self.files.push(KnownFile { digest: digest.to_owned(), is_superseded });
+        self.push_file(KnownFile { digest: digest.to_owned(), is_superseded, is_declined: false });
+    }
+
+    fn push_file(&mut self, file: KnownFile) {
+        self.files.retain(|known| known.digest != file.digest);
+        self.files.push(file);
         self.files.drain(..self.files.len().saturating_sub(KNOWN_FILES));
     }
 
@@ -204,6 +260,7 @@ impl Release {
         if source == LiveSource::Command {
             for known in &mut self.files {
                 known.is_superseded = true;
+                known.is_declined = false;
             }
         }
     }
@@ -303,7 +360,8 @@ mod tests {
     fn a_host_without_a_memory_of_its_files_follows_only_those_since_the_last_command() {
         let mut release = Release::default();
         let start = |release: &mut Release, digest: &str, previous| {
-            release.add_file(StoredVersion { digest: digest.to_owned(), ..StoredVersion::default() }, previous);
+            let file = StoredVersion { digest: digest.to_owned(), ..StoredVersion::default() };
+            release.add_file(file, previous, FilePolicy::Replace);
             release.live_version().unwrap().digest.clone()
         };
         assert_eq!(["a", "b", "a", "b"].map(|file| start(&mut release, file, None)), ["a", "b", "a", "b"]);

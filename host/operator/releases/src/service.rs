@@ -19,7 +19,10 @@ use crate::{
     canary::{failures, kept_calls::KeptCallsReport},
     checks::{SwitchChecks, refuse_unless},
     claims::endpoints_of,
-    folder::recorder::{FileRecorder, OnConflict, RECORD_STEP},
+    folder::{
+        notices::FileNotices,
+        recorder::{FileRecorder, OnConflict, RECORD_STEP},
+    },
     history::{HistoryReader, release_of},
     record::{LiveSource, Release, ReleaseRecord, StoredVersion},
     results::{ResultWriter, SAVE_STEP},
@@ -36,6 +39,7 @@ pub struct ReleaseService {
     pub(crate) registry: Arc<Registry>,
     pub(crate) store: ReleaseStore,
     pub(crate) recorder: Arc<FileRecorder>,
+    pub(crate) notices: Arc<FileNotices>,
     pub(crate) checks: SwitchChecks,
     pub(crate) workflows: FitReporter,
     pub(crate) history: HistoryReader,
@@ -107,20 +111,20 @@ impl Releases for ReleaseService {
 
     async fn rollback(&self, name: &HandlerName, request: Rollback, caller: &Caller) -> Result<Released> {
         // A full disk must not prevent a rollback.
-        let unrecorded = self.recorder.record(OnConflict::Supersede).await.err();
+        self.errors.note(RECORD_STEP, self.recorder.record(OnConflict::Supersede).await);
         let record = self.store.read().await?;
         let seen = release_of(&record, name)?;
         let target = match (request.to, seen.trial) {
             (Some(number), _) => Some(number),
             (None, Some(_)) => seen.live,
-            (None, None) => seen.live_version().and_then(|live| live.replaced),
+            (None, None) => previous_version(name, seen)?,
         };
         let number = target.ok_or_else(|| {
             Error::Conflict(format!("the live version of {name} replaced no other; choose a version with --to"))
         })?;
         let mut workflows = None;
         // Nothing may keep an operator from ending a trial.
-        let mut warnings = if seen.trial.is_some() && seen.live == Some(number) {
+        let warnings = if seen.trial.is_some() && seen.live == Some(number) {
             Vec::new()
         } else {
             let handler = self.checks.load_stored(name, seen, number).await?;
@@ -128,9 +132,6 @@ impl Releases for ReleaseService {
             let changes = self.checks.type_changes(&record, &[handler])?;
             refuse_unless(request.force, self.checks.orphans.find(&changes, &caller.cancellation).await?)?
         };
-        if let Some(error) = unrecorded {
-            warnings.push(format!("a file in this host's folder may undo the rollback: {error}"));
-        }
         let now = self.directory.now();
         let roll_back = |record: &mut ReleaseRecord| {
             Ok(describe(name, unchanged(record, name, seen)?, number, |release| {
@@ -185,6 +186,9 @@ impl ReleaseService {
         }
         for (name, reason) in self.results.router.pinned.waiting_starts() {
             checks.push(failing(format!("workflows {name}"), reason));
+        }
+        for (name, reason) in self.notices.declined() {
+            checks.push(failing(format!("file {name}"), reason));
         }
         for (name, status) in self.status.applied().statuses {
             for error in status.error.into_iter().chain(status.candidate_error) {
@@ -245,6 +249,17 @@ impl ReleaseService {
         }
         Ok(sentences)
     }
+}
+
+/// The target of a rollback without a trial. After a canary, the operator may mean the canary and not the live version.
+fn previous_version(name: &HandlerName, release: &Release) -> Result<Option<u32>> {
+    let previous = release.live_version().and_then(|live| live.replaced);
+    let Some((canary, live)) = release.ended_canary().zip(release.live) else { return Ok(previous) };
+    let back = previous.map(|number| format!("; --to {number} replaces it with the one before")).unwrap_or_default();
+    Err(Error::Conflict(format!(
+        "the latest deployment of {name} was the canary version {canary}, which has already ended, and version {live} \
+         is live. Nothing was changed. To leave that version, choose another with --to{back}"
+    )))
 }
 
 /// Validates the request. Returns `None` unless it starts a trial.

@@ -32,6 +32,7 @@ use crate::{
     loader::VersionLoader,
     orphans::OrphanSearch,
     plan::ServingPlan,
+    record::FilePolicy,
     results::ResultWriter,
     retirement::Retirement,
     router::VersionRouter,
@@ -58,6 +59,7 @@ pub struct VersionsConfig {
     pub configs: Configs,
     pub migrations: Arc<dyn MigrationCheck>,
     pub handlers_folder: PathBuf,
+    pub file_policy: FilePolicy,
     pub data_folder: PathBuf,
     /// Becomes true when the files that were in the folder at the start are loaded or refused.
     pub has_scanned: watch::Receiver<bool>,
@@ -87,6 +89,7 @@ pub struct HandlerVersions {
     engine: SharedState,
     group: Option<GroupMember>,
     file_memory: FileMemory,
+    file_policy: FilePolicy,
     handlers_folder: PathBuf,
     has_scanned: watch::Receiver<bool>,
 }
@@ -119,6 +122,7 @@ impl HandlerVersions {
             status: Arc::new(StatusBoard::new(Arc::clone(&registry), Arc::clone(&router), peers)),
             notices: Arc::new(FileNotices::new(Arc::clone(&registry), config.handlers_folder.clone())),
             migrations: config.migrations,
+            file_policy: config.file_policy,
             handlers_folder: config.handlers_folder,
             has_scanned: config.has_scanned,
             registry,
@@ -175,6 +179,7 @@ impl HandlerVersions {
             store: store.clone(),
             memory: self.file_memory.into(),
             folder: self.handlers_folder,
+            policy: self.file_policy,
             has_scanned: self.has_scanned,
             unchecked: unchecked.clone(),
             clock: clock.clone(),
@@ -183,6 +188,7 @@ impl HandlerVersions {
             registry: registry.clone(),
             store: store.clone(),
             recorder: recorder.clone(),
+            notices: self.notices.clone(),
             checks: SwitchChecks {
                 registry: registry.clone(),
                 store: store.clone(),

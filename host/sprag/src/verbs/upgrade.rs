@@ -100,6 +100,7 @@ fn print_findings(report: &Report) -> Result<(), Failure> {
     for handler in &report.handlers {
         let (style, label) = match handler.status {
             HandlerVerdict::Replaced => (GOOD, "replaced"),
+            HandlerVerdict::Declined => (WAITING, "declined"),
             HandlerVerdict::NeedsRebuild => (BAD, "needs rebuild"),
             HandlerVerdict::TrialEnds => (WAITING, "trial ends"),
             HandlerVerdict::CurrentRules => (WAITING, "current rules"),

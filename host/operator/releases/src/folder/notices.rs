@@ -1,11 +1,11 @@
 //! Explains each handler file that is not what this host serves.
 //!
-//! These are notices and not failing health checks: a stale file is normal after `sprag deploy`, and must not raise the
-//! alerts that watch the checks.
+//! A stale file is normal after `sprag deploy`, and must not raise the alerts that watch the health checks. Only a new
+//! file that was declined fails a check, because its author expects it to serve.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -23,15 +23,21 @@ pub(crate) struct FileNotices {
     registry: Arc<Registry>,
     folder: PathBuf,
     current: Mutex<BTreeMap<HandlerName, String>>,
+    declined: Mutex<BTreeMap<HandlerName, String>>,
 }
 
 impl FileNotices {
     pub(crate) fn new(registry: Arc<Registry>, folder: PathBuf) -> Self {
-        Self { registry, folder, current: Mutex::default() }
+        Self { registry, folder, current: Mutex::default(), declined: Mutex::default() }
     }
 
     pub(crate) fn get(&self, name: &HandlerName) -> Option<String> {
         self.current.lock().get(name).cloned()
+    }
+
+    /// The notices about files that may not replace a deployed version.
+    pub(crate) fn declined(&self) -> BTreeMap<HandlerName, String> {
+        self.declined.lock().clone()
     }
 
     /// Logs each new notice. `loaded` has the files that were offered to the record before it was last applied. Any
@@ -39,18 +45,25 @@ impl FileNotices {
     pub(crate) fn update(&self, record: &ReleaseRecord, loaded: &BTreeMap<HandlerName, Digest>) {
         let unloaded = self.registry.unloaded_files();
         let mut notices = BTreeMap::new();
+        let mut declined = BTreeMap::new();
         for name in BTreeSet::from_iter(loaded.keys().chain(unloaded.keys())) {
             if endpoints_of(&self.registry, name).is_empty() {
                 continue;
             }
+            let path = self.folder.join(format!("{name}.wasm"));
             let file = HandlerFile {
                 name: shell_word(name.as_str()),
-                path: shell_word(&self.folder.join(format!("{name}.wasm")).to_string_lossy()),
+                path: shell_word(&path.to_string_lossy()),
                 release: record.get(name),
                 serving: self.registry.get(name).map(|handler| handler.digest()),
             };
+            let is_declined = |digest: &Digest| file.release.is_some_and(|it| it.has_declined(&digest.to_string()));
             let notice = match unloaded.get(name) {
                 Some(state) => file.explain_unloaded(*state),
+                None if loaded.get(name).is_some_and(is_declined) => {
+                    declined.insert(name.clone(), explain_declined(&path));
+                    Some(explain_declined(&path))
+                }
                 None => loaded.get(name).and_then(|digest| file.explain_loaded(*digest)),
             };
             if let Some(notice) = notice {
@@ -62,7 +75,16 @@ impl FileNotices {
             tracing::warn!(handler = %name, "{notice}");
         }
         *current = notices;
+        *self.declined.lock() = declined;
     }
+}
+
+pub(crate) fn explain_declined(path: &Path) -> String {
+    let path = shell_word(&path.to_string_lossy());
+    format!(
+        "{path} is not served, because a file never replaces the version that a deployment, promotion or rollback has \
+         chosen; to serve the file, run `sprag deploy {path}`; otherwise remove it"
+    )
 }
 
 /// Quotes the text if a shell would not take it as one word.
@@ -133,7 +155,12 @@ impl HandlerFile<'_> {
             UnloadedFile::Ignored(Some(digest)) if self.serving == Some(digest) => self.explain_loaded(digest),
             UnloadedFile::Ignored(digest) => Some(format!(
                 "{path} is not served, because it was written after the start and `watch` is off; {serves}; to serve \
-                 the file, restart the host or run {}",
+                 the file, {}run {}",
+                if self.release.is_some_and(|it| it.source == LiveSource::Command) {
+                    ""
+                } else {
+                    "restart the host or "
+                },
                 self.switch_to(digest)
             )),
         }

@@ -11,7 +11,7 @@ use tokio::sync::{Mutex, watch};
 use super::memory::{FileMemory, blocking};
 use crate::{
     claims::{UncheckedChanges, endpoints_of, type_changes},
-    record::{ReleaseRecord, StoredVersion},
+    record::{FilePolicy, ReleaseRecord, StoredVersion},
     serving::{FolderEntry, decide},
     store::{ReleaseStore, version_of},
 };
@@ -33,6 +33,7 @@ pub(crate) struct FileRecorder {
     /// Locked for a whole recording.
     pub(crate) memory: Mutex<FileMemory>,
     pub(crate) folder: PathBuf,
+    pub(crate) policy: FilePolicy,
     pub(crate) has_scanned: watch::Receiver<bool>,
     pub(crate) unchecked: UncheckedChanges,
     pub(crate) clock: EngineClock,
@@ -52,7 +53,7 @@ impl FileRecorder {
         let record = self.store.read().await?;
         // These files do not serve yet, so the registry has not checked them. They go live in one commit.
         let (mut switching, others): (Vec<_>, Vec<_>) =
-            files.into_iter().partition(|file| replaces_stored_version(&record, &memory, file));
+            files.into_iter().partition(|file| replaces_stored_version(&record, &memory, file, self.policy));
         let conflict = self.registry.check(&switching).err();
         let mut refused = Vec::new();
         if conflict.is_some() {
@@ -87,10 +88,12 @@ impl FileRecorder {
         let mut versions = Vec::new();
         let mut replacements = Vec::new();
         let mut lost = Vec::new();
+        let mut unserved = Vec::new();
         for file in files {
             let release = record.get(file.name());
             let digest = file.digest().to_string();
-            if release.is_some_and(|release| !release.yields_to_file(&digest, memory.previous(file))) {
+            if release.is_some_and(|release| !release.yields_to_file(&digest, memory.previous(file), self.policy)) {
+                unserved.push(file);
                 continue;
             }
             let Some(bytes) = self.content(file).await else {
@@ -106,7 +109,11 @@ impl FileRecorder {
         let add = |record: &mut ReleaseRecord| {
             for (file, version) in &versions {
                 let release = record.entry(file.name().clone()).or_default();
-                release.add_file(StoredVersion::clone(version), memory.previous(file));
+                release.add_file(StoredVersion::clone(version), memory.previous(file), self.policy);
+            }
+            for file in &unserved {
+                let release = record.entry(file.name().clone()).or_default();
+                release.add_unserved_file(&file.digest().to_string(), memory.previous(file));
             }
             // Their content cannot be stored, but they must not count as new after a later deployment.
             for file in &lost {
@@ -138,9 +145,9 @@ impl FileRecorder {
 }
 
 /// Whether the record decides what serves, and recording this file would make it the live version.
-fn replaces_stored_version(record: &ReleaseRecord, memory: &FileMemory, file: &Handler) -> bool {
+fn replaces_stored_version(record: &ReleaseRecord, memory: &FileMemory, file: &Handler, policy: FilePolicy) -> bool {
     let Some(release) = record.get(file.name()) else { return false };
     let folder = FolderEntry { loaded: Some(file.digest()), is_retired: false };
     decide(folder, Some(release)).is_from_record()
-        && release.yields_to_file(&file.digest().to_string(), memory.previous(file))
+        && release.yields_to_file(&file.digest().to_string(), memory.previous(file), policy)
 }

@@ -74,6 +74,7 @@ impl Release {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::FilePolicy;
 
     /// Each letter is a version, and later letters are newer. An upper-case one is deployed, and the others are files.
     fn release(history: &str) -> Release {
@@ -86,7 +87,7 @@ mod tests {
                 let number = release.add(version);
                 release.make_live(number, LiveSource::Command, at);
             } else {
-                release.add_file(version, None);
+                release.add_file(version, None, FilePolicy::Replace);
             }
         }
         release
@@ -128,7 +129,7 @@ mod tests {
             let mut merged = release(group);
             merged.merge(&release(own), Timestamp(0));
             assert_eq!(merged.live_version().unwrap().digest, live, "{own} joins {group}");
-            assert!(merged.overrides_folder() && !merged.yields_to_file("a", Some("a")), "{own} joins {group}");
+            assert!(merged.overrides_folder() && !merged.is_new_file("a", Some("a")), "{own} joins {group}");
             assert!(release(own).versions.values().all(|version| merged.number_of(&version.digest).is_some()));
             let once = merged.clone();
             merged.merge(&release(own), Timestamp(0));

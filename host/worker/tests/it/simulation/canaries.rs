@@ -220,6 +220,7 @@ impl Canaries {
                 configs: Arc::new(|_| HandlerConfig { grant: vec!["state".into()], ..HandlerConfig::named(HANDLER) }),
                 migrations: Arc::new(NoMigrations),
                 handlers_folder: parts.data_folder.join("handlers"),
+                file_policy: sprag_releases::FilePolicy::Decline,
                 data_folder: parts.data_folder.clone(),
                 has_scanned: watch::channel(true).1,
             };
