@@ -514,6 +514,9 @@ pub struct ActionCounts {
     pub open: u64,
     pub applied: u64,
     pub conflict: u64,
+    /// The applied resubmissions that did not succeed. A job counts them once none is open, or with its result.
+    #[serde(default)]
+    pub failed: u64,
 }
 
 /// A published message that has not been sent yet.
@@ -667,6 +670,9 @@ pub struct Action {
     pub at: Time,
     /// `open`, `applied` or `conflict`.
     pub state: String,
+    /// A resubmission was applied, but its event has failed again, was dead-lettered or had no handler.
+    #[serde(default)]
+    pub failed: bool,
     pub text: Option<String>,
     pub ended_at: Option<Time>,
 }
@@ -680,12 +686,14 @@ impl Action {
 impl From<action::Action> for Action {
     fn from(action: action::Action) -> Self {
         use action::ActionState::{Applied, Conflict, Open};
+        let failed = action.has_failed();
         let (state, text, ended_at) = match action.state {
             Open => ("open", None, None),
             Applied { text, at } => ("applied", Some(text), Some(at.into())),
             Conflict { text, at } => ("conflict", Some(text), Some(at.into())),
         };
         Self {
+            failed,
             id: action.id,
             kind: action.kind,
             endpoint: action.endpoint,

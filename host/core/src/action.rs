@@ -7,6 +7,7 @@ use crate::{
     ids::{ActionId, EndpointName, EventId, SessionId},
     message::MessageType,
     named_enum::named_enum,
+    outcome::Outcome,
     time::Timestamp,
 };
 
@@ -14,6 +15,13 @@ use crate::{
 pub const FAILED_AGAIN: &str = "the event failed again: ";
 /// The result of a resubmission that has ended a backoff. The event runs after the action has been applied.
 pub const NEXT_TRY: &str = "the event's next try is due now";
+
+/// Starts the result of an action whose run has resolved its event. The outcome's name follows.
+pub const RESOLVED_AS: &str = "the event is now ";
+/// The result of an action whose run has handed its event off.
+pub const HANDED_OFF: &str = "the event was handed off";
+/// The result of a resubmission whose message a copy has already processed.
+pub const ALREADY_HANDLED: &str = "already handled";
 
 named_enum! {
     /// The kind of an operator action.
@@ -59,6 +67,17 @@ pub struct Action {
     pub by: String,
     pub at: Timestamp,
     pub state: ActionState,
+}
+
+impl Action {
+    /// Whether this is an applied resubmission whose event has failed, was dead-lettered or had no handler. The event's
+    /// own outcome cannot tell: it may have changed since, and a final one is never replaced.
+    pub fn has_failed(&self) -> bool {
+        let (ActionKind::Resubmit, ActionState::Applied { text, .. }) = (self.kind, &self.state) else { return false };
+        let is_resolved_as = |outcome: Outcome| text.strip_prefix(RESOLVED_AS) == Some(outcome.name());
+        let is_success = is_resolved_as(Outcome::Completed) || is_resolved_as(Outcome::Skipped);
+        !(is_success || [HANDED_OFF, ALREADY_HANDLED, NEXT_TRY].contains(&text.as_str()))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -96,7 +96,7 @@ fn resolved(
     let line = build::run_line(arrival, known, ended, Some(outcome));
     let published = build::published(arrival, &write.unit).or_else(|| line.published.clone());
     write.history = Some(HistoryLine { published, ..build::with_reason(reason, line) });
-    write.action = build::applied(known, format!("the event is now {}", outcome.name()));
+    write.action = build::applied(known, format!("{}{}", crate::action::RESOLVED_AS, outcome.name()));
     let mut rest = build::unblock_own(rules, arrival, known);
     rest.extend(settle);
     build::decided(rules, arrival, known, write, rest)
@@ -187,7 +187,7 @@ fn handoff(
             published,
             ..build::with_reason(Some(reason), build::run_line(arrival, known, &ended, Some(Outcome::Handoff)))
         }),
-        action: build::applied(known, "the event was handed off"),
+        action: build::applied(known, crate::action::HANDED_OFF),
         ..Default::default()
     };
     let mut rest = vec![];

@@ -88,7 +88,14 @@ fn resubmission(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     // A copy in another session has been handled since.
     if known.answer.source_recorded {
         let reason = Some(build::DUPLICATE.to_owned());
-        return Next::Commit(resolve(rules, arrival, known, Outcome::Completed, reason, "already handled"));
+        return Next::Commit(resolve(
+            rules,
+            arrival,
+            known,
+            Outcome::Completed,
+            reason,
+            crate::action::ALREADY_HANDLED,
+        ));
     }
     // NimBus runs it at once, which puts an old dead letter ahead of the newer events that wait.
     let passes_block =

@@ -19,7 +19,7 @@ export function tellDone({ audit_error: unaudited }, ...words) {
 
 // What a session's loop applies: done, still open, or lost to somebody else's.
 export function tellAction(action) {
-  if (action.state === "applied") notify("good", `${action.kind}: ${action.text ?? "applied"}`);
+  if (action.state === "applied") notify(action.failed ? "bad" : "good", `${action.kind}: ${action.text ?? "applied"}`);
   else if (action.state === "conflict") notify("bad", `Conflict, ${action.kind} was not applied: ${action.text}`);
   else notify("plain", `${action.kind} is queued and will be applied when its session is next processed (action ${action.id}).`);
 }
@@ -60,7 +60,7 @@ export async function jobResult(id, request, report) {
 /**
  * Reports the counts of a job's actions until none is open. Returns null if the host does not have them.
  * @param {string} id
- * @param {(actions: { open: number, applied: number, conflict: number }) => void} report
+ * @param {(actions: { open: number, applied: number, conflict: number, failed: number }) => void} report
  */
 export async function groupEnded(id, report) {
   for (;;) {

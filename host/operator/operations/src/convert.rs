@@ -36,6 +36,7 @@ pub(super) fn inbox(row: query::InboxRow) -> view::InboxLine {
 pub(super) fn audit(row: query::AuditRow, id: i64) -> view::AuditLine {
     let mut actions = view::ActionCounts::default();
     for action in &row.actions {
+        actions.failed += u64::from(action.has_failed());
         match action.state {
             ActionState::Open => actions.open += 1,
             ActionState::Applied { .. } => actions.applied += 1,

@@ -11,12 +11,14 @@ use sprag_api::{
 use sprag_endpoints::EndpointDirectory;
 use sprag_macros::async_trait;
 use sprag_store::{
+    Store,
     jobs::{Job, JobError, JobRun, JobWorker, Jobs, to_value},
     query,
 };
 
 use crate::{erasure::ErasureService, group_repair::GroupRepair, job_queue::HOST_WAIT};
 
+const RESUBMIT_GROUP: &str = "resubmit-group";
 /// Longer ids are not looked up, because stores limit the length of keys.
 const LONGEST_ID: usize = 400;
 /// How often a repair's batch is tried, which takes about an hour. A corrupt message looks like an outage of its store.
@@ -57,7 +59,11 @@ impl api::Jobs for JobService {
             && let Some(Ok(endpoint)) = job.endpoint.as_ref().map(|name| self.directory.endpoint(name))
         {
             let counts = endpoint.store.action_counts(audit).await?;
-            actions = Some(ActionCounts { open: counts.open, applied: counts.applied, conflict: counts.conflict });
+            // This reads every action, which is too slow for each poll of a large group.
+            let counts_failed = job.kind == RESUBMIT_GROUP && (counts.open == 0 || query.result);
+            let failed = if counts_failed { count_failed(&*endpoint.store, &job, audit).await? } else { 0 };
+            actions =
+                Some(ActionCounts { open: counts.open, applied: counts.applied, conflict: counts.conflict, failed });
         }
         let result = if query.result && job.ended_at.is_some() { self.jobs.result(id).await? } else { None };
         Ok(api::Job { actions, result, ..self.view(job) })
@@ -72,7 +78,7 @@ impl api::Jobs for JobService {
 impl JobWorker for JobService {
     fn can_run(&self, job: &Job) -> bool {
         let is_overdue = self.directory.now().since(job.updated_at) > HOST_WAIT;
-        matches!(job.kind.as_str(), FORGET | "resubmit-group" | "skip-group") && (self.has_endpoints(job) || is_overdue)
+        matches!(job.kind.as_str(), FORGET | RESUBMIT_GROUP | "skip-group") && (self.has_endpoints(job) || is_overdue)
     }
 
     async fn work(&self, run: &JobRun) -> std::result::Result<Value, JobError> {
@@ -120,6 +126,26 @@ impl JobService {
             ended_at: job.ended_at.map(Into::into),
             actions: None,
             result: None,
+        }
+    }
+}
+
+/// Counts the job's resubmissions that did not succeed. Its audit entry has them, and is usually the newest of its kind.
+async fn count_failed(store: &dyn Store, job: &Job, audit: i64) -> Result<u64> {
+    let filter = query::AuditFilter {
+        endpoint: job.endpoint.clone(),
+        verb: Some(job.kind.clone()),
+        ..query::AuditFilter::default()
+    };
+    let mut page = query::Page { after: None, limit: 1 };
+    loop {
+        let listing = store.audit(&filter, &page).await?;
+        if let Some(row) = listing.items.iter().find(|row| row.id == audit) {
+            return Ok(row.actions.iter().filter(|action| action.has_failed()).count() as u64);
+        }
+        page.after = listing.next;
+        if page.after.is_none() {
+            return Ok(0);
         }
     }
 }

@@ -34,6 +34,8 @@ pub(crate) struct GroupArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
+Exits with 0 if every event succeeds, with 1 if one fails again or is refused, and with 75 if one is still waiting.
+
 Examples:
   sprag resubmit order-17
   sprag resubmit order-17 --body @fixed.json

@@ -5,15 +5,18 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use sprag_api::{
     EventActionRequest, GroupAction, RepairSession, SkipSession, Wait,
-    view::{Action, ActionCounts, Copied, Done, EndpointTurned, GroupResult, SessionSkip, base64},
+    view::{Action, ActionCounts, Copied, Done, EndpointTurned, EventDetail, GroupResult, SessionSkip, base64},
 };
 use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
     terminal::{self, BAD, GOOD, WAITING},
 };
-use sprag_core::ids::ActionId;
+use sprag_core::{
+    action::NEXT_TRY,
+    ids::{ActionId, EndpointName},
+};
 
-use super::jobs::JobFollower;
+use super::{jobs::JobFollower, send::wait::Waiter};
 use crate::{
     args::{
         FollowArgs, HandoffCommand, PlainArgs, PurgeInboxArgs, ResubmitArgs, SessionArgs, SkipArgs, headers, read_body,
@@ -33,11 +36,30 @@ pub(crate) fn resubmit(args: ResubmitArgs) -> Outcome {
     if let Some(body) = &args.body {
         request.body_base64 = Some(base64(&read_body(body, args.binary)?));
     }
-    if request.to.is_some() {
-        let copied: Copied = client.submit(&format!("events/{}/resubmit", encode(event)), &request)?;
-        return output::confirm(args.follow.plain.json, &copied, "a copy was sent");
+    match &request.to {
+        Some(to) => send_copy(&client, event, to, &request, &args.follow),
+        None => on_event(&client, event, "resubmit", &request, &args.follow),
     }
-    on_event(&client, event, "resubmit", &request, &args.follow)
+}
+
+/// A copy is a new message at its endpoint, so it is followed like a sent one.
+fn send_copy(
+    client: &Client,
+    event: &str,
+    to: &EndpointName,
+    request: &EventActionRequest,
+    follow: &FollowArgs,
+) -> Outcome {
+    let path = format!("events/{}", encode(event));
+    let mut followed = None;
+    if !follow.no_wait {
+        let original: EventDetail = client.fetch(&path, &serde_json::json!({ "endpoint": request.endpoint }))?;
+        let waiter = Waiter::at(client, to, follow)?;
+        followed = Some((waiter.track_copy(&original.event)?, waiter));
+    }
+    let copied: Copied = client.submit(&format!("{path}/resubmit"), request)?;
+    let exit = output::confirm(follow.plain.json, &copied, "a copy was sent")?;
+    followed.map_or(Ok(exit), |(tracked, waiter)| waiter.wait(&[(tracked.sent_as(&copied.sent), copied.sent)]))
 }
 
 pub(crate) fn skip(args: SkipArgs) -> Outcome {
@@ -125,8 +147,14 @@ fn accepted(client: &Client, path: &str, request: &impl Serialize, follow: &Foll
     if follow.no_wait {
         return output::confirm(follow.plain.json, &action, &format!("accepted as action {}", action.id));
     }
-    let action = wait(client, action.id, deadline(follow))?;
-    told(&action, follow.plain.json)
+    let deadline = deadline(follow);
+    let action = wait(client, action.id, deadline)?;
+    let exit = told(&action, follow.plain.json)?;
+    // This action only ends a delay, and the event runs after it.
+    if action.text.as_deref() == Some(NEXT_TRY) {
+        return Waiter::at(client, &action.endpoint, follow)?.wait_for_run(&action, deadline);
+    }
+    Ok(exit)
 }
 
 fn told(action: &Action, as_json: bool) -> Outcome {
@@ -135,6 +163,10 @@ fn told(action: &Action, as_json: bool) -> Outcome {
     }
     let text = action.text.as_deref().map(terminal::safe).unwrap_or_default();
     match action.state.as_str() {
+        "applied" if action.failed => {
+            anstream::eprintln!("{BAD}failed:{BAD:#} {text}");
+            Ok(Exit::Failed)
+        }
         "applied" => {
             anstream::eprintln!("{GOOD}applied:{GOOD:#} {text}");
             Ok(Exit::Done)
@@ -201,10 +233,13 @@ fn on_group(
     if follow.no_wait {
         return Ok(if result.refused.is_empty() { Exit::Done } else { Exit::Failed });
     }
-    let ActionCounts { open, applied, conflict } =
+    let ActionCounts { open, applied, conflict, failed } =
         if result.accepted == 0 { ActionCounts::default() } else { job.await_actions(deadline(follow))? };
     anstream::eprintln!("{GOOD}applied {applied}{GOOD:#}, conflicts {conflict}, still open {open}");
-    Ok(match (conflict + result.refused.len() as u64, open) {
+    if failed > 0 {
+        anstream::eprintln!("{BAD}{failed} did not succeed{BAD:#}; see `sprag events groups`");
+    }
+    Ok(match (failed + conflict + result.refused.len() as u64, open) {
         (0, 0) => Exit::Done,
         (0, _) => Exit::TryAgain,
         _ => Exit::Failed,

@@ -139,10 +139,11 @@ impl<'a> JobFollower<'a> {
     pub(crate) fn await_actions(&mut self, deadline: Instant) -> Result<ActionCounts, Failure> {
         let mut backoff = Backoff::new(Duration::from_millis(20), POLL_INTERVAL);
         loop {
-            let job = fetch(self.client, &self.id, false).map_err(|failure| failure.help(self.advice()))?;
+            let left = deadline.saturating_duration_since(instant());
+            // With the result, the host counts failed resubmissions even while others are open.
+            let job = fetch(self.client, &self.id, left.is_zero()).map_err(|failure| failure.help(self.advice()))?;
             let uncounted = || Failure::failed(format!("the host cannot count the actions of job {}", self.id));
             let counts = job.actions.ok_or_else(uncounted)?;
-            let left = deadline.saturating_duration_since(instant());
             if counts.open == 0 || left.is_zero() {
                 return Ok(counts);
             }

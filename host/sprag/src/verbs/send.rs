@@ -1,6 +1,6 @@
 //! `sprag send`: one message from arguments, or many from a file.
 
-mod wait;
+pub(super) mod wait;
 
 use std::{
     fs::File,

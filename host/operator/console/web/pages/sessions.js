@@ -106,11 +106,11 @@ async function actOnGroup(group, kind, only, done) {
     const words = h("span", { "aria-live": "off" });
     const note = notify("busy", h("p", {}, `${verb}: ${number(answer.accepted)} of ${number(answer.count)} accepted${answer.refused.length ? `, ${number(answer.refused.length)} excluded` : ""}`), bar, " ", words);
     await done();
-    const end = answer.accepted > 0 && await groupEnded(job, ({ open, applied, conflict }) => {
+    const end = answer.accepted > 0 && await groupEnded(job, ({ open, applied, conflict, failed: again }) => {
       bar.value = applied + conflict;
-      words.textContent = `${number(applied)} applied${conflict ? `, ${number(conflict)} in conflict` : ""}${open ? `, ${number(open)} open` : ""}`;
+      words.textContent = `${number(applied)} applied${again ? `, ${number(again)} failed again` : ""}${conflict ? `, ${number(conflict)} in conflict` : ""}${open ? `, ${number(open)} open` : ""}`;
     });
-    settle(note, answer.refused.length || end?.conflict ? "bad" : "good");
+    settle(note, answer.refused.length || end?.conflict || end?.failed ? "bad" : "good");
     await done();
   } catch (error) {
     failed(error);

@@ -1,17 +1,20 @@
-//! `send --wait`: follows sent messages to their outcomes.
+//! `send --wait` and `resubmit`: follows sent messages to their outcomes.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
-use sprag_api::view::{Endpoint, Event, EventDetail, Listing, PeekedMessage, Sent};
+use sprag_api::view::{Action, Endpoint, Event, EventDetail, Listing, PeekedMessage, Sent};
 use sprag_assembly::{
     failure::{Exit, Failure},
     terminal::{self, FAINT},
 };
 use sprag_core::{
     format::{self, FormatConfig},
-    ids::{EventId, MessageId, SessionId},
+    ids::{EndpointName, EventId, MessageId, SessionId},
     message::property,
     outcome::Outcome,
     reserved_ids,
@@ -19,7 +22,7 @@ use sprag_core::{
 };
 
 use crate::{
-    args::SendArgs,
+    args::{FollowArgs, SendArgs},
     client::{Client, encode},
     output,
     verbs::{known_types, list::show_log, readers},
@@ -33,7 +36,7 @@ const RATE_LIMITED: &str = "SPR0218";
 const ROUTING_TIME: Duration = Duration::from_secs(2);
 
 /// A message to follow.
-pub(super) struct Tracked {
+pub(crate) struct Tracked {
     id: MessageId,
     /// The id in its envelope, under which endpoints record it.
     envelope_id: Option<EventId>,
@@ -41,6 +44,22 @@ pub(super) struct Tracked {
     due: Option<Timestamp>,
     /// The event that had this id before the send, per endpoint. Its outcome must not be mistaken for the new one.
     before: Vec<Option<EventDetail>>,
+}
+
+impl Tracked {
+    /// Adds the id that the host has chosen.
+    pub(crate) fn sent_as(self, sent: &Sent) -> Self {
+        Self { id: sent.message_id.clone().unwrap_or(self.id), ..self }
+    }
+}
+
+/// How outcomes are printed.
+enum Format {
+    Text,
+    Json,
+    JsonLines,
+    /// The caller has printed its own JSON.
+    Silent,
 }
 
 #[derive(Serialize)]
@@ -58,15 +77,40 @@ struct WaitReport<'a> {
     events: &'a [EndpointResult],
 }
 
-pub(super) struct Waiter<'a> {
+pub(crate) struct Waiter<'a> {
     client: &'a Client,
-    args: &'a SendArgs,
+    timeout: Duration,
+    format: Format,
     endpoints: Vec<Endpoint>,
 }
 
 impl<'a> Waiter<'a> {
     pub(super) fn new(client: &'a Client, args: &'a SendArgs) -> Result<Self, Failure> {
-        Ok(Self { client, args, endpoints: readers::find(client, &args.entity)? })
+        let format = match (args.json, &args.lines) {
+            (true, None) => Format::Json,
+            (true, Some(_)) => Format::JsonLines,
+            (false, _) => Format::Text,
+        };
+        Ok(Self { client, timeout: args.timeout, format, endpoints: readers::find(client, &args.entity)? })
+    }
+
+    /// For messages that go to one endpoint.
+    pub(crate) fn at(client: &'a Client, endpoint: &EndpointName, follow: &FollowArgs) -> Result<Self, Failure> {
+        let mut endpoints = client.get::<Listing<Endpoint>>("endpoints")?.items;
+        endpoints.retain(|it| it.endpoint == *endpoint);
+        let format = if follow.plain.json { Format::Silent } else { Format::Text };
+        Ok(Self { client, timeout: follow.timeout, format, endpoints })
+    }
+
+    /// Call this before copying the event. The copy keeps the event's id.
+    pub(crate) fn track_copy(&self, event: &Event) -> Result<Tracked, Failure> {
+        self.with_earlier_events(Tracked {
+            id: event.event_id.as_str().into(),
+            envelope_id: Some(event.event_id.clone()),
+            session: event.session.clone(),
+            due: None,
+            before: Vec::new(),
+        })
     }
 
     /// Call this before sending the message, which must have an id.
@@ -77,13 +121,17 @@ impl<'a> Waiter<'a> {
         let id = message.message_id.ok_or_else(|| Failure::usage("--wait needs a message id"))?;
         let tracked =
             Tracked { id, envelope_id, session: message.session_id, due: message.scheduled_for, before: Vec::new() };
+        self.with_earlier_events(tracked)
+    }
+
+    fn with_earlier_events(&self, tracked: Tracked) -> Result<Tracked, Failure> {
         let before =
             self.endpoints.iter().map(|endpoint| self.event(endpoint, &tracked, true)).collect::<Result<_, _>>()?;
         Ok(Tracked { before, ..tracked })
     }
 
     /// Prints every message's outcomes. A failure takes precedence over an unfinished message in the exit code.
-    pub(super) fn wait(&self, messages: &[(Tracked, Sent)]) -> Result<Exit, Failure> {
+    pub(crate) fn wait(&self, messages: &[(Tracked, Sent)]) -> Result<Exit, Failure> {
         let started = sprag_clock::real::instant();
         let sent_at = sprag_clock::now();
         let mut exits = Vec::new();
@@ -95,7 +143,7 @@ impl<'a> Waiter<'a> {
                     break (Vec::new(), Some(unmatched(&message.id)));
                 }
                 let is_routed = sprag_clock::now() >= routed_at;
-                let is_late = started.elapsed() >= self.args.timeout;
+                let is_late = started.elapsed() >= self.timeout;
                 let (events, waiting) = self.poll(message)?;
                 if waiting.is_empty() && (is_routed || events.iter().any(|it| !it.duplicate || message.due.is_none())) {
                     let problem = events.is_empty().then(|| not_received(&message.id));
@@ -107,10 +155,11 @@ impl<'a> Waiter<'a> {
                 pause((started.elapsed() / 10).clamp(Duration::from_millis(10), Duration::from_millis(500)));
             };
             let report = WaitReport { sent, events: &events };
-            match (self.args.json, &self.args.lines) {
-                (true, None) => output::json(&report)?,
-                (true, Some(_)) => output::json_line(&report)?,
-                (false, _) => events.iter().try_for_each(print)?,
+            match self.format {
+                Format::Json => output::json(&report)?,
+                Format::JsonLines => output::json_line(&report)?,
+                Format::Text => events.iter().try_for_each(print)?,
+                Format::Silent => {}
             }
             exits.extend(events.iter().map(|result| exit_code(result.detail.event.outcome)));
             exits.extend(problem.inspect(Failure::report).map(|problem| problem.exit));
@@ -121,6 +170,27 @@ impl<'a> Waiter<'a> {
             anstream::eprintln!("{}", known_types::describe_endpoint(self.client, endpoint));
         }
         Ok([Exit::Failed, Exit::TryAgain].into_iter().find(|exit| exits.contains(exit)).unwrap_or(Exit::Done))
+    }
+
+    /// Prints the outcome of the run that follows an operator's action on a delayed event.
+    pub(crate) fn wait_for_run(&self, action: &Action, deadline: Instant) -> Result<Exit, Failure> {
+        let id = action.event_id.as_ref().map_or("", EventId::as_str);
+        loop {
+            let detail: EventDetail =
+                self.get(&format!("events/{}", encode(id)), &json!({ "endpoint": action.endpoint }))?;
+            let mut since_action = detail.history.iter().rev().take_while(|entry| entry.by.is_none());
+            let exit = exit_code(detail.event.outcome);
+            if exit != Exit::TryAgain || since_action.any(|entry| entry.started_at.is_some()) {
+                if !matches!(self.format, Format::Silent) {
+                    print(&EndpointResult { detail, duplicate: false })?;
+                }
+                return Ok(exit);
+            }
+            if sprag_clock::real::instant() >= deadline {
+                return Err(timed_out(&id.into(), &[action.endpoint.as_str()]));
+            }
+            pause(Duration::from_millis(50));
+        }
     }
 
     /// The results so far, and the endpoints that have yet to process the message.
