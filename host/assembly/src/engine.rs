@@ -177,11 +177,33 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 pub(crate) fn not_opened(error: OpenError) -> Failure {
     let (exit, code) = match &error {
         OpenError::Older { .. } => return Failure::needs_upgrade(error.to_string()),
+        OpenError::Moved { .. } => {
+            return Failure::new(Exit::Configuration, error.to_string()).code("SPR0407").help(
+                "set `engine` under [host] to that store. If no host has run on it, you can go back to this file: \
+                 start once with --undo-move",
+            );
+        }
         OpenError::Held { .. } => (Exit::DataHeld, "SPR0401"),
         OpenError::Folder { .. } => (Exit::Failed, "SPR0403"),
         OpenError::File { .. } | OpenError::Newer { .. } => (Exit::Failed, "SPR0406"),
     };
     Failure::new(exit, error.to_string()).code(code).help(format!("sprag explain {code}"))
+}
+
+/// For `sprag check`. A file that cannot be read is left to the check of the stored data.
+pub fn reject_moved_data(config: &Config) -> Result<(), Failure> {
+    match config.host.engine.is_none().then(|| Engine::check_not_moved(&config.host.data)) {
+        Some(Err(error @ OpenError::Moved { .. })) => Err(not_opened(error)),
+        _ => Ok(()),
+    }
+}
+
+/// Removes the mark that `sprag move` has left in the embedded engine.
+pub fn undo_move(config: &Config) -> Result<(), Failure> {
+    if config.host.engine.is_some() {
+        return Err(Failure::usage("--undo-move starts the embedded engine, but [host] engine is set"));
+    }
+    Engine::undo_move(&config.host.data).map_err(not_opened)
 }
 
 /// Even with empty queues the file can hold state, inbox records and handlers' tables, so the operator must decide.

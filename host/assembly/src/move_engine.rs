@@ -46,7 +46,9 @@ pub fn run(
         OpenError::Older { .. } => Failure::needs_upgrade(error.to_string())
             .help("first run `sprag upgrade --apply` with the embedded engine's configuration"),
         OpenError::Folder { .. } => Failure::failed(error.to_string()).code("SPR0403"),
-        OpenError::File { .. } | OpenError::Newer { .. } => Failure::failed(error.to_string()).code("SPR0406"),
+        OpenError::File { .. } | OpenError::Newer { .. } | OpenError::Moved { .. } => {
+            Failure::failed(error.to_string()).code("SPR0406")
+        }
     })?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
@@ -57,7 +59,7 @@ pub fn run(
     }
     let import = Import::open(runtime.handle(), options).map_err(not_opened)?;
     if let Some(report) = import.check(&source).map_err(refused)? {
-        return Ok(Moved::Before(report));
+        return mark(source, store).map(|()| Moved::Before(report));
     }
     check_history(config, &source)?;
     let plan = ImportPlan {
@@ -67,12 +69,21 @@ pub fn run(
         operator: crate::http::operator(),
     };
     for target in project_migrations::targets(config)?.iter().filter(|target| target.store.name() == store) {
-        runtime.block_on(target.apply(config, None, LOCK_WAIT))?;
+        let migrations = runtime.block_on(target.plan(config, None))?;
+        runtime.block_on(target.apply(config, &migrations, None, LOCK_WAIT))?;
     }
     let warnings = warnings(config, &source)?;
     let report = import.run(&source, &plan, progress).map_err(refused)?;
     warnings.iter().for_each(|warning| progress.warn(warning));
-    Ok(Moved::Now(report))
+    mark(source, store).map(|()| Moved::Now(report))
+}
+
+fn mark(source: StoppedEngine, store: &str) -> Result<(), Failure> {
+    source.mark_as_moved(store).map_err(|error| {
+        Failure::failed(format!("the data is in [store.{store}], but the old engine can still be started: {error}"))
+            .code("SPR0406")
+            .help("make the file and its directory writable, and run `sprag move` again to mark it as moved")
+    })
 }
 
 /// The source must have applied exactly the project's migrations, or its rows would not fit the target's tables.

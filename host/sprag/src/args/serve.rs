@@ -37,6 +37,9 @@ pub(crate) struct DevArgs {
     /// Do not print a line per message
     #[arg(long, short)]
     pub quiet: bool,
+    /// Start the embedded engine although `sprag move` has copied it. Messages that ran on PostgreSQL run again
+    #[arg(long)]
+    pub undo_move: bool,
 }
 
 impl DevArgs {
@@ -79,4 +82,7 @@ pub(crate) struct RunArgs {
     /// Log format
     #[arg(long, value_enum, default_value = "human")]
     pub log: LogFormat,
+    /// Start the embedded engine although `sprag move` has copied it. Messages that ran on PostgreSQL run again
+    #[arg(long)]
+    pub undo_move: bool,
 }

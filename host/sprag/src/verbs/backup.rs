@@ -15,9 +15,9 @@ use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
 };
 use sprag_config::Config;
-use sprag_embedded::{Present, RestoreError};
+use sprag_embedded::{Beside, Present, RestoreError};
 
-use self::revocations::{Replaced, TokenComparison};
+use self::revocations::{Replaced, TokenComparison, UncheckedTokens};
 use crate::{
     client::{Client, HostArgs},
     output,
@@ -44,7 +44,7 @@ pub(crate) struct BackupArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  sprag restore /backups/monday.db
+  sprag restore /backups/monday.db --tokens drop
   sprag restore /backups/monday.db --data /var/lib/sprag --replace")]
 pub(crate) struct RestoreArgs {
     /// File written by `sprag backup`; - for standard input
@@ -55,6 +55,9 @@ pub(crate) struct RestoreArgs {
     /// Move existing data to a replaced-TIME subdirectory instead of failing
     #[arg(long)]
     pub replace: bool,
+    /// What to do with the backup's tokens if the data directory cannot tell which were revoked since
+    #[arg(long, value_enum)]
+    tokens: Option<UncheckedTokens>,
     /// Configuration file that names the data directory
     #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE", default_value = "sprag.toml")]
     pub config: PathBuf,
@@ -118,18 +121,16 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
     let present = if args.replace { Present::SetAside(&BESIDE) } else { Present::Kept };
     let credentials = Replaced::read(&data);
     let mut tokens = TokenComparison::default();
-    let replaced = sprag_embedded::restore(from, &args.file, &data, present, sprag_clock::now(), |beside| {
-        let mut files = beside.to_vec();
-        tokens = credentials.apply(&mut files)?;
-        write_beside(&data, &files)
-    })
-    .map_err(|error| {
-        let failure = Failure::failed(error.to_string());
-        match error {
-            RestoreError::Taken { .. } => failure.help("add --replace to move the existing data to a subdirectory"),
-            _ => failure,
-        }
-    })?;
+    let review = |files: &mut [Beside]| credentials.apply(files, args.tokens).map(|compared| tokens = compared);
+    let write = |files: &[Beside]| write_beside(&data, files);
+    let replaced = sprag_embedded::restore(from, &args.file, &data, present, sprag_clock::now(), review, write)
+        .map_err(|error| {
+            let failure = Failure::failed(error.to_string());
+            match error {
+                RestoreError::Taken { .. } => failure.help("add --replace to move the existing data to a subdirectory"),
+                _ => failure,
+            }
+        })?;
     if let Some(replaced) = replaced {
         anstream::eprintln!("moved the previous data to {}", replaced.display());
     }

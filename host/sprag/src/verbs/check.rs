@@ -173,7 +173,7 @@ fn components(config: &Config, are_deployed: bool) -> Result<Vec<Found>, Failure
     Ok(found)
 }
 
-/// Whether the stores need an upgrade, and whether the versions that would serve can load.
+/// Whether the stores need an upgrade, whether deployed versions can load, and whether a file is declined.
 fn stored_data(config: &Config, earlier: &[Found]) -> Result<Vec<Found>, Failure> {
     let unloadable = |handler: &HandlerFinding| {
         Found::coded("error", "SPR0405", format!("handler {}: {}", handler.name, handler.detail))
@@ -235,6 +235,9 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
         let mut all = Vec::new();
         if let Err(failure) = sprag_assembly::engine::reject_embedded_data(config) {
             all.push(found("error", "SPR0407", failure.text));
+        }
+        if let Err(failure) = sprag_assembly::engine::reject_moved_data(config) {
+            all.push(found("error", "SPR0407", format!("{}; {}", failure.text, failure.help.unwrap_or_default())));
         }
         if let Some(provider) = sprag_assembly::identity_provider(config)?
             && let Err(error) = provider.look().await

@@ -22,9 +22,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Stop the host and set `engine` under [host] first. The copy is one transaction and leaves engine.db unchanged, so it is
-safe to run again after an error or a kill. It stops before copying if a column of a handler's table would change a
-value or behave differently, and lists all such columns.
+Stop the host and set `engine` under [host] first. The copy is one transaction, so it is safe to run again after an
+error or a kill. It stops before copying if a column of a handler's table would change a value or behave differently,
+and lists all such columns. Afterwards, a host starts on the old engine.db only with --undo-move.
 
 Examples:
   sprag move

@@ -20,6 +20,9 @@ pub(crate) fn dev(args: &DevArgs) -> Outcome {
     }
     let options = sprag_assembly::dev::with_project_root(&args.to_options());
     let (dev, settings) = DevLoop::new(&options)?;
+    if args.undo_move {
+        sprag_assembly::engine::undo_move(&settings.config)?;
+    }
     sprag_assembly::serve(settings, &options.dir, Some((dev, Show { messages: !args.quiet })))
 }
 
@@ -37,6 +40,9 @@ pub(crate) fn run(args: &RunArgs) -> Outcome {
     start_log(args.log, "info")?;
     for warning in config.warnings() {
         tracing::warn!("{warning}");
+    }
+    if args.undo_move {
+        sprag_assembly::engine::undo_move(&config)?;
     }
     let folder = args.config.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new(".")).to_owned();
     sprag_assembly::serve(HostSettings { config, has_default_endpoint: false }, &folder, None)

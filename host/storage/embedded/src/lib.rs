@@ -32,6 +32,7 @@ mod listings;
 mod memory;
 mod messages;
 mod meter;
+mod move_mark;
 mod options;
 mod outbox;
 mod peek;

@@ -94,6 +94,8 @@ pub enum OpenError {
     File { file: PathBuf, problem: String },
     #[error("{file} cannot be opened: its schema has version {found}; this binary supports versions up to {known}: use a newer sprag", file = file.display())]
     Newer { file: PathBuf, found: i64, known: i64 },
+    #[error("`sprag move` has copied {file} to [store.{store}], so its messages would run twice", file = file.display())]
+    Moved { file: PathBuf, store: String },
     /// If `found` is the current version, an upgrade has migrated the schema but has not finished.
     #[error("{file} has not been upgraded to this release", file = file.display())]
     Older { file: PathBuf, found: i64 },

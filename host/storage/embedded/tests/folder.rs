@@ -165,7 +165,8 @@ async fn an_older_file_is_only_read_until_its_upgrade_is_complete() {
     open_upgraded(dir.path()).await;
 
     let backup = std::fs::File::open(&copy).unwrap();
-    sprag_embedded::restore(backup, &copy, restored.path(), Present::Kept, Timestamp(1), |_| Ok(())).unwrap();
+    sprag_embedded::restore(backup, &copy, restored.path(), Present::Kept, Timestamp(1), |_| Ok(()), |_| Ok(()))
+        .unwrap();
     assert_outdated(restored.path(), 7);
 }
 
@@ -240,7 +241,7 @@ async fn a_copy_leaves_nothing_behind_and_replaces_an_engine() {
     let _ = std::os::unix::fs::chown(other.path(), Some(65_534), Some(65_534));
     let restore = |from: &mut dyn std::io::Read| {
         let present = Present::SetAside(&["key", "nothing"]);
-        sprag_embedded::restore(from, "copy".as_ref(), other.path(), present, Timestamp(1), |_| Ok(()))
+        sprag_embedded::restore(from, "copy".as_ref(), other.path(), present, Timestamp(1), |_| Ok(()), |_| Ok(()))
     };
     assert!(matches!(restore(&mut &b"text"[..]), Err(RestoreError::NoBackup { .. })));
     assert!(other.path().join("key").exists(), "it was no backup, so all is as it was");
@@ -265,7 +266,8 @@ async fn a_file_and_a_backup_of_version_7_are_migrated() {
     let execute = |sql| rusqlite::Connection::open(&file).unwrap().execute_batch(sql).unwrap();
     execute(include_str!("fixtures/backup_v7.sql"));
     let backup = std::fs::File::open(&file).unwrap();
-    sprag_embedded::restore(backup, &file, restored.path(), Present::Kept, Timestamp(1), |_| Ok(())).unwrap();
+    sprag_embedded::restore(backup, &file, restored.path(), Present::Kept, Timestamp(1), |_| Ok(()), |_| Ok(()))
+        .unwrap();
     execute("DROP TABLE sprag_carried");
     for dir in [in_place, restored] {
         let (engine, endpoint) = (open_upgraded(dir.path()).await, "q".into());

@@ -5,12 +5,22 @@
 
 use std::{fs, io, path::Path};
 
+use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use sprag_assembly::{
     backup::{KEY_FILE, TOKEN_FILE},
     terminal,
 };
-use sprag_embedded::Beside;
+use sprag_embedded::{Beside, RestoreError};
+
+/// The user's choice for tokens whose revocations are unknown.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(super) enum UncheckedTokens {
+    /// Restore them all, including any that were revoked after the backup
+    Keep,
+    /// Restore none of them
+    Drop,
+}
 
 #[derive(Serialize, Deserialize)]
 struct TokenRecord {
@@ -30,7 +40,8 @@ pub(super) struct Replaced {
 /// What became of the backup's tokens, by name.
 pub(super) enum TokenComparison {
     Compared { revoked: Vec<String> },
-    Unchecked { restored: Vec<String>, reason: String },
+    Kept(Vec<String>),
+    Dropped(Vec<String>),
 }
 
 impl Default for TokenComparison {
@@ -54,43 +65,57 @@ impl Replaced {
     }
 
     /// Removes the revoked tokens from the files of a backup.
-    pub(super) fn apply(self, files: &mut [Beside]) -> io::Result<TokenComparison> {
+    pub(super) fn apply(
+        self,
+        files: &mut [Beside],
+        choice: Option<UncheckedTokens>,
+    ) -> Result<TokenComparison, RestoreError> {
         let backup_key = files.iter().find(|(name, _)| name == KEY_FILE).map(|(_, key)| key);
         let has_other_key = self.key.as_ref().zip(backup_key).is_some_and(|(replaced, backup)| replaced != backup);
         let Some((_, bytes)) = files.iter_mut().find(|(name, _)| name == TOKEN_FILE) else {
             return Ok(TokenComparison::default());
         };
-        let mut tokens = match parse(bytes) {
-            Ok(tokens) => tokens,
-            Err(error) => return Err(io::Error::other(format!("the backup's {TOKEN_FILE} is damaged: {error}"))),
-        };
-        let unchecked = |reason| TokenComparison::Unchecked { restored: names(&tokens), reason };
-        let current = match self.tokens {
-            Ok(current) => current,
-            Err(reason) => return Ok(unchecked(reason)),
-        };
-        let is_current = |token: &TokenRecord| current.iter().any(|it| it.sha256 == token.sha256);
-        if has_other_key && !tokens.iter().any(is_current) {
-            return Ok(unchecked("the replaced data has another signing key and none of these tokens".to_owned()));
+        let damaged = |error| RestoreError::Refused(format!("the backup's {TOKEN_FILE} is damaged: {error}"));
+        let mut tokens = parse(bytes).map_err(damaged)?;
+        if tokens.is_empty() {
+            return Ok(TokenComparison::default());
         }
-        let revoked = Vec::from_iter(tokens.extract_if(.., |token| !is_current(token)));
-        *bytes = serde_json::to_vec_pretty(&tokens)?;
-        Ok(TokenComparison::Compared { revoked: names(&revoked) })
+        let is_among = |token: &TokenRecord, list: &[TokenRecord]| list.iter().any(|it| it.sha256 == token.sha256);
+        let current = self.tokens.and_then(|current| {
+            if has_other_key && !tokens.iter().any(|token| is_among(token, &current)) {
+                return Err("the replaced data has another signing key and none of these tokens".to_owned());
+            }
+            Ok(current)
+        });
+        let comparison = match (current, choice) {
+            (Ok(current), _) => {
+                let revoked = Vec::from_iter(tokens.extract_if(.., |token| !is_among(token, &current)));
+                TokenComparison::Compared { revoked: names(&revoked) }
+            }
+            (Err(_), Some(UncheckedTokens::Keep)) => TokenComparison::Kept(names(&tokens)),
+            (Err(_), Some(UncheckedTokens::Drop)) => TokenComparison::Dropped(names(&std::mem::take(&mut tokens))),
+            (Err(reason), None) => {
+                return Err(RestoreError::Refused(format!(
+                    "cannot tell which of the backup's tokens ({}) were revoked since, because {reason}. Nothing was \
+                     restored. Add `--tokens keep` to make them all work again, or `--tokens drop` to restore none",
+                    names(&tokens).join(", ")
+                )));
+            }
+        };
+        *bytes = serde_json::to_vec_pretty(&tokens).map_err(|error| damaged(error.to_string()))?;
+        Ok(comparison)
     }
 }
 
 impl TokenComparison {
     pub(super) fn print(&self) {
-        match self {
-            Self::Compared { revoked } if !revoked.is_empty() => {
-                anstream::eprintln!("these tokens of the backup stay revoked: {}", revoked.join(", "));
-            }
-            Self::Unchecked { restored, reason } if !restored.is_empty() => terminal::warn(&format!(
-                "cannot tell which tokens were revoked after the backup, because {reason}. These tokens work again: \
-                 {}. Start the host and run `sprag token revoke NAME` for each that should not",
-                restored.join(", ")
-            )),
-            Self::Compared { .. } | Self::Unchecked { .. } => {}
+        let (result, names) = match self {
+            Self::Compared { revoked } => ("stay revoked", revoked),
+            Self::Kept(names) => ("work again", names),
+            Self::Dropped(names) => ("were dropped", names),
+        };
+        if !names.is_empty() {
+            anstream::eprintln!("these tokens of the backup {result}: {}", names.join(", "));
         }
     }
 }

@@ -147,6 +147,9 @@ pub enum RestoreError {
     Held { dir: PathBuf, holder: String },
     #[error("{} already exists: the directory contains a database", file.display())]
     Taken { file: PathBuf },
+    /// By the caller's review.
+    #[error("{0}")]
+    Refused(String),
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error("{} is not a Sprag backup: {problem}", file.display())]
@@ -162,12 +165,15 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
 
 /// Makes an engine of a backup in a folder. `beside` writes the files that stood beside it before the engine is there, so that a folder never has the
 /// one without the others. `name` is what errors call the backup. Answers where the engine is that was there before.
+///
+/// `review` can edit those files, or refuse them, before anything in the folder has changed.
 pub fn restore(
     mut backup: impl io::Read,
     name: &Path,
     dir: &Path,
     present: Present<'_>,
     now: Timestamp,
+    review: impl FnOnce(&mut [Beside]) -> Result<(), RestoreError>,
     beside: impl FnOnce(&[Beside]) -> io::Result<()>,
 ) -> Result<Option<PathBuf>, RestoreError> {
     fs::create_dir_all(dir).map_err(failed(dir))?;
@@ -184,7 +190,8 @@ pub fn restore(
         remove(&fresh).map_err(failed(&fresh))?;
         let mut to = create(&fresh).map_err(failed(&fresh))?;
         io::copy(&mut backup, &mut to).map_err(failed(&fresh))?;
-        let carried = take_out(&fresh, name)?;
+        let mut carried = take_out(&fresh, name)?;
+        review(&mut carried)?;
         to.sync_all().map_err(failed(&fresh))?;
         let aside = match present {
             Present::SetAside(others) => set_aside(dir, others, now)?,

@@ -26,6 +26,7 @@ use crate::{
     memory::Memory,
     messages,
     meter::Meter,
+    move_mark::MoveMark,
     options::{OpenError, Options},
     read_only, schema,
     shared::Shared,
@@ -47,11 +48,28 @@ impl Engine {
             // A writer would move the log into a file that is then refused.
             let reader = read_only::open(&file).map_err(|error| OpenError::bad_file(&file, &error))?;
             schema::check(&reader, &file)?;
+            refuse_moved(&reader, &file)?;
         } else if options.inline {
             copy_template(&file, &options).map_err(|source| OpenError::Folder { dir: options.dir.clone(), source })?;
         }
         let connection = connect(&file, &options).and_then(|it| schema::migrate(&it).map(|()| it));
         Self::start(options, lock, connection.map_err(|error| OpenError::bad_file(&file, &error))?)
+    }
+
+    /// Fails if `sprag move` has copied the engine in `dir`. Changes nothing, and works beside a running host.
+    pub fn check_not_moved(dir: &Path) -> Result<(), OpenError> {
+        let file = dir.join(FILE);
+        if !file.exists() {
+            return Ok(());
+        }
+        refuse_moved(&read_only::open(&file).map_err(|error| OpenError::bad_file(&file, &error))?, &file)
+    }
+
+    /// Lets the engine in `dir` open again after `sprag move`.
+    pub fn undo_move(dir: &Path) -> Result<(), OpenError> {
+        let Err(OpenError::Moved { file, .. }) = Self::check_not_moved(dir) else { return Ok(()) };
+        let _lock = lock_directory(dir)?;
+        MoveMark::remove(&file).map_err(|error| OpenError::bad_file(&file, &error))
     }
 
     /// `connection` is the writer's, to a file with the current schema.
@@ -83,6 +101,13 @@ impl Engine {
         let (callers, feeds, declaring) = Default::default();
         let steps = sprag_transport::LocalSteps::new(sprag_transport::Callers::clone(&callers));
         Ok(Self { shared, inner: Arc::new(Inner { transactions, callers, steps, feeds, declaring, meter, tasks }) })
+    }
+}
+
+fn refuse_moved(reader: &Connection, file: &Path) -> Result<(), OpenError> {
+    match MoveMark::read(reader).map_err(|error| OpenError::bad_file(file, &error))? {
+        Some(mark) => Err(OpenError::Moved { file: file.to_owned(), store: mark.store }),
+        None => Ok(()),
     }
 }
 

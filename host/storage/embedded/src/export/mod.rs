@@ -1,4 +1,4 @@
-//! Reads a stopped engine for `sprag move`, without changing a byte of its directory.
+//! Reads a stopped engine for `sprag move`. Only the final mark changes its directory.
 
 mod definitions;
 mod queries;
@@ -8,7 +8,7 @@ use std::{
     collections::BTreeSet,
     fs::{File, TryLockError},
     io,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use rusqlite::{Connection, OptionalExtension as _, blob::Blob, config::DbConfig, types::ValueRef};
@@ -24,14 +24,16 @@ use sprag_entities::{
 use sprag_migrations::History;
 
 use self::queries::Queries;
-use crate::{FILE, OpenError, admin::entities, engine::lock, messages, read_only, schema, sql};
+use crate::{FILE, OpenError, admin::entities, engine::lock, messages, move_mark::MoveMark, read_only, schema, sql};
 
 /// Keeps hosts out of the directory until it is dropped.
 pub struct StoppedEngine {
     connection: Connection,
     queries: Queries,
     topology: Topology,
+    file: PathBuf,
     fingerprint: String,
+    moved_to: Option<String>,
     _lock: File,
 }
 
@@ -51,6 +53,10 @@ impl StoppedEngine {
         if schema::check(&connection, &file)? == 0 {
             return Err(bad_file("it has no tables".to_owned()));
         }
+        let (fingerprint, moved_to) = match MoveMark::read(&connection).map_err(failed)? {
+            Some(mark) => (mark.fingerprint, Some(mark.store)),
+            None => (fingerprint, None),
+        };
         let topology = entities::load(&connection).map_err(|error| bad_file(error.to_string()))?;
         let mut skipped = Vec::new();
         for name in skipped_endpoints {
@@ -58,7 +64,17 @@ impl StoppedEngine {
             let id = id.optional().map_err(failed)?;
             skipped.push(id.ok_or_else(|| bad_file(format!("it has no records of an endpoint {name:?} to skip")))?);
         }
-        Ok(Self { connection, queries: Queries::new(&skipped), topology, fingerprint, _lock: lock })
+        Ok(Self { connection, queries: Queries::new(&skipped), topology, file, fingerprint, moved_to, _lock: lock })
+    }
+
+    /// Keeps engines from opening the file, once `store` has its data.
+    pub fn mark_as_moved(self, store: &str) -> std::result::Result<(), OpenError> {
+        if self.moved_to.as_deref() == Some(store) {
+            return Ok(());
+        }
+        drop(self.connection);
+        let mark = MoveMark { store: store.to_owned(), fingerprint: self.fingerprint };
+        mark.write(&self.file).map_err(|error| OpenError::bad_file(&self.file, &error))
     }
 
     pub fn migration_history(&self) -> Result<History> {
