@@ -1,7 +1,7 @@
 # Multiple hosts that share Azure Service Bus and PostgreSQL. See docs/connect/azure-service-bus.md.
 #
-# For PostgreSQL alone (docs/run/postgresql.md): add `[host] engine = "main"` and a [[queue]] named orders, and remove
-# [servicebus.prod], the source's `transport`, and the variables for the Service Bus connection and the control key.
+# For PostgreSQL alone (docs/run/postgresql.md): add `[host] engine = "main"`, and remove [servicebus.prod], the
+# endpoint's `source`, and the variables for the Service Bus connection and the control key.
 #
 #   kubectl create secret generic sprag --from-literal=control-key="$(openssl rand -hex 32)" \
 #     --from-literal=servicebus='Endpoint=sb://…' --from-literal=database='postgres://…?sslmode=verify-full'
@@ -20,7 +20,6 @@ data:
     name = "orders"
     source = { queue = "orders", transport = "prod" }
     store = "main"
-    inbox = {}
 
     # A token from `sprag token create` is valid on one host only. OIDC tokens work on every replica.
     [oidc]

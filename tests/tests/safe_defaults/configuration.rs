@@ -3,7 +3,7 @@
 mod upgrade;
 mod webhooks;
 
-use std::fs;
+use std::{fs, net::TcpListener};
 
 use serde_json::{Value, json};
 use sprag_testkit::databases::migrated_database;
@@ -145,7 +145,8 @@ fn a_source_on_rabbitmq_must_state_its_sessions() {
     let config = "rabbitmq.main.url = 'file:url.txt'\n\
                   endpoint = [{ name = 'mail', source = { transport = 'main', queue = 'mail' } }]";
     let place = Place::new(&format!("{HOST}{config}"), &[("test-noop", "noop")]);
-    write(&place, "url.txt", "amqp://127.0.0.1:1");
+    let silent_broker = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    write(&place, "url.txt", &format!("amqp://{}", silent_broker.local_addr().expect("an address")));
     assert_invalid(&place.sprag(&["run"]), "needs `session_from`");
     for (value, has_sessions) in [("false", false), ("session-id", true)] {
         let mut host = place.spawn_with(&["run"], [("SPRAG_ENDPOINT__MAIL__SOURCE__SESSION_FROM", value)]);
@@ -163,13 +164,17 @@ fn a_source_on_rabbitmq_must_state_its_sessions() {
 fn a_remote_postgresql_url_must_name_its_sslmode() {
     let engine = format!("{HOST}{POSTGRES}endpoint = [{{ name = 'work' }}]");
     let store = engine.replace("host.engine = 'db'\n", "").replace("'work'", "'work', store = 'db'");
-    // Without the refusal, these would reach only a closed port of this machine.
+    let runtime = flow::runtime();
+    let database = runtime.block_on(migrated_database());
+    let server = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = server.local_addr().expect("an address").port();
+    // This is not a loopback address, but it reaches only this machine.
     let urls = [
-        "postgres://app:hunter2@0.0.0.0:1/shop",
-        "host=localhost,0.0.0.0 port=1 user=app password=hunter2",
-        "Host=0.0.0.0:1;Username=app;Password=hunter2",
+        format!("postgres://app:hunter2@0.0.0.0:{port}/shop"),
+        format!("host=localhost,0.0.0.0 port={port} user=app password=hunter2"),
+        format!("Host=0.0.0.0:{port};Username=app;Password=hunter2"),
     ];
-    for (config, url) in [&engine, &store].into_iter().flat_map(|config| urls.map(|url| (config, url))) {
+    for (config, url) in [&engine, &store].into_iter().flat_map(|config| urls.iter().map(move |url| (config, url))) {
         let place = Place::new(config, &[("test-noop", "noop")]);
         flow::set_url(&place, url);
         for command in [&["run"][..], &["check"], &["upgrade"], &["schema", "db"]] {
@@ -179,11 +184,11 @@ fn a_remote_postgresql_url_must_name_its_sslmode() {
         }
     }
 
-    let runtime = flow::runtime();
-    let database = runtime.block_on(migrated_database());
     let place = Place::new(&engine, &[("test-noop", "noop")]);
-    flow::set_url(&place, &database.url().replace("sslmode=prefer", ""));
-    place.sprag(&["check"]).done();
+    for url in [database.url().replace("sslmode=prefer", ""), database.url().replace("127.0.0.1", "0.0.0.0")] {
+        flow::set_url(&place, &url);
+        place.sprag(&["check"]).done();
+    }
 }
 
 #[test]
