@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     path::Path,
     sync::Arc,
 };
@@ -214,7 +213,8 @@ impl Planner<'_> {
         }
         let name = file.name();
         let path = self.files.path_of(name);
-        let bytes = fs::read(&path).map_err(|error| Error::Invalid(format!("{}: {error}", path.display())))?;
+        let bytes = sprag_runtime::read_component(&path)
+            .map_err(|error| Error::Invalid(format!("{}: {error}", path.display())))?;
         if Digest::of(&bytes) != file.digest() {
             return Err(Error::Conflict(format!("{} has changed meanwhile; try again", path.display())));
         }
