@@ -1,6 +1,6 @@
 //! Records the files of the handlers folder as versions.
 
-use std::{fs, io, path::PathBuf, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc};
 
 use sprag_api::{Error, Result, releases::Component};
 use sprag_core::ids::Digest;
@@ -131,7 +131,7 @@ impl FileRecorder {
         let path = self.folder.join(format!("{}.wasm", file.name()));
         let digest = file.digest();
         let read = blocking(move || {
-            let bytes = fs::read(path)?;
+            let bytes = sprag_runtime::read_component(&path)?;
             (Digest::of(&bytes) == digest).then_some(bytes).ok_or_else(|| io::Error::other("the file has changed"))
         });
         match read.await {
