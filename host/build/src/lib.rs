@@ -120,7 +120,7 @@ pub fn build_project(
     if let Some(stamp) = Stamp::for_file(&file, toolbox)
         && (&stamp.project, &stamp.sources, &stamp.tools) == (&project.path, &sources, &tools)
         && stamp.external.changes().is_none()
-        && let Ok(bytes) = fs::read(&file)
+        && let Ok(bytes) = sprag_runtime::read_component(&file)
         && project::digest(&bytes) == stamp.output
     {
         report(Progress::Step(&format!("{}: unchanged", project.name)));

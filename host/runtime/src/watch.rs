@@ -14,7 +14,7 @@ mod unloaded;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, Metadata},
-    io::{self, Read as _},
+    io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{Arc, mpsc},
@@ -31,6 +31,7 @@ pub use self::{
 };
 use crate::{
     component::LoadError,
+    component_file,
     config::HandlerConfig,
     engine::Runtime,
     handler::{Compile, Handler},
@@ -658,9 +659,8 @@ impl Load {
 
     /// The content, if it is the one that was seen and stayed so while it was read.
     fn read(&self) -> io::Result<Option<Vec<u8>>> {
-        let mut file = fs::File::open(&self.path)?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
+        let file = fs::File::open(&self.path)?;
+        let bytes = component_file::read_open(&file)?;
         Ok((Stamp::of(&file.metadata()?) == self.stamp).then_some(bytes))
     }
 }

@@ -1,10 +1,11 @@
 //! Operator commands for a running watcher. They execute on its thread, between two scans of the folder.
 
-use std::{fs, io, sync::mpsc};
+use std::{io, sync::mpsc};
 
 use sprag_core::ids::{Digest, HandlerName};
 
 use super::{Configs, Folder, HandlerEvent, RosterChanges, RosterEntries, Signal, roster::Entry};
+use crate::component_file::read_component;
 
 /// Why a command was not applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -73,7 +74,7 @@ impl Folder {
             return Ok(false);
         }
         let path = self.config.folder.join(format!("{name}.wasm"));
-        let digest = match fs::read(&path) {
+        let digest = match read_component(&path) {
             Ok(bytes) => Some(Digest::of(&bytes).to_string()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {

@@ -1,11 +1,11 @@
 //! Tells the registry which files differ from the loaded ones, so that the host can report them.
 
-use std::{collections::BTreeMap, fs};
+use std::collections::BTreeMap;
 
 use sprag_core::ids::{Digest, HandlerName};
 
 use super::{Folder, Listed};
-use crate::registry::UnloadedFile;
+use crate::{component_file::read_component, registry::UnloadedFile};
 
 impl Folder {
     /// `on_disk` includes the changes that a host without reloading ignores.
@@ -39,7 +39,7 @@ impl Folder {
             if self.files.get(name).is_some_and(|file| file.stamp == *stamp) {
                 continue;
             }
-            let read = || (*stamp, fs::read(path).ok().map(|bytes| Digest::of(&bytes)));
+            let read = || (*stamp, read_component(path).ok().map(|bytes| Digest::of(&bytes)));
             let (_, digest) = *self.ignored.entry(name.clone()).or_insert_with(read);
             if digest.is_none() || digest != self.registry.file(name).map(|loaded| loaded.digest()) {
                 files.push((name.clone(), UnloadedFile::Ignored(digest)));

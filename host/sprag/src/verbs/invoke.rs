@@ -4,7 +4,6 @@ mod database;
 mod state_file;
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -156,7 +155,7 @@ fn read_component(argument: &Path, config: &Config) -> Result<(HandlerName, Vec<
     } else {
         argument.to_owned()
     };
-    let bytes = fs::read(&file).map_err(|error| {
+    let bytes = sprag_runtime::read_component(&file).map_err(|error| {
         Failure::usage(format!("cannot read the component {}: {error}", file.display()))
             .help("run `sprag build`, then pass the .wasm file or the handler's name")
     })?;

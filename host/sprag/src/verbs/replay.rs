@@ -20,7 +20,6 @@ use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
     terminal::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
 };
-use sprag_console::MAX_COMPONENT;
 use sprag_core::{ids::SessionId, input::text};
 use sprag_replay::stub::Stubs;
 
@@ -141,17 +140,12 @@ fn print_rehearsal(rehearsal: &Rehearsal, args: &ReplayArgs) -> Outcome {
 }
 
 pub(super) fn read_component(path: &Path) -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
     let name = path.display();
-    File::open(path)
-        .and_then(|file| file.take(MAX_COMPONENT as u64 + 1).read_to_end(&mut bytes))
-        .map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
+    let bytes =
+        sprag_runtime::read_component(path).map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
     if !bytes.starts_with(b"\0asm") {
         return Err(Failure::usage(format!("{name} is not a WebAssembly component"))
             .help("build one without deploying it: `sprag build --out new`"));
-    }
-    if bytes.len() > MAX_COMPONENT {
-        return Err(Failure::usage(format!("{name} exceeds the upload limit of {} MiB", MAX_COMPONENT >> 20)));
     }
     Ok(bytes)
 }
