@@ -19,13 +19,14 @@ impl Handler {
     /// Returns the same code with the `config` and `env` of `values`, and freshly read CA files. Reusable instances are
     /// not carried over, because a guest may have cached the old values. Blocks while top-level code runs again.
     pub fn reconfigure(self: &Arc<Self>, values: HandlerConfig) -> Result<Arc<Self>, LoadError> {
-        let HandlerConfig { config, env, secret_variables, sql_addresses, .. } = values;
+        let HandlerConfig { config, secret_keys, env, secret_variables, sql_addresses, .. } = values;
         let has_same_variables = env == self.config().env;
         let has_same_values = config == self.config().config && sql_addresses == self.config().sql_addresses;
         if has_same_variables && has_same_values && self.config().authorities.is_empty() {
             return Ok(Arc::clone(self));
         }
-        let config = HandlerConfig { config, env, secret_variables, sql_addresses, ..self.config().clone() };
+        let config =
+            HandlerConfig { config, secret_keys, env, secret_variables, sql_addresses, ..self.config().clone() };
         if has_same_variables {
             return self.with_config(config);
         }

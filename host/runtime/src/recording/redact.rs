@@ -22,6 +22,7 @@ use crate::{config::HandlerConfig, stand_in::STAND_IN_PREFIX};
 /// Replaces a credential.
 pub const REDACTED: &str = "REDACTED";
 const MARKER: &str = "[config:";
+const ESCAPED_MARKER: &str = "[config:]";
 /// Shorter values, such as `1` or `true`, occur in unrelated data.
 const MIN_SECRET: usize = 6;
 /// Parts of the names of headers that carry credentials.
@@ -66,7 +67,7 @@ impl Redactor {
 
     pub fn new<'a>(config: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
         // Data that imitates a placeholder is escaped, so that it never resolves to a secret.
-        let mut placeholders = vec![(MARKER.to_owned(), format!("{MARKER}]"))];
+        let mut placeholders = vec![(MARKER.to_owned(), ESCAPED_MARKER.to_owned())];
         let mut fingerprints = BTreeMap::new();
         for (key, value) in config {
             fingerprints.insert(key.clone(), FINGERPRINT_KEY.hash_one((key, value)));
@@ -94,6 +95,10 @@ impl Redactor {
         let mut replace = |data: &mut Data| replacer.apply(data);
         recording.for_each_data(&mut replace);
         texts.iter_mut().for_each(|text| visit_text(text, &mut replace));
+        // No run reads these texts, so the placeholders that `SecretMask` has put there need no escape.
+        for text in texts.iter_mut().map(|text| &mut **text).chain([&mut recording.result.detail]) {
+            *text = text.replace(ESCAPED_MARKER, MARKER);
+        }
         recording.fingerprints = self.fingerprints_of_inputs(recording);
     }
 
@@ -133,22 +138,24 @@ impl Redactor {
     }
 }
 
-/// Replaces the values of a handler's secret variables with `[env:NAME]`.
+/// Replaces a handler's secrets with `[env:NAME]` or `[config:KEY]`.
 pub(crate) struct SecretMask(Replacer);
 
 impl SecretMask {
-    /// Also finds the parts of a value, such as the password in a URL. `None` if the handler has no secret variable.
+    /// Also finds the parts of a value, such as the password in a URL. `None` if the handler has no secret.
     pub(crate) fn for_handler(config: &HandlerConfig) -> Option<Arc<Self>> {
-        if config.secret_variables.is_empty() {
-            return None;
-        }
+        let variables = config.env.iter().filter(|(name, _)| config.secret_variables.contains(*name));
+        let settings = config.config.iter().flatten().filter(|(key, _)| config.secret_keys.contains(*key));
+        let secrets = variables
+            .map(|(name, value)| (format!("[env:{name}]"), value))
+            .chain(settings.map(|(key, value)| (format!("{MARKER}{key}]"), value)));
         let mut pairs = Vec::new();
-        for (name, value) in config.env.iter().filter(|(name, _)| config.secret_variables.contains(*name)) {
+        for (placeholder, value) in secrets {
             for part in parts(value).iter().filter(|part| part.len() >= MIN_SECRET) {
-                pairs.extend(encodings(part).map(|(text, _)| (text, format!("[env:{name}]"))));
+                pairs.extend(encodings(part).map(|(text, _)| (text, placeholder.clone())));
             }
         }
-        Some(Arc::new(Self(Replacer::new(pairs))))
+        (!pairs.is_empty()).then(|| Arc::new(Self(Replacer::new(pairs))))
     }
 
     /// For a log line or an error.
