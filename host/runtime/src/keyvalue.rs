@@ -225,7 +225,8 @@ impl RunState {
         let before = self.work.writes.get(&key).map_or(0, |old| cost(&key, old.as_ref().map_or(0, Bytes::len)));
         let bytes = self.work.bytes - before + cost(&key, len);
         if bytes > limit {
-            let text = format!("outgoing messages and state writes of more than {} (limits.outgoing)", size(limit));
+            let text =
+                format!("outgoing messages and state writes of more than {} (limits.outgoing_bytes)", size(limit));
             self.faults.output = Some(text.clone());
             return Err(text);
         }
