@@ -1,5 +1,7 @@
 //! Binds the HTTP server's ports, and sets up its authentication.
 
+mod request_memory;
+
 use sprag_api::shared::SharedState;
 use sprag_config::Config;
 use sprag_server::{Server, ServerBinding, ServerConfig, ServerError, SharedDatabase, oidc::Provider};
@@ -16,6 +18,7 @@ pub(crate) async fn bind(
     token: String,
     previous: &mut Option<ServerBinding>,
 ) -> Result<ServerBinding, Failure> {
+    request_memory::share_budget();
     previous.take_if(|previous| previous.obstructs(config.host.console, config.host.applications));
     let settings = ServerConfig {
         listen: config.host.console,

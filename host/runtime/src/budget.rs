@@ -1,4 +1,4 @@
-//! The process's memory budget. Instances, responses and compilations are charged before they take memory.
+//! The process's memory budget. Instances, responses, compilations and requests are charged before they take memory.
 //!
 //! A charge is an estimate, so the budget also measures. Whatever is in use beyond the charges reduces it.
 //! [`ledger`] decides who gets memory when it is short, and [`run`] is one run's side of that.
@@ -42,6 +42,42 @@ pub fn set_memory_size(size: Option<u64>) {
 pub fn memory_size() -> Option<MemorySize> {
     let state = BUDGET.measured();
     state.ledger.size().map(|total| MemorySize { total, per_run: state.max_run() })
+}
+
+/// The budget, for the listeners. They decide themselves which request waits.
+pub struct RequestMemory;
+
+/// The state of the budget, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct MemoryBalance {
+    /// The most that is handed out.
+    pub capacity: usize,
+    pub charged: usize,
+    /// Includes the runs' margin.
+    pub free: usize,
+    pub free_without_margin: usize,
+}
+
+impl RequestMemory {
+    pub fn balance() -> MemoryBalance {
+        let state = BUDGET.measured();
+        let ledger = &state.ledger;
+        MemoryBalance {
+            capacity: ledger.capacity(),
+            charged: ledger.charged(),
+            free: ledger.free(),
+            free_without_margin: ledger.free_for_all(),
+        }
+    }
+
+    /// Always succeeds. Runs wait while the budget is overdrawn.
+    pub fn charge(bytes: usize) {
+        BUDGET.state.lock().ledger.add_charge(bytes);
+    }
+
+    pub fn release(bytes: usize) {
+        BUDGET.state.lock().ledger.release(bytes);
+    }
 }
 
 pub(crate) struct Budget {

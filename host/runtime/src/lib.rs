@@ -15,6 +15,7 @@ mod budget;
 mod cache;
 mod clock;
 mod component;
+mod component_file;
 mod compute;
 mod config;
 mod contract;
@@ -59,9 +60,10 @@ pub mod watch;
 pub mod workflow;
 
 pub use self::{
-    budget::{MemorySize, memory_size, set_memory_size},
+    budget::{MemoryBalance, MemorySize, RequestMemory, memory_size, set_memory_size},
     cache::default_cache_dir,
     component::LoadError,
+    component_file::read_component,
     config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig, ServiceConfig, ServiceTarget},
     contract::{UNMARKED_NOTICE, check_contract, is_unmarked, mark_rules},
     convert::body_bytes,

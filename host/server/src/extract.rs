@@ -57,7 +57,7 @@ impl<S: Send + Sync, const LIMIT: usize> FromRequest<S> for TextBody<LIMIT> {
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
         let (parts, content) = request.into_parts();
-        let bytes = body::read(&parts.headers, content, LIMIT).await?;
+        let bytes = body::read(&parts, content, LIMIT).await?;
         let bom = match text::decode(&bytes).map_err(invalid_body)? {
             Cow::Owned(converted) => return Ok(Self(converted)),
             Cow::Borrowed(text) => bytes.len() - text.len(),

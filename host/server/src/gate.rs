@@ -15,7 +15,7 @@ use sprag_api::Cancellation;
 use crate::{
     access::Role,
     authentication::Authenticator,
-    body::{self, MAX_REQUEST},
+    body::{self, BodyCharge, MAX_REQUEST},
     headers::{add_etag, add_security_headers},
     held::respond_while_valid,
     host_names::HostNames,
@@ -100,6 +100,8 @@ impl Gate {
         let cancellation = Cancellation::default();
         let _guard = cancellation.on_drop();
         request.extensions_mut().insert(cancellation);
+        let charge = BodyCharge::default();
+        request.extensions_mut().insert(charge.clone());
         let is_get = request.method() == Method::GET;
         let if_none_match = if is_get { request.headers().get(header::IF_NONE_MATCH).cloned() } else { None };
         let run = move |request: Request| {

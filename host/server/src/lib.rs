@@ -21,7 +21,6 @@ mod held;
 mod host_names;
 pub mod idempotency;
 pub mod limit;
-mod listener;
 mod metrics;
 pub mod oidc;
 mod openapi;

@@ -10,6 +10,7 @@ use axum::{
 };
 use serde::{Deserialize, Serialize};
 use sprag_core::excerpt::{MAX_ERROR_BYTES, excerpt};
+use sprag_intake::Refusal;
 
 /// An error response (RFC 9457).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -39,6 +40,7 @@ pub const TOO_MANY: (StatusCode, &str) = (StatusCode::TOO_MANY_REQUESTS, "SPR021
 /// As the conflict of an action: it does not go together with what is there.
 pub const TAKEN: (StatusCode, &str) = (StatusCode::CONFLICT, "SPR0203");
 pub const FORBIDDEN: (StatusCode, &str) = (StatusCode::FORBIDDEN, "SPR0219");
+pub const NO_MEMORY: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "SPR0232");
 pub const INTERNAL: (StatusCode, &str) = (StatusCode::INTERNAL_SERVER_ERROR, "SPR0299");
 
 impl Problem {
@@ -70,6 +72,16 @@ impl From<sprag_api::Error> for Problem {
             problem.choices = choices;
         }
         problem
+    }
+}
+
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Self {
+        let kind = match refusal {
+            Refusal::Busy | Refusal::TooSlow => NO_MEMORY,
+            Refusal::TooLarge { .. } => (TOO_LARGE.0, NO_MEMORY.1),
+        };
+        Self::new(kind, refusal.to_string())
     }
 }
 

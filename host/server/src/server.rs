@@ -4,8 +4,9 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use axum::serve::ListenerExt as _;
 use futures_util::future::BoxFuture;
+use sprag_intake::listener;
 use sprag_store::{membership::Membership, shared::SharedState};
-use tokio::sync::watch;
+use tokio::{net::TcpStream, sync::watch};
 
 use crate::{
     authentication::Authenticator,
@@ -14,7 +15,6 @@ use crate::{
     gate::GateState,
     host_names::HostNames,
     idempotency::SavedResponses,
-    listener,
     metrics::Metrics,
     oidc::Provider,
     probes::{HealthSource, Probes},
@@ -142,17 +142,23 @@ impl Server {
             stop.await;
             begin_shutdown.send_replace(true);
         };
-        let main_listener = binding.main.into_listener()?.tap_io(listener::set_nodelay);
-        // Served directly, the router would copy all routes and the OpenAPI document for each connection.
-        let main = axum::serve(main_listener, main_router.into_make_service()).with_graceful_shutdown(stop);
+        let main_listener = binding.main.into_listener()?;
+        let main = listener::serve(main_listener.tap_io(set_nodelay), main_router, shutdown.wait());
         let applications = async {
             if let Some(socket) = application_listener {
-                listener::serve(socket, application_router, shutdown).await;
+                listener::serve(socket.tap_io(set_nodelay), application_router, shutdown.wait()).await;
             }
         };
         tokio::select! {
-            (result, ()) = async { tokio::join!(main, applications) } => result.map_err(ServerError::Serve),
+            ((), (), ()) = async { tokio::join!(stop, main, applications) } => Ok(()),
             never = tokens.poll() => match never {},
         }
+    }
+}
+
+/// Otherwise the end of a response that takes several writes can wait for the client's delayed ACK.
+fn set_nodelay(stream: &mut TcpStream) {
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, "cannot set TCP_NODELAY on a connection");
     }
 }

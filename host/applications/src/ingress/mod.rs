@@ -37,9 +37,9 @@ use parking_lot::RwLock;
 use serde_json::json;
 use sprag_api::Error;
 use sprag_server::{
-    body,
+    body::{self, Reservation},
     headers::add_security_headers,
-    problem::{BAD_REQUEST, NO_SUCH_PLACE, Problem, TIMED_OUT, TOO_LARGE, wrong_method},
+    problem::{BAD_REQUEST, NO_MEMORY, NO_SUCH_PLACE, Problem, TIMED_OUT, TOO_LARGE, wrong_method},
 };
 
 pub use self::{
@@ -133,7 +133,8 @@ impl Ingress {
             return Err(wrong_method(request).await);
         }
         let (parts, body) = request.into_parts();
-        let body = self.read_body(&settings, &parts.headers, body).await?;
+        let mut reservation = Reservation::default();
+        let body = self.read_body(&settings, &parts.headers, body, &mut reservation).await?;
         match settings.decide(&parts, body, sprag_clock::now()) {
             Decision::Handshake(response) => {
                 self.statistics.count(RequestOutcome::Ignored);
@@ -192,10 +193,16 @@ impl Ingress {
         Ok(Json(acknowledgement).into_response())
     }
 
-    async fn read_body(&self, settings: &IngressSettings, headers: &HeaderMap, body: Body) -> Result<Bytes, Problem> {
+    async fn read_body(
+        &self,
+        settings: &IngressSettings,
+        headers: &HeaderMap,
+        body: Body,
+        reservation: &mut Reservation,
+    ) -> Result<Bytes, Problem> {
         let limit = settings.max_body_bytes;
         let upload = self.unverified.begin();
-        let reading = body::read_metered(headers, body, limit, |bytes| upload.grow(bytes));
+        let reading = body::read_charged(headers, body, limit, reservation, |bytes| upload.grow(bytes));
         let result = tokio::select! {
             biased;
             () = upload.evicted() => {
@@ -206,6 +213,7 @@ impl Ingress {
         };
         match result {
             Ok(Ok(body)) => Ok(body),
+            Ok(Err(problem)) if problem.code == NO_MEMORY.1 => Err(self.refuse(RequestOutcome::NotStored, problem)),
             Ok(Err(problem)) if problem.status == TOO_LARGE.0.as_u16() => {
                 let detail = format!("the body exceeds {limit} bytes, the `max_message_size` of its destination");
                 Err(self.refuse(RequestOutcome::TooLarge, Problem::new(TOO_LARGE, detail)))

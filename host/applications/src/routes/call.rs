@@ -4,9 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{
     Json,
-    body::Body,
-    extract::State,
-    http::{HeaderMap, Method, StatusCode, header},
+    extract::{Request, State},
+    http::{Method, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use sprag_api::{
@@ -79,24 +78,25 @@ async fn call(
     Authenticated { access, caller, .. }: Authenticated,
     PathParams(entity): PathParams<EntityName>,
     QueryParams(mut request): QueryParams<CallRequest>,
-    headers: HeaderMap,
-    content: Body,
+    http_request: Request,
 ) -> Result<Response, Problem> {
+    let (parts, content) = http_request.into_parts();
     let entity = state.aliases.resolve_call(&access, entity).await?;
     let endpoint = state.authorize(&access, &entity, request.endpoint.take())?;
     let limit = state.calls.max_message_size(&entity).await?;
-    let content = body::read_message(&headers, content, limit, format!("{entity} (`max_message_size`)")).await?;
+    let content = body::read_message(&parts, content, limit, format!("{entity} (`max_message_size`)")).await?;
     let deadline = deadline(request.timeout.as_deref())?;
     request.id = request.id.or_else(|| caller.idempotency_key.clone());
-    let mut message = answer::read_message(request, &headers, content)?;
+    let mut message = answer::read_message(request, &parts.headers, content)?;
     state.origins.authorize(&access, &message)?;
     mark_unverified(&mut message);
-    let trace = answer::read_trace(&headers);
+    let trace = answer::read_trace(&parts.headers);
     let is_allowed = |endpoint: &_| access.authorize_endpoint(&state.calls.directory, endpoint).is_ok();
     let endpoint = state.calls.route(&entity, endpoint.as_ref(), &is_allowed, &message).await?;
     let _slot = endpoint.as_ref().map(|endpoint| state.post_slots.acquire(endpoint)).transpose()?;
     let audit = PendingAudit::new(&state.calls.directory, &entity, std::slice::from_ref(&message), &caller);
     let call = state.calls.call(&entity, endpoint.as_ref(), &is_allowed, message, trace.as_ref()).await?;
+    body::BodyCharge::release(&parts);
     if call.repeat().is_none() {
         // The response is the handler's reply, so a failure of the audit is only logged.
         audit.write(&state.calls.directory).await;

@@ -18,7 +18,7 @@ use sprag_endpoints::MessageMasking;
 use sprag_server::{
     Route, Shutdown,
     access::{Access, Role},
-    body,
+    body::{self, BodyCharge},
     extract::{PathParams, QueryParams},
     idempotency::KeyPolicy,
     problem::{BAD_REQUEST, Problem},
@@ -65,7 +65,7 @@ async fn query(
     access.authorize_endpoint(&state.queries.directory, &endpoint)?;
     let (parts, content) = request.into_parts();
     let limit = state.queries.max_body(&endpoint)? as u64;
-    let content = body::read_message(&parts.headers, content, Some(limit), format!("endpoint {endpoint}")).await?;
+    let content = body::read_message(&parts, content, Some(limit), format!("endpoint {endpoint}")).await?;
     let wait = read_wait(wait.as_deref(), session.is_some())?;
     let parameters = CallRequest { event_type, session, headers, ..CallRequest::default() };
     let message = answer::read_message(parameters, &parts.headers, content)?;
@@ -82,6 +82,8 @@ async fn query(
 
     let deadline = Instant::now() + wait;
     let _slot = state.live_slots.acquire(message.body.len())?;
+    // The slots bound the memory of queries that wait.
+    BodyCharge::release(&parts);
     let mut live = state.queries.watch(&endpoint, message, trace, is_masked)?;
     loop {
         let answer = mask(live.run(deadline).await?).await?;

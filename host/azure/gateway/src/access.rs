@@ -106,13 +106,15 @@ impl fmt::Debug for Key {
 pub struct Grant {
     /// The entity it is for, as a path in lower case without slashes at its ends; empty: the whole namespace.
     pub path: String,
+    /// The same for the key that is behind it.
+    pub key_path: String,
     pub expires_at: Timestamp,
     pub rights: Rights,
 }
 
 impl Grant {
     fn everything() -> Self {
-        Self { path: String::new(), expires_at: Timestamp(i64::MAX), rights: Rights::ALL }
+        Self { path: String::new(), key_path: String::new(), expires_at: Timestamp(i64::MAX), rights: Rights::ALL }
     }
 
     /// Whether it allows this, there and now. `path` is as the client writes it: slashes at its ends and upper case do not matter.
@@ -205,7 +207,7 @@ impl Access {
         if token.expires_at <= now {
             return Err(Denied::Expired(token.expires_at));
         }
-        Ok(Grant { path: token.path, expires_at: token.expires_at, rights: key.rights })
+        Ok(Grant { path: token.path, key_path: key.path.clone(), expires_at: token.expires_at, rights: key.rights })
     }
 
     /// Checks what SASL PLAIN sends: the name of a key, and the key. Such a grant does not end.
@@ -215,8 +217,8 @@ impl Access {
         for candidate in keys.read().iter().filter(|candidate| candidate.name == name) {
             known = true;
             if candidate.secrets().any(|secret| secret.ct_eq(key.as_bytes()).into()) {
-                let expires_at = Timestamp(i64::MAX);
-                return Ok(Grant { path: candidate.path.clone(), expires_at, rights: candidate.rights });
+                let (path, expires_at) = (candidate.path.clone(), Timestamp(i64::MAX));
+                return Ok(Grant { key_path: path.clone(), path, expires_at, rights: candidate.rights });
             }
         }
         let name = name.to_owned();
@@ -225,7 +227,7 @@ impl Access {
 }
 
 /// Both as [`normalized`] makes them. Entities whose names have slashes are below those that their names start with, as on Azure.
-fn covers(outer: &str, inner: &str) -> bool {
+pub(crate) fn covers(outer: &str, inner: &str) -> bool {
     outer.is_empty() || inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 

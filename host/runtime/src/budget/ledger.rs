@@ -181,7 +181,11 @@ impl Ledger {
         self.capacity().saturating_sub(self.uncharged + self.charged)
     }
 
-    fn free_for_all(&self) -> usize {
+    pub(super) fn charged(&self) -> usize {
+        self.charged
+    }
+
+    pub(super) fn free_for_all(&self) -> usize {
         self.free().saturating_sub(self.reserve())
     }
 
@@ -322,7 +326,8 @@ impl Ledger {
         self.release(bytes);
     }
 
-    pub(super) fn end_loan(&mut self, bytes: usize) {
+    /// Adds a charge that belongs to no run, whether or not it fits.
+    pub(super) fn add_charge(&mut self, bytes: usize) {
         self.charged += bytes;
     }
 

@@ -220,7 +220,7 @@ pub(crate) struct Loan {
 
 impl Drop for Loan {
     fn drop(&mut self) {
-        self.budget.state.lock().ledger.end_loan(self.bytes);
+        self.budget.state.lock().ledger.add_charge(self.bytes);
     }
 }
 

@@ -12,7 +12,11 @@ use super::{
     local::LocalResponses,
     shared::{self, PendingKey},
 };
-use crate::{access::Access, body, problem::Problem};
+use crate::{
+    access::Access,
+    body::{self, BodyCharge},
+    problem::Problem,
+};
 
 /// A request with a [`PendingKey`] stays in memory in case it has to run again. A larger one reserves its key first.
 const MAX_REPEATABLE: usize = 1 << 20;
@@ -57,7 +61,7 @@ impl SavedResponses {
         let caller = request.extensions().get::<Access>().map_or("", |access| access.name.as_str());
         let key = format!("{caller} {key}");
         let (mut parts, content) = request.into_parts();
-        let content = body::read(&parts.headers, content, max_body).await?;
+        let content = body::read(&parts, content, max_body).await?;
         // Hosts of different releases compare these digests, which cover the path without `/api`.
         let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
         let target = target.strip_prefix("/api").unwrap_or(target);
@@ -67,6 +71,7 @@ impl SavedResponses {
         let responses = Arc::clone(self);
         // A separate task finishes the request and saves its response even if the client disconnects.
         let task = tokio::spawn(async move {
+            let _charge = parts.extensions.get::<BodyCharge>().cloned();
             let database = responses.database.as_ref().filter(|_| policy != KeyPolicy::SaveLocally);
             if let Some((state, membership)) = database
                 && policy == KeyPolicy::Commit

@@ -63,6 +63,8 @@ pub struct Connection {
     /// Which link has a name. The same name in the same direction is the same link, wherever on the connection it is attached.
     names: HashMap<(Role, Arc<str>), LinkKey>,
     serial: u64,
+    /// False only if no link has an unfinished message.
+    may_have_partials: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,6 +109,7 @@ impl Connection {
             ended: BTreeSet::new(),
             names: HashMap::new(),
             serial: 0,
+            may_have_partials: false,
         }
     }
 

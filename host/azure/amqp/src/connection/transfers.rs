@@ -15,6 +15,17 @@ use crate::{
 };
 
 impl Connection {
+    /// The size of the messages whose last frame has yet to arrive.
+    pub fn partial_bytes(&mut self) -> usize {
+        if !self.may_have_partials {
+            return 0;
+        }
+        let links = self.sessions.values().flat_map(|session| session.links.values());
+        let bytes = links.filter_map(|link| link.partial.as_ref()).map(|partial| partial.payload.len()).sum();
+        self.may_have_partials = bytes > 0;
+        bytes
+    }
+
     pub(super) fn on_transfer(&mut self, channel: u16, transfer: Transfer, payload: Bytes) -> Result<(), Fault> {
         let session = self.sessions.get_mut(&channel).expect("looked up by the caller");
         let handle = transfer.handle;
@@ -93,6 +104,7 @@ impl Connection {
                 partial.payload.extend_from_slice(&payload);
             }
             link.partial = Some(partial);
+            self.may_have_partials = true;
             return Ok(());
         }
         if partial.too_long {

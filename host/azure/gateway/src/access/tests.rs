@@ -40,7 +40,12 @@ fn tokens_of_the_official_clients_are_taken() {
     for vector in all {
         let access = Access::with_keys([Key::new("other", "x", Rights::ALL), key(&vector)]);
         let grant = access.check(&vector.token, at(vector.expires - 1));
-        let expected = Grant { path: vector.path.clone(), expires_at: at(vector.expires), rights: Rights::ALL };
+        let expected = Grant {
+            path: vector.path.clone(),
+            key_path: String::new(),
+            expires_at: at(vector.expires),
+            rights: Rights::ALL,
+        };
         assert_eq!(grant, Ok(expected), "{}", vector.made_by);
         let expired = access.check(&vector.token, at(vector.expires));
         assert_eq!(expired, Err(Denied::Expired(at(vector.expires))), "{}", vector.made_by);
@@ -132,6 +137,7 @@ fn a_key_of_an_entity_opens_that_entity_alone() {
 fn a_grant_covers_what_is_below_it_until_it_ends() {
     let grant = |path: &str, rights: &[Right]| Grant {
         path: path.into(),
+        key_path: String::new(),
         expires_at: at(10),
         rights: rights.iter().copied().collect(),
     };

@@ -2,7 +2,7 @@
 
 use axum::{
     Router,
-    body::Body,
+    body::{Body, HttpBody as _},
     extract::{Query, State},
     http::{HeaderMap, Method, Request, StatusCode, header},
     response::{IntoResponse, Response},
@@ -11,6 +11,7 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use sprag_core::{ids::EntityName, time::Timestamp};
 use sprag_embedded::{DeclareError, Engine, EntityKind, EntitySpec, EntityView, Operation, RuleSpec, Tier};
+use sprag_intake::{Reservation, Usage};
 use sprag_messages::xml::Element;
 
 use super::{
@@ -84,7 +85,13 @@ async fn answer(administration: &Administration, request: Request<Body>) -> Resu
     match parts.method {
         Method::GET => call.get(&resource),
         Method::PUT => {
-            let read = axum::body::to_bytes(body, MAX_BODY).await;
+            let length = body.size_hint().upper().map_or(MAX_BODY, |length| length.min(MAX_BODY as u64) as usize);
+            let mut reservation = Reservation::default();
+            reservation.charge(Usage::processing(length)).await?;
+            let read = tokio::select! {
+                read = axum::body::to_bytes(body, MAX_BODY) => read,
+                refusal = reservation.until_too_slow() => return Err(refusal.into()),
+            };
             let body =
                 read.map_err(|error| Refusal::TooLarge(format!("{error}; at most {MAX_BODY} bytes are allowed")))?;
             let text = std::str::from_utf8(&body).map_err(|_| Refusal::bad("The body is not UTF-8"))?;

@@ -71,6 +71,15 @@ impl From<DeclareError> for Refusal {
     }
 }
 
+impl From<sprag_intake::Refusal> for Refusal {
+    fn from(refusal: sprag_intake::Refusal) -> Self {
+        match refusal {
+            sprag_intake::Refusal::TooLarge { .. } => Self::TooLarge(refusal.to_string()),
+            _ => Self::Unavailable(refusal.to_string()),
+        }
+    }
+}
+
 impl From<XmlError> for Refusal {
     fn from(error: XmlError) -> Self {
         Self::BadRequest(format!("The body cannot be read: {error}"))

@@ -115,7 +115,8 @@ impl Server {
     }
 
     async fn serve(self, engine: Engine, access: Access, stop: BoxFuture<()>) -> std::io::Result<()> {
-        axum::serve(self.door, guarded_router(engine, access, self.names)).with_graceful_shutdown(stop).await
+        sprag_intake::listener::serve(self.door, guarded_router(engine, access, self.names), stop).await;
+        Ok(())
     }
 }
 

@@ -8,6 +8,7 @@ use sprag_amqp::{
 };
 use sprag_core::excerpt::{MAX_ERROR_BYTES, excerpt};
 use sprag_embedded::{DeclareError, Throttled, client::Error};
+use sprag_intake::Refusal;
 use sprag_messages::Unreadable;
 
 /// Conditions of Azure Service Bus.
@@ -130,6 +131,15 @@ impl From<DeclareError> for Failure {
                 Self::argument(text)
             }
             DeclareError::Store(_) => Self::new(503, named::SERVER_BUSY, text),
+        }
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Busy | Refusal::TooSlow => Self::new(503, named::SERVER_BUSY, refusal.to_string()),
+            Refusal::TooLarge { .. } => Self::too_many(refusal.to_string()),
         }
     }
 }

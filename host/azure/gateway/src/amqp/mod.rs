@@ -6,7 +6,7 @@
 //! the wire.
 //!
 //! *Invariants:* a send is accepted only after the engine has it on the disk; what a client may make us hold is bounded (by credit, by
-//! bytes that wait, by links); a client that has shown no right can do nothing but show one; nothing polls.
+//! bytes that wait, by links); a client that has shown no right can do nothing but show one; nothing polls, except a connection that waits for memory.
 
 mod address;
 mod config;
@@ -15,6 +15,7 @@ mod context;
 mod failure;
 mod gateway;
 mod http;
+mod input_memory;
 mod management;
 mod message;
 mod peer;

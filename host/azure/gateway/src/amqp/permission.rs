@@ -1,9 +1,9 @@
 //! What a connection may do: by what it has shown, at login or as tokens since.
 
-use sprag_core::time::Timestamp;
+use sprag_core::{call::entity_path, message::Message, time::Timestamp};
 
 use super::{address::Place, failure::Failure};
-use crate::access::{Access, Denied, Grant, Right};
+use crate::access::{Access, Denied, Grant, Right, covers};
 
 /// The most tokens that a connection is remembered for. One entity needs one; who shows more has old ones forgotten first.
 const MAX_GRANTS: usize = 1_024;
@@ -65,6 +65,14 @@ impl Permissions {
         [Right::Send, Right::Listen, Right::Manage].into_iter().any(|right| self.allows_request(place, right, now))
     }
 
+    /// The SDKs sign a token for each entity, also with a key for the whole namespace. So the key decides, and not the
+    /// token.
+    pub(super) fn reply_scope(&self) -> ReplyScope {
+        let now = sprag_clock::now();
+        let sending = self.grants.iter().filter(|grant| now < grant.expires_at && grant.rights.has(Right::Send));
+        ReplyScope(sending.map(|grant| grant.key_path.clone()).collect())
+    }
+
     /// When the next of them ends.
     pub(super) fn next_end(&self) -> Option<Timestamp> {
         self.grants.iter().map(|grant| grant.expires_at).filter(|end| end.0 != i64::MAX).min()
@@ -75,6 +83,26 @@ impl Permissions {
         let before = self.grants.len();
         self.grants.retain(|grant| now < grant.expires_at);
         self.grants.len() < before
+    }
+}
+
+/// The paths to which a connection's keys can send.
+#[derive(Default)]
+pub(crate) struct ReplyScope(Vec<String>);
+
+impl ReplyScope {
+    /// A handler's reply would take the sender's data to its reply address, so the sender must be able to send there.
+    pub(super) fn check(&self, messages: &[Message]) -> Result<(), Failure> {
+        for address in messages.iter().filter_map(|message| message.reply_to.as_deref()) {
+            let path = entity_path(address).to_ascii_lowercase();
+            if !address.is_empty() && !self.0.iter().any(|allowed| covers(allowed, &path)) {
+                return Err(Failure::unauthorized(format!(
+                    "Unauthorized access. The reply-to address {address:?} needs a key that can send there; use a key \
+                     without `entity`, or remove the address"
+                )));
+            }
+        }
+        Ok(())
     }
 }
 

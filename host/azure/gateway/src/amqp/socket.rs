@@ -9,7 +9,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::peer::Peer;
+use super::{input_memory::InputMemory, peer::Peer};
 
 /// What is read at a time, at first and for a client that sends more than that.
 const READ: usize = 8 << 10;
@@ -38,6 +38,7 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
     let timer = tokio::time::sleep(FAR);
     tokio::pin!(timer);
     let mut unhandled = None;
+    let mut memory = InputMemory::default();
     loop {
         if let Some(next) = unhandled.take_if(|_| !peer.is_deleting()) {
             match next {
@@ -49,6 +50,7 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
             peer.hold_fetches();
         }
         peer.advance();
+        memory.update(&mut peer);
         if unhandled.is_some() && !peer.is_deleting() {
             continue;
         }
@@ -80,7 +82,7 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
             read = async {
                 input.reserve(read_size);
                 reader.read_buf(&mut input).await
-            }, if unhandled.is_none() && peer.wants_input() => match read {
+            }, if unhandled.is_none() && peer.wants_input() && memory.allows_input() => match read {
                 Ok(0) => unhandled = Some(Input::End),
                 Ok(len) => {
                     read_size = if len >= read_size { LARGE_READ } else { READ };
@@ -100,6 +102,7 @@ pub(super) async fn run<S: AsyncRead + AsyncWrite>(stream: S, mut peer: Peer, mu
                 }
             },
             Some(done) = peer.next_job() => peer.finish(done),
+            changed = memory.changed() => changed.unwrap_or_else(|refusal| peer.refuse(refusal)),
             () = &mut timer => {
                 let now = Instant::now();
                 if give_up.is_some_and(|at| at <= now) {

@@ -156,7 +156,7 @@ fn admit(context: &Context, upload: &Request) -> Result<(Layout, usize, Deploy),
 async fn deploy(context: Context, upload: Request) -> JsonResult<Released> {
     let (layout, limit, request) = admit(&context, &upload)?;
     let (parts, content) = upload.into_parts();
-    let mut bytes = body::read(&parts.headers, content, limit).await?;
+    let mut bytes = body::read(&parts, content, limit).await?;
     layout.check(Some(bytes.len()))?;
     let sizes = layout.sizes.unwrap_or_else(|| vec![bytes.len()]);
     let components = layout.names.into_iter().zip(sizes);

@@ -57,7 +57,7 @@ async fn read_upload(upload: Request, stubs: &mut Option<String>, stubs_size: Op
     let invalid = |detail: &str| Problem::new(BAD_REQUEST, detail.to_owned());
     let (parts, content) = upload.into_parts();
     let limit = MAX_COMPONENT + stubs_size.unwrap_or(0).min(MAX_STUBS);
-    let mut body = body::read(&parts.headers, content, limit).await?;
+    let mut body = body::read(&parts, content, limit).await?;
     let Some(size) = stubs_size else { return Ok(body) };
     let start = body.len().checked_sub(size).ok_or_else(|| invalid("`stubs_size` exceeds the size of the body"))?;
     let text = String::from_utf8(body.split_off(start).into()).map_err(|_| invalid("the stubs are not UTF-8"))?;

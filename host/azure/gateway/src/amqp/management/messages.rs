@@ -222,6 +222,7 @@ pub(super) fn renew(context: &Context, request: &Request) -> Result<Answer, Fail
 
 pub(super) async fn schedule(context: &Context, request: &Request) -> Result<Answer, Failure> {
     let messages = body::items(&request.body, "messages")?.iter().map(scheduled).collect::<Result<Vec<_>, _>>()?;
+    request.reply_scope.check(&messages)?;
     context.engine.meter().record_messages(Operation::Schedule, messages.len());
     let sent = context.engine.target(&request.place.name)?.send(messages).await?;
     let numbers = Array::longs(sent.into_iter().map(|number| number.0));

@@ -6,7 +6,7 @@ use sprag_amqp::value::{Map, Value};
 use sprag_core::ids::SessionId;
 use sprag_embedded::{Engine, client::ClientSession};
 
-use crate::amqp::{address::Place, consumer::Consumer, failure::Failure};
+use crate::amqp::{address::Place, consumer::Consumer, failure::Failure, permission::ReplyScope};
 
 /// An authorized request.
 pub(crate) struct Request {
@@ -16,6 +16,8 @@ pub(crate) struct Request {
     pub(crate) body: Map,
     /// The entity's sessions that the connection holds: the one in `session`, or else all.
     pub(crate) held: Vec<Arc<ClientSession>>,
+    /// For the messages that it schedules.
+    pub(crate) reply_scope: ReplyScope,
 }
 
 impl Request {

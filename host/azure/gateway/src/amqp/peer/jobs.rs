@@ -21,7 +21,7 @@ pub(in crate::amqp) enum Done {
     Fetched { link: LinkKey, consumer: Consumer, messages: Result<Vec<ClientMessage>, Error> },
     Deleted { link: LinkKey, messages: Vec<ClientMessage> },
     Settled { delivery: OutgoingKey, lock: LockToken, outcome: Option<DeliveryState>, result: Result<(), Error> },
-    Executed(Box<(ReplyTo, Outcome)>),
+    Executed { executed: Box<(ReplyTo, Outcome)>, bytes: usize },
     SessionLost { link: LinkKey, session: SessionId },
     Nothing,
 }

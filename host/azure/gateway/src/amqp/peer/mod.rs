@@ -32,6 +32,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use sprag_amqp::connection::{self as protocol, Delivery, Event, LinkKey};
 use sprag_embedded::client::Error;
+use sprag_intake::Refusal;
 use tokio::time::Instant;
 
 use super::{context::Context, failure::Failure};
@@ -74,6 +75,16 @@ impl Peer {
         let conn = &self.conn;
         let is_closing = conn.is_stopping && conn.amqp.is_open();
         conn.amqp.wants_input() && !is_closing && conn.uncommitted_bytes < INPUT_LIMIT && !conn.is_output_full()
+    }
+
+    /// The size of the transfers that the engine has yet to commit.
+    pub(super) fn uncommitted_bytes(&self) -> usize {
+        self.conn.uncommitted_bytes
+    }
+
+    /// Closes the connection, which discards its unfinished messages.
+    pub(super) fn refuse(&mut self, refusal: Refusal) {
+        self.conn.close(Failure::from(refusal).to_error());
     }
 
     /// Whether input has to wait, because messages are being deleted for the client.
@@ -142,7 +153,8 @@ impl Peer {
                 links.forget_delivery(conn, lock);
                 settlement::confirm(conn, delivery, outcome, result);
             }
-            Done::Executed(executed) => {
+            Done::Executed { executed, bytes } => {
+                conn.uncommitted_bytes -= bytes;
                 let (reply_to, outcome) = *executed;
                 settlement::end_deliveries(conn, links, &outcome.settled);
                 requests::respond(conn, links, &reply_to, &outcome.answer);

@@ -19,11 +19,14 @@ use super::{
     links::{Kind, Links},
     replies::ReplyTo,
 };
-use crate::amqp::{
-    address::{Node, Place, parse},
-    failure::Failure,
-    management::{self, Answer, Request},
-    permission,
+use crate::{
+    access::Right,
+    amqp::{
+        address::{Node, Place, parse},
+        failure::Failure,
+        management::{self, Answer, Request},
+        permission::{self, ReplyScope},
+    },
 };
 
 /// The Python SDK registers a request only after sending it. If another thread reads the response first, the caller
@@ -112,12 +115,14 @@ impl Requests {
             let next = self.next_wake_up().unwrap_or(now + PYTHON_LATENCY + WAKE_INTERVAL);
             self.wake_ups = Some(WakeUps { next, until: now + WAKE_TIME });
         }
+        let bytes = transfer.payload.len();
+        conn.uncommitted_bytes += bytes;
         conn.jobs.write(async move {
             let outcome = management::carry_out(&context, request).await;
             if is_delayed {
                 tokio::time::sleep(PYTHON_LATENCY).await;
             }
-            Done::Executed(Box::new((to, outcome)))
+            Done::Executed { executed: Box::new((to, outcome)), bytes }
         });
     }
 }
@@ -158,7 +163,8 @@ fn decode(conn: &Connection, links: &Links, place: &Place, sections: &Sections) 
         session = link.and_then(|name| links.session_of(place, name));
     }
     let held = links.sessions(place, session.as_ref());
-    Ok(Request { operation, place: place.clone(), session, body, held })
+    let reply_scope = if right == Right::Send { conn.permissions.reply_scope() } else { ReplyScope::default() };
+    Ok(Request { operation, place: place.clone(), session, body, held, reply_scope })
 }
 
 /// A request counts as activity on the links that delivered its messages or hold its session. A long-running handler

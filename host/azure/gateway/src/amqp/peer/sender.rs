@@ -10,7 +10,7 @@ use sprag_amqp::{
 };
 use sprag_core::message::Message;
 use sprag_embedded::{
-    Engine, Operation,
+    Operation,
     client::{Error, Target},
 };
 
@@ -20,7 +20,7 @@ use crate::amqp::{failure::Failure, message};
 pub(super) fn send(conn: &mut Connection, target: Target, transfer: &Delivery) -> Result<(), Failure> {
     let (link, delivery, bytes) = (transfer.link, (!transfer.settled).then_some(transfer.key), transfer.payload.len());
     conn.touch(link);
-    let messages = match admit(&conn.context.engine, transfer) {
+    let messages = match admit(conn, transfer) {
         Ok(messages) => messages,
         Err(failure) => return acknowledge(conn, delivery, Err(failure)),
     };
@@ -46,8 +46,10 @@ pub(super) fn acknowledge(
     if failure.ends_link() { Err(failure) } else { Ok(()) }
 }
 
-/// Decodes a transfer, unless it is transactional, is throttled or exceeds the emulated tier's batch size.
-fn admit(engine: &Engine, transfer: &Delivery) -> Result<Vec<Message>, Failure> {
+/// Decodes a transfer, unless it is transactional, is throttled, exceeds the emulated tier's batch size, or has a
+/// reply address that the client's keys do not reach.
+fn admit(conn: &Connection, transfer: &Delivery) -> Result<Vec<Message>, Failure> {
+    let engine = &conn.context.engine;
     if matches!(transfer.state, Some(DeliveryState::Transactional { .. })) {
         return Err(Failure::transactions());
     }
@@ -62,10 +64,13 @@ fn admit(engine: &Engine, transfer: &Delivery) -> Result<Vec<Message>, Failure> 
     }
     // Without a copy, the messages would keep the larger read buffer alive.
     let payload = Bytes::copy_from_slice(&transfer.payload);
-    let messages = match is_batch {
+    let messages: Vec<Message> = match is_batch {
         true => batch(payload)?.messages.into_iter().map(message::read_checked).collect::<Result<_, _>>()?,
         false => vec![message::read_checked(payload)?],
     };
+    if messages.iter().any(|message| message.reply_to.is_some()) {
+        conn.permissions.reply_scope().check(&messages)?;
+    }
     engine.meter().record_messages(Operation::Send, messages.len());
     Ok(messages)
 }

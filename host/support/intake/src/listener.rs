@@ -10,83 +10,82 @@ use hyper_util::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpListener, TcpStream},
+    sync::watch,
     task::JoinSet,
 };
 
-use crate::shutdown::Shutdown;
-
 /// How long a client may take to send a request's headers, or pause in its body. This also closes idle connections, so
 /// it exceeds the 60 s for which load balancers commonly reuse them.
-pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(75);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// Accepts connections until the shutdown, then finishes the requests in progress.
-pub(crate) async fn serve(mut listener: TcpListener, router: Router, shutdown: Shutdown) {
+/// Accepts connections until `stop`, then finishes the requests in progress.
+pub async fn serve(mut listener: impl Listener, router: Router, stop: impl Future<Output = ()>) {
     let mut connections = JoinSet::new();
-    let mut stop = pin!(shutdown.wait());
+    let mut stop = pin!(stop);
+    let (running, shutdown) = watch::channel(());
     loop {
         tokio::select! {
-            // Unlike the inherent method, this backs off and retries when the process has no file descriptors left.
-            (mut stream, _) = Listener::accept(&mut listener) => {
-                set_nodelay(&mut stream);
+            // This backs off and retries when the process has no file descriptors left.
+            (stream, _) = listener.accept() => {
                 connections.spawn(serve_connection(stream, router.clone(), shutdown.clone()));
             }
             Some(_) = connections.join_next() => {}
             () = &mut stop => break,
         }
     }
-    drop(listener);
+    drop((listener, running));
     while connections.join_next().await.is_some() {}
 }
 
-/// Otherwise the end of a response that takes several writes can wait for the client's delayed ACK.
-pub(crate) fn set_nodelay(stream: &mut TcpStream) {
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "cannot set TCP_NODELAY on a connection");
-    }
-}
-
-async fn serve_connection(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, shutdown: Shutdown) {
+/// The shutdown begins when the sender of `shutdown` is dropped.
+async fn serve_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    router: Router,
+    mut shutdown: watch::Receiver<()>,
+) {
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router)));
     let result = tokio::select! {
         result = &mut connection => result,
-        () = shutdown.wait() => {
+        _ = shutdown.changed() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
     if let Err(error) = result {
-        tracing::debug!(%error, "closed a connection of the application listener");
+        tracing::debug!(%error, "closed an HTTP connection");
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use axum::{body::Body, http::HeaderMap, routing::post};
+    use axum::{body::Bytes, routing::post};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::{TcpListener, TcpStream},
+        sync::oneshot,
         time::{Instant, timeout},
     };
 
     use super::*;
 
-    async fn echo(headers: HeaderMap, body: Body) -> Result<bytes::Bytes, crate::problem::Problem> {
-        crate::body::read(&headers, body, 100).await
+    async fn echo(body: Bytes) -> Bytes {
+        body
     }
 
     #[tokio::test]
     async fn a_stop_lets_a_request_finish() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (stop, shutdown) = Shutdown::channel();
-        let server = tokio::spawn(serve(listener, Router::new().route("/", post(echo)), shutdown));
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stop, stopped) = oneshot::channel();
+        let server =
+            tokio::spawn(serve(listener, Router::new().route("/", post(echo)), async { stopped.await.unwrap() }));
         let head = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n";
         client.write_all(head.as_bytes()).await.unwrap();
         // The interim response shows that the handler is running.
         client.read_u8().await.unwrap();
-        stop.send(true).unwrap();
+        stop.send(()).unwrap();
         tokio::task::yield_now().await;
         client.write_all(b"late").await.unwrap();
         let mut response = String::new();
@@ -100,11 +99,10 @@ mod tests {
         for (sent, status) in [
             ("", None),
             ("POST / HTTP/1.1\r\nHost: a\r\nContent-", None),
-            ("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nhalf", Some("408")),
             ("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nwhole", Some("200")),
         ] {
             let (mut client, server) = tokio::io::duplex(4_096);
-            let (_running, shutdown) = Shutdown::channel();
+            let (_running, shutdown) = watch::channel(());
             tokio::spawn(serve_connection(server, Router::new().route("/", post(echo)), shutdown));
             let started = Instant::now();
             let mut response = String::new();
