@@ -102,7 +102,7 @@ impl Progress {
         self.through = time.or(skipped.map(|(_, last)| last)).unwrap_or(self.through);
         self.next = schedule.timetable.next_after(self.through);
         if let Some(id) = time.map(|time| schedule.message_id(time)) {
-            self.last = Some(MessageWatch::new(id.clone(), schedule.session_of(&id)));
+            self.last = Some(MessageWatch::new(id.clone(), schedule.session_of(&id), schedule.awaited_workflow()));
         }
         Ok(time)
     }

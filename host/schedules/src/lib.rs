@@ -109,6 +109,11 @@ impl Schedule {
         self.session.clone().unwrap_or_else(|| id.as_str().into())
     }
 
+    /// The type of a workflow whose end the next message awaits, because its session would refuse a second start.
+    pub fn awaited_workflow(&self) -> Option<EventType> {
+        self.session.is_some().then(|| self.event_type.clone())
+    }
+
     fn message_with_id(&self, time: Timestamp, id: MessageId) -> Message {
         let mut message = Message {
             session_id: Some(self.session_of(&id)),

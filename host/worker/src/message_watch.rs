@@ -1,12 +1,13 @@
 //! Tells whether an endpoint has finished with a message that was sent to its queue.
 
 use sprag_core::{
-    ids::{EntityName, MessageId, SequenceNumber, SessionId},
+    ids::{EntityName, EventType, MessageId, SequenceNumber, SessionId},
     outcome::Outcome,
+    workflow::keys,
 };
 use sprag_transport::Part;
 
-use crate::config::EndpointConfig;
+use crate::{config::EndpointConfig, workflows::WorkflowRecords};
 
 const PAGE: usize = 100;
 
@@ -30,18 +31,29 @@ pub fn is_own_queue(endpoint: &EndpointConfig, entity: &EntityName) -> bool {
 pub struct MessageWatch {
     pub id: MessageId,
     session: SessionId,
+    workflow: Option<EventType>,
     /// Where the message was last seen, so that a long queue is searched only once.
     position: SequenceNumber,
 }
 
 impl MessageWatch {
-    pub fn new(id: MessageId, session: SessionId) -> Self {
-        Self { id, session, position: SequenceNumber(0) }
+    /// With `workflow`, the message also counts as unfinished while its session runs a workflow of that type.
+    pub fn new(id: MessageId, session: SessionId, workflow: Option<EventType>) -> Self {
+        Self { id, session, workflow, position: SequenceNumber(0) }
     }
 
     /// Whether the message is queued, parked, running or handed off. It is not if its run has failed, or if it has
     /// expired or been erased.
     pub async fn is_unfinished(&mut self, endpoint: &EndpointConfig) -> Result<bool, WatchError> {
+        if self.is_open(endpoint).await? {
+            return Ok(true);
+        }
+        let Some(event_type) = &self.workflow else { return Ok(false) };
+        let stored = WorkflowRecords(endpoint).read(keys::record(&self.session, &keys::slot(event_type))).await?;
+        Ok(stored.workflow.is_some_and(|workflow| workflow.is_running()))
+    }
+
+    async fn is_open(&mut self, endpoint: &EndpointConfig) -> Result<bool, WatchError> {
         if self.outcome(endpoint).await?.is_some_and(|outcome| outcome.is_final() || outcome == Outcome::Failed) {
             return Ok(false);
         }

@@ -169,6 +169,20 @@ fn a_scenario_holds_times_back_as_a_host_does() {
     assert!(output.contains("1 passed") && output.contains("overlap.toml:"), "{output}");
 }
 
+#[test]
+fn a_fixed_session_waits_for_the_end_of_its_workflow() {
+    let workflow = |name, rest| schedule(name, "work", &format!("body = {{ sleep = 3600000 }}\n{rest}"));
+    let schedules = [workflow("own", ""), workflow("fixed", "session = 'sync'")].concat().replace("probe", "Script");
+    let grant = "[handler.scripts]\ngrant = ['state', 'http:api.invalid']\nconfig = {}\nlimits.time = '1m'\n";
+    let config = [EMBEDDED, ENTITIES, grant, &schedule("clock", "clock", ""), &schedules].concat();
+    let place = Place::new(&config, &[("workflows-javascript", "scripts")]);
+    let host = place.run();
+    until("workflows run concurrently", PATIENCE, || (events(&host, "own", "completed").len() > 2).then_some(()));
+    listed(&host, "fixed", |it| !it["waits_for"].is_null() && it["last"]["events"][0]["outcome"] == "completed");
+    await_three_times(&host);
+    assert_eq!(events(&host, "fixed", "completed,dead-lettered").len(), 1);
+}
+
 mod variants {
     use super::*;
 

@@ -318,7 +318,9 @@ impl Scheduler {
         let triggered = self.last_trigger(schedule).await?.0.map(|sent| sent.message_id);
         for id in regular.into_iter().chain(triggered) {
             let known = known.take_if(|watch| watch.id == id);
-            let mut watch = known.unwrap_or_else(|| MessageWatch::new(id.clone(), schedule.session_of(&id)));
+            let mut watch = known.unwrap_or_else(|| {
+                MessageWatch::new(id.clone(), schedule.session_of(&id), schedule.awaited_workflow())
+            });
             let is_unfinished = watch.is_unfinished(reader).await.map_err(|error| match error {
                 WatchError::Store(error) => Error::from(error),
                 WatchError::Transport(error) => Error::from(error),

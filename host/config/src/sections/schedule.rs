@@ -48,7 +48,7 @@ pub(crate) struct ScheduleSection {
     #[schemars(extend("type" = ["string", "object", "null"]), example = json!({ "currency": "EUR" }))]
     #[expect(dead_code, reason = "read from the TOML tree, which keeps the digits of decimals")]
     body: Option<Value>,
-    /// Which times to send if they are a minute or more late, as after an outage.
+    /// Which times to send if they come while the last run is unfinished, or are a minute or more late.
     #[schemars(extend("default" = "latest"))]
     missed: MissedRule,
 }
