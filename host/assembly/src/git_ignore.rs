@@ -18,6 +18,7 @@ const DATA_FILES: &[&str] = &[
     "/.??????.part",
     "/.host.??????",
     "/control.key",
+    "/endpoints.json",
     "/engine.db",
     "/engine.db-*",
     "/engine.lock",

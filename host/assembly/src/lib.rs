@@ -18,6 +18,7 @@ pub mod data_directory;
 pub mod databases;
 mod destinations;
 pub mod dev;
+mod endpoint_keys;
 pub mod engine;
 mod entities;
 mod erasure;

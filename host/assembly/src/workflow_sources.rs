@@ -19,6 +19,17 @@ use crate::{
 
 const PAGE: u32 = 200;
 
+/// Refuses what [`record`] would refuse, and writes nothing.
+pub(crate) async fn check(state: &SharedState, endpoints: &[EndpointConfig]) -> Result<(), Failure> {
+    let (stored, _) = state.get::<Sources>(ATOMIC_SOURCES).await.map_err(unavailable)?;
+    for (name, source) in &stored.unwrap_or_default() {
+        if let Some(change) = endpoints.iter().find_map(|endpoint| describe_change(name, source, endpoint)) {
+            refuse_if_running(state, name, source, &change).await?;
+        }
+    }
+    Ok(())
+}
+
 /// `state` is in the engine. `is_shared`: other hosts may serve the endpoints that this one lacks.
 pub(crate) async fn record(state: &SharedState, endpoints: &[EndpointConfig], is_shared: bool) -> Result<(), Failure> {
     if is_shared {

@@ -22,6 +22,7 @@ use sprag_worker::{
 
 use crate::{
     databases::{self, OpenedDatabases},
+    endpoint_keys,
     engine::HostEngine,
     failure::{Failure, NEEDS_UPGRADE},
     handlers, hooks,
@@ -165,6 +166,8 @@ impl EndpointStores {
         let migrations = migrations::MigrationHealth::watch(config, stop).await;
         let endpoints: Vec<_> = config.endpoints.iter().map(|endpoint| resources.endpoint(endpoint, config)).collect();
         let modes = SourceModes::check(config, &resources, &endpoints).await?;
+        workflow_sources::check(&engine_state, &endpoints).await?;
+        Box::pin(endpoint_keys::check_and_record(plan, &endpoints, &foundation.engine, &foundation.databases)).await?;
         workflow_sources::record(&engine_state, &endpoints, foundation.shared_state.is_some()).await?;
         modes.record().await?;
         Ok(Self { outbox, endpoints, migrations, resources, seal, modes })

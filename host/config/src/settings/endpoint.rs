@@ -24,7 +24,7 @@ use crate::schema::{duration, integer_or_auto, name, table_or_bool};
 /// Skipped fields are resolved from the other keys of `[[endpoint]]`.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 pub struct Endpoint {
-    /// Endpoint name. Do not change it: deduplication records are stored under it.
+    /// Endpoint name. Its state, inbox and timers are stored under it.
     #[schemars(transform = name, example = &"billing")]
     pub name: EndpointName,
     /// Maximum concurrent sessions on each host, or concurrent messages if the source has no sessions. `"auto"` starts
@@ -48,6 +48,11 @@ pub struct Endpoint {
     #[serde(default)]
     #[schemars(with = "Option<String>", transform = name, example = &"embedded")]
     pub store: StoreRef,
+    /// Data that the endpoint may leave behind after a change of its name, stores, source or ids. The host's refusal
+    /// prints the entry to add (docs/run/renaming.md). Default: none.
+    #[serde(default)]
+    #[schemars(with = "Option<Vec<String>>", example = ["endpoint:invoices"])]
+    pub start_without: Vec<String>,
     /// Confirm that no other host will serve this endpoint. Required for a shared source with a store in this host.
     #[schemars(extend("default" = false))]
     pub single_host: bool,

@@ -1,0 +1,103 @@
+//! The settings by which an endpoint's data is found.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+};
+
+use serde::{Deserialize, Serialize};
+use sprag_config::{Config, Endpoint, StoreKind};
+use sprag_core::ids::{EndpointName, EntityName};
+
+use crate::{databases, failure::Failure, reserved_ids};
+
+pub(super) type AllKeys = BTreeMap<EndpointName, Keys>;
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Keys {
+    /// On Service Bus, the entity there in either mode.
+    pub source: EntityName,
+    /// The source's `[servicebus.NAME]`.
+    pub namespace: Option<String>,
+    pub store: String,
+    pub handlers: BTreeSet<String>,
+    /// An inbox that is turned off keeps its last keys.
+    pub inbox: Option<InboxKeys>,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct InboxKeys {
+    /// `None` for the endpoint's own store.
+    pub store: Option<String>,
+    /// The table on SQL Server unless it is the default, or the account on Cosmos DB.
+    pub table: Option<String>,
+    /// Their names are part of their events' ids.
+    pub ingresses: BTreeSet<String>,
+    pub id_from: Option<String>,
+}
+
+impl Keys {
+    pub(super) fn has_source_of(&self, other: &Self) -> bool {
+        self.namespace == other.namespace && self.source.as_str().eq_ignore_ascii_case(other.source.as_str())
+    }
+
+    pub(super) fn inbox_store(&self) -> &str {
+        self.inbox.as_ref().and_then(|inbox| inbox.store.as_deref()).unwrap_or(&self.store)
+    }
+}
+
+/// The keys of the configured endpoints.
+pub(super) fn of_all(config: &Config, known: &AllKeys) -> Result<AllKeys, Failure> {
+    let all_handlers = handler_names(config).map_err(|error| {
+        Failure::failed(format!("cannot read {}: {error}", config.host.handlers.display())).code("SPR0403")
+    })?;
+    let keys = |endpoint: &Endpoint| {
+        let remote = endpoint.service_bus_entity();
+        let listed = BTreeSet::from_iter(endpoint.handlers.iter().map(ToString::to_string));
+        Keys {
+            source: remote.map_or(&endpoint.source, |(entity, _)| entity).clone(),
+            namespace: remote.map(|(_, remote)| remote.transport.clone()),
+            store: endpoint.store.place().to_owned(),
+            handlers: if listed.is_empty() { all_handlers.clone() } else { listed },
+            inbox: inbox_keys(config, endpoint).or_else(|| known.get(&endpoint.name)?.inbox.clone()),
+        }
+    };
+    Ok(config.endpoints.iter().map(|endpoint| (endpoint.name.clone(), keys(endpoint))).collect())
+}
+
+fn inbox_keys(config: &Config, endpoint: &Endpoint) -> Option<InboxKeys> {
+    let place = endpoint.inbox.as_ref()?.store.place();
+    let ingresses = config.ingresses.iter().filter(|it| reserved_ids::reaches(config, &it.entity, &endpoint.source));
+    Some(InboxKeys {
+        store: endpoint.inbox_beside().map(|_| place.to_owned()),
+        table: inbox_table(config, place),
+        ingresses: ingresses.map(|ingress| ingress.name.clone()).collect(),
+        id_from: endpoint.formats.id_from.as_ref().map(ToString::to_string),
+    })
+}
+
+pub(super) fn inbox_table(config: &Config, store: &str) -> Option<String> {
+    let database = config.stores.get(store)?;
+    match database.kind {
+        StoreKind::Postgres => None,
+        StoreKind::SqlServer => {
+            let schema = database.inbox_schema.as_deref().unwrap_or("nimbus");
+            let table = format!("{schema}.{}", database.inbox_table.as_deref().unwrap_or("InboxMessages"));
+            (!table.eq_ignore_ascii_case("nimbus.InboxMessages")).then_some(table)
+        }
+        StoreKind::Cosmos => databases::target(config, store),
+    }
+}
+
+/// The handlers of an endpoint that lists none. Their files may still be compiling, so the registry lacks them.
+fn handler_names(config: &Config) -> io::Result<BTreeSet<String>> {
+    let mut names = BTreeSet::from_iter(config.handlers.keys().map(ToString::to_string));
+    let entries = match fs::read_dir(&config.host.handlers) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(names),
+        entries => entries?,
+    };
+    for entry in entries {
+        names.extend(entry?.file_name().to_str().and_then(|name| name.strip_suffix(".wasm")).map(str::to_owned));
+    }
+    Ok(names)
+}
