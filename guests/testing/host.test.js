@@ -90,7 +90,8 @@ test("advancing the clock fires recurring timers and expires keys", async () => 
     setTimer("tick", 1000, { eventType: "Tick" });
   };
   const host = new TestHost(handler({ Tick }), { now });
-  await host.deliver("Tick");
+  assert.match((await host.deliver("Tick")).text, /a timer needs a session/);
+  await host.deliver("Tick", { sessionId: "s" });
   assert.equal((await host.advance(2500)).length, 2);
   assert.deepEqual([[...host.state.keys()], host.timers[0].message.at - now], [["2000"], 3000]);
 });

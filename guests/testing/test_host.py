@@ -88,7 +88,8 @@ def test_advancing_the_clock_fires_recurring_timers_and_expires_keys() -> None:
         sprag.set_timer("tick", timedelta(seconds=1), "Tick")
 
     host = TestHost(sprag, now=NOW)
-    host.deliver("Tick")
+    assert "a timer needs a session" in host.deliver("Tick").text
+    host.deliver("Tick", session_id="s")
     assert len(host.advance(timedelta(seconds=2.5))) == 2
     assert (list(host.state), host.timers[0].message.at) == (["2"], NOW + timedelta(seconds=3))
     assert "delay must be a timedelta" in deliver(lambda _: sprag.set_timer("tick", 30, "Tick")).text

@@ -20,7 +20,7 @@ pub const KEY_PREFIX: &str = "$sprag/timer/";
 /// which stops a busy loop.
 pub const RECURRING_DELAY: Duration = Duration::from_secs(1);
 
-/// The state key of a timer: `$sprag/timer/SESSION/NAME`.
+/// The state key of a timer: `$sprag/timer/SESSION/NAME`. Only releases up to 0.6.0 have set timers without a session.
 pub fn key(session: Option<&SessionId>, name: &str) -> String {
     let session = session.map(session_keys::escape).unwrap_or_default();
     format!("{KEY_PREFIX}{session}/{name}")

@@ -264,6 +264,9 @@ bool sprag_handler_outgoing_cancel_timer(wit_string *name, publish_error *failur
 bool sprag_handler_outgoing_set_timer(wit_string *name, uint64_t delay, wit_content *content, publish_error *failure) {
   sprag_test_timer timer = {copy_text(*name), build_message("test", content, staged.now + delay)};
   if (!check_present(timer.message.event_type, "a timer needs an event type", failure)) return false;
+  const char *needs_session =
+      "a timer needs a session, but this message has no session id; send it with one, or use `schedule`";
+  if (!check_present(timer.message.session_id, needs_session, failure)) return false;
   if (!sprag_handler_outgoing_cancel_timer(name, failure)) return false;
   size_t index = 0;
   while (index < staged.timer_count && staged.timers[index].message.at <= timer.message.at) index++;

@@ -79,6 +79,12 @@ export function setTimer(name, delay, content) {
     throw hostError("invalid", "a timer needs an event type and a delay of at most 3650 days");
   }
   const run = Run.current();
+  if (!run.message.sessionId) {
+    throw hostError(
+      "invalid",
+      "a timer needs a session, but this message has no session id; send it with one, or use `schedule`",
+    );
+  }
   const message = build(run, { ...content, entity: run.options.endpoint ?? "test" }, BigInt(Date.now()) + delay);
   cancelTimer(name);
   run.timers.push({ name, message });

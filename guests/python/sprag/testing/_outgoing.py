@@ -95,6 +95,10 @@ def set_timer(name: str, delay: int, content: outgoing.Content) -> None:
     if delay > MAX_MILLIS or not content.event_type.strip():
         raise _invalid("a timer needs an event type and a delay of at most 3650 days")
     run = current_for("set a timer")
+    if not run.message.session_id:
+        raise _invalid(
+            "a timer needs a session, but this message has no session id; send it with one, or use `schedule`"
+        )
     message = _build(run, _addressed_to(run.host.endpoint, content), run.message.enqueued_at + delay)
     cancel_timer(name)
     run.timers = sorted([*run.timers, Timer(name, message)], key=lambda timer: timer.message.at or 0)

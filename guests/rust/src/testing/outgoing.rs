@@ -123,6 +123,10 @@ pub fn set_timer(name: &str, delay: u64, content: &Content) -> Result<(), Publis
     if delay > MAX_MILLIS || content.event_type.trim().is_empty() {
         return Err(PublishError::Invalid("a timer needs an event type and a delay of at most 3650 days".to_owned()));
     }
+    if Run::with(|run| run.message.session_id.as_deref().is_none_or(str::is_empty)) {
+        let text = "a timer needs a session, but this message has no session id; send it with one, or use `schedule`";
+        return Err(PublishError::Invalid(text.to_owned()));
+    }
     let message = Run::with(|run| {
         let at = run.host.time() + Duration::from_millis(delay);
         build(run, addressed_to(run.host.endpoint.clone(), content), Some(at))

@@ -93,6 +93,11 @@ async fn timers(guest: &Guest) {
     let invalid = [set_timer("a", 1_800_000_000_000), set_timer("", 1), cancel_timer(&"n".repeat(129))];
     assert_eq!(results(&run(guest, &invalid, |_| {}).await), vec![json!({ "error": "invalid" }); 3]);
 
+    let mut input = guest.input(json!({ "steps": [set_timer("a", 5)], "report": "reports" }));
+    input.session = None;
+    Arc::make_mut(&mut input.message).session_id = None;
+    assert_eq!(results(&guest.handler.run(input).await), [json!({ "error": "invalid" })], "a timer needs a session");
+
     for (delay, hops) in [(999, None), (1000, Some(&Value::Long(0)))] {
         let mut input = guest.input(json!({ "steps": [set_timer("tick", delay)] }));
         Arc::make_mut(&mut input.message).set_property(property::HOP_COUNT, Value::Long(32));
