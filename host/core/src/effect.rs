@@ -68,8 +68,8 @@ pub struct StoreWrite {
     pub decision: Option<Decision>,
     /// The event's current outcome.
     pub outcome: Option<OutcomeWrite>,
-    /// The event id was free when the store was asked. If the event's row has a source id by now, and that or its session
-    /// differs from the outcome's, another message has taken the id: nothing is written.
+    /// The event id was free when the store was asked. If the event's row has a source id by now, and that, its session
+    /// or its payload digest differs from the outcome's, another message has taken the id: nothing is written.
     pub claims_event: bool,
     /// What `outcome` was decided on. If the event's row says otherwise by now, nothing is written.
     pub expects: Option<ExpectedEvent>,
@@ -177,6 +177,8 @@ pub struct OutcomeWrite {
     pub event_type: EventType,
     /// In the form of [`stored_correlation_id`](crate::identity::stored_correlation_id).
     pub correlation_id: Option<String>,
+    /// Identifies the message's type and payload as they first arrived. `None` keeps the stored digest.
+    pub payload_digest: Option<i64>,
     pub outcome: Outcome,
     pub guard: OutcomeGuard,
     pub reason: Option<String>,
@@ -206,6 +208,7 @@ impl OutcomeWrite {
             session: None,
             event_type: "".into(),
             correlation_id: None,
+            payload_digest: None,
             outcome: Outcome::Pending,
             guard: OutcomeGuard::IfAbsent,
             reason: None,

@@ -68,6 +68,8 @@ pub mod kind {
     /// NimBus blocked the session before this endpoint took over.
     pub const LEFT_BY_NIMBUS: &str = "left-by-nimbus";
     pub const NO_HANDLER: &str = "no-handler";
+    /// A message with another type, session or payload has used the same id.
+    pub const ID_REUSED: &str = "id-reused";
     /// The source takes no copy of the message: with what a host adds, it is larger than it may be (A42).
     pub const TOO_LARGE_TO_MOVE: &str = "too-large-to-move";
 

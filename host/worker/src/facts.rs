@@ -21,6 +21,7 @@ use crate::{
     inbox::{
         delayed_duplicates::is_delayed_duplicate,
         identify::{self, Identified},
+        reuse,
     },
     lease::Lease,
     nimbus,
@@ -160,6 +161,12 @@ async fn query(
     };
     if is_delayed_duplicate(endpoint, &identified.arrival, &identified.answer).await? {
         identified.answer.own_recorded = true;
+        let Identified { arrival, answer, .. } = &identified;
+        if reuse::is_suspected(config, arrival, answer)
+            && let Some(reuse) = Box::pin(reuse::find(config, arrival, answer, false)).await?
+        {
+            identified = Box::pin(identify::identify(config, &endpoint.reservations, reuse, None)).await?;
+        }
     }
     if is_overtaken_by_copy(config, &identified.arrival).await? {
         identified.answer.source_recorded = true;

@@ -7,3 +7,4 @@ pub(crate) mod delayed_duplicates;
 pub(crate) mod identify;
 pub(crate) mod originals;
 pub mod purges;
+pub(crate) mod reuse;

@@ -274,6 +274,7 @@ fn completed(n: usize) -> StoreWrite {
             session: Some(SessionId::from(format!("idle-{n}"))),
             event_type: "OrderPlaced".into(),
             correlation_id: None,
+            payload_digest: None,
             outcome: Outcome::Completed,
             guard: OutcomeGuard::Newer,
             reason: None,

@@ -119,7 +119,7 @@ impl Wrapper for FaultyStore {
             | "outbox_resolve" => Call::Outbox,
             "create_actions" | "action_snapshot" | "open_actions" | "action" | "action_of_key" => Call::Actions,
             "append_actions" | "action_targets" | "actions_of_keys" | "action_counts" => Call::Actions,
-            "skip_record" | "add_audit" => Call::Actions,
+            "add_audit" => Call::Actions,
             _ => Call::Listing,
         };
         self.run(call, work).await

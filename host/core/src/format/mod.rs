@@ -129,6 +129,13 @@ fn decode_content(message: &Message, config: &FormatConfig) -> Decoded {
     decoded
 }
 
+/// Whether true duplicates of a message have the same payload. A webhook's provider can render an event again for each
+/// delivery, and `id_from` selects an id that outlasts such changes.
+pub fn has_stable_payload(message: &Message, config: &FormatConfig) -> bool {
+    let has_selected_id = config.id_from.as_ref().is_some_and(|selector| selector.find(message, config).is_ok());
+    !has_selected_id && !has_own_mark(message, ingress::PROPERTY)
+}
+
 /// Rewrites a published message, which the runtime builds in the plain format. Formats that need a GUID change its id.
 /// The subject and `EventTypeId` stay, so subscription filters work with every format.
 pub fn encode(message: &mut Message, format: PublishFormat, context: &PublishContext<'_>) -> Result<(), String> {

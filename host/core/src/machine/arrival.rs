@@ -30,6 +30,14 @@ pub fn mark_next_try_request(resubmission: &mut Message) {
     resubmission.set_property(property::RETRY_COUNT, Value::Int(1));
 }
 
+/// How a message differs from the first one with its id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Difference {
+    Session,
+    Type,
+    Payload,
+}
+
 /// What a delivery is, with nothing believed that is not signed (P31).
 #[derive(Debug, Clone)]
 pub struct Arrival {
@@ -82,6 +90,8 @@ pub struct Arrival {
     pub return_address: Option<Box<ReturnAddress>>,
     /// Set by the worker. It selects the rules in `nimbus`.
     pub on_nimbus_topology: bool,
+    /// Set by the worker if a different message has used this one's id. The ids above are then substitutes.
+    pub reuse: Option<Difference>,
 }
 
 impl Arrival {
@@ -168,6 +178,7 @@ impl Arrival {
             reserved_ids: reserved_ids.clone(),
             return_address: if is_call { ReturnAddress::of(message, seal).map(Box::new) } else { None },
             on_nimbus_topology: false,
+            reuse: None,
         };
         if !sealed {
             arrival.avoid_reserved_event_id();

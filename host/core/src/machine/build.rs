@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Arrival, Ended, Known, Rules, StoredOutcome, drain_trigger, facts::open_action, set_kind};
+use super::{Arrival, Ended, Known, Ownership, Rules, StoredOutcome, drain_trigger, facts::open_action, set_kind};
 use crate::{
     call,
     effect::{
@@ -96,6 +96,7 @@ pub(super) fn finals(arrival: &Arrival, known: &Known<'_>) -> Vec<MessageId> {
 
 pub(super) fn outcome(arrival: &Arrival, known: &Known<'_>, outcome: Outcome, attempts: u32) -> OutcomeWrite {
     let stored = known.answer.outcome.as_ref().map(|stored| stored.outcome);
+    let is_first = arrival.ownership(known.answer) == Ownership::Free || starts_over(arrival, known);
     OutcomeWrite {
         outcome,
         guard: match arrival.kind {
@@ -103,12 +104,11 @@ pub(super) fn outcome(arrival: &Arrival, known: &Known<'_>, outcome: Outcome, at
             MessageType::Skip if stored == Some(Outcome::Unsupported) => OutcomeGuard::Resubmitted,
             // Only a workflow's dismissal skips a dead letter.
             MessageType::Skip if stored == Some(Outcome::DeadLettered) => OutcomeGuard::Resubmitted,
-            // An operator gave up on the record of a message that could not be found, and here it is: its own word counts.
-            _ if stored == Some(Outcome::Skipped) && !known.answer.is_done() => OutcomeGuard::Resubmitted,
             _ if starts_over(arrival, known) => OutcomeGuard::Resubmitted,
             _ => OutcomeGuard::Newer,
         },
         attempts,
+        payload_digest: is_first.then(|| arrival.payload_digest()).flatten(),
         ..arrival.undecided(known.now)
     }
 }
@@ -403,7 +403,7 @@ fn too_large_to_park(rules: &Rules, arrival: &Arrival, known: &Known<'_>, why: &
 }
 
 /// The event ends among the dead letters without a run of its own.
-fn given_up(arrival: &Arrival, known: &Known<'_>, failure: &Failure, attempts: u32) -> StoreWrite {
+pub(super) fn given_up(arrival: &Arrival, known: &Known<'_>, failure: &Failure, attempts: u32) -> StoreWrite {
     StoreWrite {
         finals: finals(arrival, known),
         outcome: Some(OutcomeWrite {
@@ -497,6 +497,8 @@ pub(super) fn duplicate(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> 
         outcome: Some(OutcomeWrite {
             guard: if leaves_row || ends_retries { OutcomeGuard::Newer } else { OutcomeGuard::IfAbsent },
             reason: Some(DUPLICATE.into()),
+            // Later copies must be compared with the first message, and not with this one.
+            payload_digest: None,
             ..outcome(arrival, known, Outcome::Skipped, attempts)
         }),
         history: Some(HistoryLine {

@@ -11,7 +11,7 @@ use super::Arrival;
 use crate::{
     action::{Action, ActionState},
     call::{Reply, StoredCall},
-    effect::{Commit, Decision, ExpectedEvent, StoreWrite},
+    effect::{Commit, Decision, ExpectedEvent, OutcomeWrite, StoreWrite},
     ids::{Digest, EndpointName, EventType, HandlerName, LeaseOwner, MessageId, SessionId},
     message::Origin,
     outcome::Outcome,
@@ -104,6 +104,19 @@ pub struct EventOwner {
     pub source_id: Option<MessageId>,
     pub session: Option<SessionId>,
     pub event_type: EventType,
+    /// See [`OutcomeWrite::payload_digest`].
+    pub payload_digest: Option<i64>,
+}
+
+impl From<&OutcomeWrite> for EventOwner {
+    fn from(event: &OutcomeWrite) -> Self {
+        Self {
+            source_id: event.source_id.clone(),
+            session: event.session.clone(),
+            event_type: event.event_type.clone(),
+            payload_digest: event.payload_digest,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq)]

@@ -21,6 +21,7 @@ mod operator;
 mod ownership;
 mod passing;
 mod recount;
+mod reuse;
 mod stand_in;
 mod suffix;
 #[cfg(test)]
@@ -37,7 +38,7 @@ use crate::{
     run::{Outgoing, UnitOfWork},
     session_state::SessionState,
 };
-pub use arrival::{Arrival, mark_next_try_request, set_kind};
+pub use arrival::{Arrival, Difference, mark_next_try_request, set_kind};
 pub use batch::{may_run_ahead, may_share_commit};
 pub use build::{DUPLICATE, without_delivery_fields};
 pub use calls::{call_id, holds_event, is_other_request, reserve_call, rival_call_id};
@@ -49,10 +50,11 @@ pub use recount::{
     ParkedCopies, StateEvidence, after_recount, copies_former_blocker, drain_trigger, former_blockers, needs_recount,
     requests_recount,
 };
+pub use reuse::reuse_id;
 pub(crate) use suffix::with_suffix;
 pub use suffix::without_suffix;
 pub use transient::{backoff_delay, delivery_count, pause_drain};
-pub use unlocked::{BrokerDeadLetter, cancel_call_retry, record_dead_letter, skip_lost_call};
+pub use unlocked::{BrokerDeadLetter, cancel_call_retry, record_dead_letter, skip_lost_call, skip_lost_event};
 pub use workflows::{workflow_caller, workflow_slot};
 
 /// Decides what to do with a delivery that has arrived, before any run.
@@ -87,7 +89,10 @@ fn by_kind(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
         });
     }
     match arrival.kind {
-        MessageType::Event => event::decide(rules, arrival, known),
+        MessageType::Event => match arrival.reuse {
+            Some(difference) => Next::Commit(reuse::decide(rules, arrival, known, difference)),
+            None => event::decide(rules, arrival, known),
+        },
         MessageType::Retry => stand_in::retry(rules, arrival, known),
         MessageType::HandoffExpired => stand_in::handoff_expired(rules, arrival, known),
         MessageType::Resubmission
@@ -126,6 +131,9 @@ pub fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, mut ended: 
         }
         Concluded::PutBack { delay, mut note, postpone } => {
             note.claims_event = claims_event(arrival, known.answer);
+            if let Some(event) = note.outcome.as_mut().filter(|_| note.claims_event) {
+                event.payload_digest = arrival.payload_digest();
+            }
             let mut postpone = postpone.map(|commit| finish(commit, rules, arrival, known, None));
             if let Some(call) = known.call {
                 match postpone.as_mut().and_then(|commit| commit.effects.first_mut()) {

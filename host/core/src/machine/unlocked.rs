@@ -53,6 +53,7 @@ pub fn record_dead_letter(
             attempts,
             enqueued_at: arrival.enqueued_at,
             keep: Some(Box::new(message)),
+            payload_digest: arrival.payload_digest().filter(|_| claims_event(arrival, answer)),
             ..arrival.undecided(noticed_at)
         }),
         history: Some(HistoryLine {
@@ -109,26 +110,31 @@ pub fn cancel_call_retry(
     Some(write)
 }
 
-/// Skips a call whose parked message cannot be found. `line` is the operator's history entry. `None` if the event is
-/// not a waiting call's.
-pub fn skip_lost_call(call: &StoredCall, event: &OutcomeWrite, line: HistoryLine) -> Option<StoreWrite> {
-    let record = waiting_record(call, event)?;
-    let skipped = OutcomeWrite {
-        outcome: Outcome::Skipped,
-        guard: OutcomeGuard::Newer,
-        reason: line.reason.clone(),
-        error: None,
-        at: line.at,
-        keep: None,
-        ..event.clone()
-    };
-    let progress = Progress::of(&skipped, Some(&line));
-    let mut write = StoreWrite {
+/// Skips a deferred event whose message cannot be found. Its id becomes final, so the message does not run if it
+/// reappears. `line` is the operator's history entry.
+pub fn skip_lost_event(event: &OutcomeWrite, line: HistoryLine) -> StoreWrite {
+    StoreWrite {
         expects: Some(ExpectedEvent::Decided { outcome: Outcome::Deferred, attempts: event.attempts }),
-        outcome: Some(skipped),
+        finals: event.source_id.as_ref().or(event.message_id.as_ref()).into_iter().cloned().collect(),
+        outcome: Some(OutcomeWrite {
+            outcome: Outcome::Skipped,
+            guard: OutcomeGuard::Newer,
+            reason: line.reason.clone(),
+            error: None,
+            at: line.at,
+            keep: None,
+            ..event.clone()
+        }),
         history: Some(line),
         ..StoreWrite::default()
-    };
+    }
+}
+
+/// The same for a call, which also gets its answer. `None` if the event is not a waiting call's.
+pub fn skip_lost_call(call: &StoredCall, event: &OutcomeWrite, line: HistoryLine) -> Option<StoreWrite> {
+    let record = waiting_record(call, event)?;
+    let mut write = skip_lost_event(event, line);
+    let progress = Progress::of(write.outcome.as_ref()?, write.history.as_ref());
     call.replace(&mut write, &Record { progress, queued_since: None, ..record }, false);
     Some(write)
 }

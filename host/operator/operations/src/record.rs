@@ -158,9 +158,8 @@ async fn skip(
     call: Option<&StoredCall>,
     line: HistoryLine,
 ) -> Result<bool> {
-    let Some(write) = call.and_then(|call| machine::skip_lost_call(call, seen, line.clone())) else {
-        return Ok(endpoint.store.skip_record(&endpoint.name, seen, line).await?);
-    };
+    let with_answer = call.and_then(|call| machine::skip_lost_call(call, seen, line.clone()));
+    let write = with_answer.unwrap_or_else(|| machine::skip_lost_event(seen, line));
     match endpoint.store.write(&endpoint.name, write).await {
         Err(sprag_store::Error::EventChanged | sprag_store::Error::StateConflict) => return Ok(false),
         written => written?,

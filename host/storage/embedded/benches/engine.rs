@@ -150,6 +150,7 @@ fn completed(delivery: &Delivery) -> Commit {
             session: delivery.message.session_id.clone(),
             event_type: delivery.message.event_type(),
             correlation_id: None,
+            payload_digest: None,
             outcome: Outcome::Completed,
             guard: OutcomeGuard::Newer,
             reason: None,

@@ -143,11 +143,11 @@ pub(crate) fn each_event(
     let rows = statement.query_map(values, |row| {
         Ok(EventRow {
             outcome: read_outcome(row)?,
-            ordinal: row.get(16)?,
-            endpoint: row.get::<_, String>(17)?.into(),
-            duplicates: row.get(18)?,
-            has_message: row.get(19)?,
-            open_action: row.get::<_, Option<i64>>(20)?.map(ActionId),
+            ordinal: row.get(17)?,
+            endpoint: row.get::<_, String>(18)?.into(),
+            duplicates: row.get(19)?,
+            has_message: row.get(20)?,
+            open_action: row.get::<_, Option<i64>>(21)?.map(ActionId),
         })
     })?;
     let matching = rows.filter(|row| row.as_ref().map_or(true, |row| filter.takes(row)));

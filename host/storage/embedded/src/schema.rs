@@ -339,6 +339,9 @@ const V11: &str = concat!(
 
 /// Version 12: every write of a workflow's record also writes its index rows, so no record is marked as stale.
 const V12: &str = "
+-- Tells a duplicate from a different message under the same id.
+ALTER TABLE event ADD COLUMN payload_digest INTEGER;
+
 DROP TRIGGER sprag_workflow_record_deleted;
 DROP TABLE sprag_workflow_stale;
 DELETE FROM counter WHERE name = 'workflow_index';

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rusqlite::{Connection, OptionalExtension as _};
 use sprag_core::{
     action::Action,
-    effect::{Decision, HistoryLine, OutcomeWrite, StoreWrite},
+    effect::{Decision, HistoryLine, StoreWrite},
     ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId, SessionId},
     message::Message,
     time::Timestamp,
@@ -93,7 +93,7 @@ fn check(shared: &Shared, connection: &Connection, question: &Question<'_>) -> R
     if question.outcome {
         let event = question.event_id.as_str();
         let mut statement = connection.prepare_cached(
-            "SELECT outcome, attempts, iif(flags & ?4, event_id, source_id), session, event_type \
+            "SELECT outcome, attempts, iif(flags & ?4, event_id, source_id), session, event_type, payload_digest \
              FROM event INDEXED BY event_hash WHERE hash = ?1 AND endpoint = ?2 AND event_id = ?3",
         )?;
         let hash = id_hash(question.endpoint.as_str(), event);
@@ -105,6 +105,7 @@ fn check(shared: &Shared, connection: &Connection, question: &Question<'_>) -> R
                 source_id: tracking::optional_text(row, 2)?,
                 session: tracking::optional_text(row, 3)?,
                 event_type: row.get::<_, String>(4)?.into(),
+                payload_digest: row.get(5)?,
             });
         }
     }
@@ -364,6 +365,4 @@ implement! { Events(shared)
     largest_groups(filter: &EventFilter, page: &GroupPage) -> Vec<FailureGroup> =
         shared.read_long(move |db| Ok(page.cut(failures::failure_groups(db, &filter, &page)?))).await;
     blocked_sessions() -> Vec<(EndpointName, u64)> = shared.read_long(failures::blocked_sessions).await;
-    skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool =
-        shared.write(512, move |tx| tracking::skip_record(tx, &endpoint, &seen, &line)).await;
 }

@@ -146,12 +146,7 @@ pub(crate) fn examine(
     };
     let event_taken = match (&head, &write.outcome) {
         (Some(Some(head)), Some(claim)) if write.claims_event => {
-            let OutcomeWrite { source_id, session, .. } = stored_outcome(tx, head.id)?;
-            rules::is_event_taken(
-                source_id.as_ref().map(MessageId::as_str),
-                session.as_ref().map(SessionId::as_str),
-                claim,
-            )
+            rules::is_event_taken(&(&stored_outcome(tx, head.id)?).into(), claim)
         }
         _ => false,
     };
@@ -561,8 +556,9 @@ fn insert_event(
     let (source_id, source_flag) = id_columns(new.source_id.as_ref(), event_id, SOURCE_ID_IS_EVENT_ID);
     tx.execute(
         "INSERT OR FAIL INTO event (hash, endpoint, event_id, flags, message_id, source_id, session, event_type, outcome, reason, error_kind, \
-         error_text, attempts, version, enqueued_at, at, lines, duplicates, recorded_at, correlation_id, correlation_hash) \
-         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19, ?20, ?21)",
+         error_text, attempts, version, enqueued_at, at, lines, duplicates, recorded_at, correlation_id, correlation_hash, \
+         payload_digest) \
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19, ?20, ?21, ?22)",
         rusqlite::params![
             hash,
             endpoint,
@@ -585,39 +581,10 @@ fn insert_event(
             recorded.then_some(tx.now.0),
             new.correlation_id,
             new.correlation_id.as_deref().map(correlation_hash),
+            new.payload_digest,
         ],
     )?;
     Ok(())
-}
-
-/// A deferred event is skipped in its row alone, if that is still as it was seen.
-pub(crate) fn skip_record(
-    tx: &mut Tx<'_>,
-    name: &EndpointName,
-    seen: &OutcomeWrite,
-    line: &HistoryLine,
-) -> Result<bool, Stop> {
-    let endpoint = tx.local.endpoint(tx.connection, name)?;
-    let Some(head) = find_event(tx, endpoint, id_hash(name.as_str(), seen.event_id.as_str()), &seen.event_id)? else {
-        return Ok(false);
-    };
-    let changed = tx.execute(
-        "UPDATE event SET outcome = ?2, reason = ?3, error_kind = NULL, error_text = NULL, at = ?4, lines = lines + 1 \
-         WHERE id = ?1 AND outcome = ?5 AND at = ?6 AND attempts = ?7",
-        (
-            head.id,
-            codes::outcome(Outcome::Skipped),
-            &line.reason,
-            line.at.0,
-            codes::outcome(Outcome::Deferred),
-            seen.at.0,
-            seen.attempts,
-        ),
-    )?;
-    if changed == 1 {
-        insert_line(tx, head.id, head.lines, line)?;
-    }
-    Ok(changed == 1)
 }
 
 fn stored_outcome(tx: &Tx<'_>, event: i64) -> Result<OutcomeWrite, Stop> {
@@ -635,7 +602,8 @@ fn update_event(tx: &mut Tx<'_>, event: i64, new: &OutcomeWrite) -> Result<(), S
     let (source_id, source_flag) = id_columns(filled.source_id.as_ref(), &filled.event_id, SOURCE_ID_IS_EVENT_ID);
     tx.execute(
         "UPDATE OR FAIL event SET flags = ?2, message_id = ?3, source_id = ?4, session = ?5, event_type = ?6, outcome = ?7, reason = ?8, \
-         error_kind = ?9, error_text = ?10, attempts = ?11, version = ?12, enqueued_at = ?13, at = ?14 WHERE id = ?1",
+         error_kind = ?9, error_text = ?10, attempts = ?11, version = ?12, enqueued_at = ?13, at = ?14, \
+         payload_digest = ?15 WHERE id = ?1",
         rusqlite::params![
             event,
             message_flag | source_flag,
@@ -651,6 +619,7 @@ fn update_event(tx: &mut Tx<'_>, event: i64, new: &OutcomeWrite) -> Result<(), S
             version,
             filled.enqueued_at.0,
             filled.at.0,
+            filled.payload_digest,
         ],
     )?;
     // A statement of its own, because naming the column rewrites its index entry even if the value stays.
@@ -704,7 +673,7 @@ fn insert_line(tx: &mut Tx<'_>, event: i64, n: i64, line: &HistoryLine) -> Resul
 
 /// An event's row with the names of its endpoint and version, for [`read_outcome`].
 pub(crate) const EVENT_COLUMNS: &str = "e.event_id, e.flags, e.message_id, e.source_id, e.session, e.event_type, e.outcome, e.reason, \
-     e.error_kind, e.error_text, e.attempts, v.handler, v.digest, e.enqueued_at, e.at, e.correlation_id";
+     e.error_kind, e.error_text, e.attempts, v.handler, v.digest, e.enqueued_at, e.at, e.correlation_id, e.payload_digest";
 pub(crate) const EVENT_TABLES: &str = "event e LEFT JOIN version v ON v.id = e.version";
 
 pub(crate) fn read_outcome(row: &Row<'_>) -> rusqlite::Result<OutcomeWrite> {
@@ -722,6 +691,7 @@ pub(crate) fn read_outcome(row: &Row<'_>) -> rusqlite::Result<OutcomeWrite> {
         session: optional_text(row, 4)?,
         event_type: row.get::<_, String>(5)?.into(),
         correlation_id: row.get(15)?,
+        payload_digest: row.get(16)?,
         outcome: row.get::<_, Option<i64>>(6)?.and_then(codes::outcome_of).unwrap_or(Outcome::Pending),
         guard: OutcomeGuard::default(),
         reason: row.get(7)?,

@@ -453,6 +453,7 @@ fn outcome(event: &str, outcome: Outcome) -> OutcomeWrite {
         session: Some("1".into()),
         event_type: "OrderPlaced".into(),
         correlation_id: None,
+        payload_digest: None,
         outcome,
         guard: OutcomeGuard::Newer,
         reason: None,

@@ -6,17 +6,14 @@
 
 use std::collections::HashSet;
 
-use sprag_core::{effect::OutcomeGuard, time::Timestamp};
+use sprag_core::effect::OutcomeGuard;
 use sprag_sql::common::{
     plan::{self, Locked, Plan},
     row::keys,
     write::{Event, IdRow, Key, Line, OutgoingRow, Prepared, finals},
 };
 use sprag_store::Error;
-use tokio_postgres::{
-    error::{DbError, SqlState},
-    types::ToSql,
-};
+use tokio_postgres::error::{DbError, SqlState};
 
 use crate::{
     connections::{Around, Connection, Step, Value, borrowed, column},
@@ -69,7 +66,7 @@ const ADD_FINALS: &str = concat!(
 
 /// What the new outcome leaves unsaid stays.
 ///
-/// `$23` lists the events that are claimed. COMMIT is pipelined behind this statement, so a lost claim has to abort the
+/// `$24` lists the events that are claimed. COMMIT is pipelined behind this statement, so a lost claim has to abort the
 /// transaction on the server. Plain SQL cannot raise an error, hence the division by zero. `$guard` says whether a
 /// stored outcome is replaced.
 macro_rules! put_events {
@@ -77,12 +74,13 @@ macro_rules! put_events {
         concat!(
             "INSERT INTO sprag_event AS e (hash, endpoint, event_id, message_id, source_id, session, event_type, outcome, reason, error_kind, \
              error_text, attempts, handler, digest, enqueued_at, at, kept_session, kept_header, kept_body, recording, \
-             correlation_id, correlation_key) \
+             correlation_id, payload_digest, correlation_key) \
              SELECT unnest($1::bytea[]), unnest($2::text[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]), \
              unnest($6::text[]), unnest($7::text[]), unnest($8::text[]), unnest($9::text[]), unnest($10::text[]), \
              unnest($11::text[]), unnest($12::bigint[]), unnest($13::text[]), unnest($14::bytea[]), \
              unnest($15::bigint[]), unnest($16::bigint[]), unnest($17::text[]), unnest($18::bytea[]), \
-             unnest($19::bytea[]), unnest($20::bytea[]), unnest($21::text[]), unnest($22::bigint[]) \
+             unnest($19::bytea[]), unnest($20::bytea[]), unnest($21::text[]), unnest($22::bigint[]), \
+             unnest($23::bigint[]) \
              ON CONFLICT (hash) DO UPDATE SET message_id = coalesce(EXCLUDED.message_id, e.message_id), \
              source_id = coalesce(EXCLUDED.source_id, e.source_id), session = coalesce(EXCLUDED.session, e.session), \
              event_type = CASE WHEN EXCLUDED.event_type = '' THEN e.event_type ELSE EXCLUDED.event_type END, \
@@ -93,9 +91,11 @@ macro_rules! put_events {
              kept_header = coalesce(EXCLUDED.kept_header, e.kept_header), kept_body = coalesce(EXCLUDED.kept_body, e.kept_body), \
              recording = coalesce(EXCLUDED.recording, e.recording), \
              correlation_id = coalesce(EXCLUDED.correlation_id, e.correlation_id), \
+             payload_digest = coalesce(EXCLUDED.payload_digest, e.payload_digest), \
              correlation_key = coalesce(EXCLUDED.correlation_key, e.correlation_key) \
-             WHERE CASE WHEN e.hash = ANY($23::bytea[]) AND e.source_id IS NOT NULL \
-             AND (e.source_id, e.session) IS DISTINCT FROM (EXCLUDED.source_id, EXCLUDED.session) \
+             WHERE CASE WHEN e.hash = ANY($24::bytea[]) AND e.source_id IS NOT NULL \
+             AND ((e.source_id, e.session) IS DISTINCT FROM (EXCLUDED.source_id, EXCLUDED.session) \
+             OR e.payload_digest <> EXCLUDED.payload_digest) \
              THEN e.attempts / 0 = 0 WHEN e.outcome IS NULL THEN true ELSE ",
             $guard,
             " END"
@@ -334,6 +334,7 @@ fn event_columns<'a>(events: &[&'a Event]) -> Vec<Value<'a>> {
         kept_body,
         recording,
         correlation_id,
+        payload_digest,
     )
 }
 
@@ -342,20 +343,4 @@ fn line_columns<'a>(lines: &[&'a Line]) -> Vec<Value<'a>> {
         lines, event, kind, at, message_id, outcome, attempt, started_at, took, handler, digest, reason, error_kind,
         error_text, by, queued, cause, published, retry_at,
     )
-}
-
-/// One statement, so that a concurrent write to the row comes wholly before or after it.
-const SKIP_RECORD: &str = "WITH skipped AS (UPDATE sprag_event SET outcome = 'skipped', reason = $4, error_kind = NULL, error_text = NULL, at = $5 \
-     WHERE hash = $1 AND outcome = 'deferred' AND at = $2 AND attempts = $3 RETURNING hash) \
-     INSERT INTO sprag_history (event, kind, at, outcome, attempt, reason, by_whom) SELECT hash, $6, $5, 'skipped', $3, $4, $7 FROM skipped";
-
-pub(crate) async fn skip_record(
-    connection: Connection<'_>,
-    at: Timestamp,
-    attempts: i64,
-    line: &Line,
-) -> Result<bool, Fault> {
-    let values: [&(dyn ToSql + Sync); 7] =
-        [&line.event, &at.0, &attempts, &line.reason.bind(), &line.at, &line.kind, &line.by.bind()];
-    Ok(connection.execute(SKIP_RECORD, &values).await? == 1)
 }

@@ -18,16 +18,18 @@ use super::{connections::Connection, driver::convert, fault::Fault};
 // as the table is long.
 //
 // The subqueries hide the arrays' lengths from the planner. It would otherwise plan each short check again.
-const CHECK: &str = "SELECT 0::bigint, q.hash, NULL::bytea, NULL::text, NULL::bigint, NULL::text, NULL::text, NULL::text \
+const CHECK: &str = "SELECT 0::bigint, q.hash, NULL::bytea, NULL::text, NULL::bigint, NULL::text, NULL::text, NULL::text, \
+     NULL::bigint \
      FROM unnest((SELECT $1::bytea[])) AS q(hash), \
      LATERAL (SELECT 1 FROM sprag_inbox WHERE hash = q.hash LIMIT 1) i \
-     UNION ALL SELECT 1, q.hash, NULL, NULL, NULL, NULL, NULL, NULL FROM unnest((SELECT $2::bytea[])) AS q(hash), \
+     UNION ALL SELECT 1, q.hash, NULL, NULL, NULL, NULL, NULL, NULL, NULL FROM unnest((SELECT $2::bytea[])) AS q(hash), \
      LATERAL (SELECT 1 FROM sprag_final WHERE hash = q.hash LIMIT 1) f \
-     UNION ALL SELECT 2, q.hash, d.rest, d.outcome, NULL, NULL, NULL, NULL FROM unnest((SELECT $3::bytea[])) AS q(hash), \
+     UNION ALL SELECT 2, q.hash, d.rest, d.outcome, NULL, NULL, NULL, NULL, NULL FROM unnest((SELECT $3::bytea[])) AS q(hash), \
      LATERAL (SELECT outcome, rest FROM sprag_decision WHERE hash = q.hash LIMIT 1) d \
-     UNION ALL SELECT 3, q.hash, NULL, e.outcome, e.attempts, e.source_id, e.session, e.event_type \
+     UNION ALL SELECT 3, q.hash, NULL, e.outcome, e.attempts, e.source_id, e.session, e.event_type, e.payload_digest \
      FROM unnest((SELECT $4::bytea[])) AS q(hash), \
-     LATERAL (SELECT outcome, attempts, source_id, session, event_type FROM sprag_event WHERE hash = q.hash LIMIT 1) e";
+     LATERAL (SELECT outcome, attempts, source_id, session, event_type, payload_digest FROM sprag_event \
+     WHERE hash = q.hash LIMIT 1) e";
 
 /// Answers in the order of the questions. A row that cannot be read fails its own question only.
 pub(crate) async fn check(connection: Connection<'_>, asked: &[&Asked]) -> Result<Vec<Result<Answer, Fault>>, Fault> {

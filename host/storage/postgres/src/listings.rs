@@ -64,7 +64,7 @@ macro_rules! columns {
          e.attempts, e.handler, e.digest, e.enqueued_at, e.at, e.kept_header IS NOT NULL, \
          (SELECT count(*) FROM sprag_history h WHERE h.event = e.hash AND h.kind = 'duplicate'), \
          (SELECT a.id FROM sprag_action a WHERE a.target = e.hash AND a.state = 'open'), \
-         (SELECT min(h.n) FROM sprag_history h WHERE h.event = e.hash), e.correlation_id"
+         (SELECT min(h.n) FROM sprag_history h WHERE h.event = e.hash), e.correlation_id, e.payload_digest"
     };
 }
 pub(crate) const EVENT_COLUMNS: &str = columns!();

@@ -5,6 +5,9 @@ CREATE TABLE sprag_upgrade (
   version integer PRIMARY KEY
 );
 
+-- Tells a duplicate from a different message under the same id.
+ALTER TABLE sprag_event ADD COLUMN payload_digest bigint;
+
 -- Every write of a workflow's record also writes its index rows, so no record is marked as stale.
 DROP TRIGGER workflow_written ON sprag_state;
 DROP FUNCTION sprag_mark_workflow;

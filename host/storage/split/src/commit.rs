@@ -16,7 +16,7 @@ use sprag_core::{
     message::{Delivery, Origin},
 };
 use sprag_engine::{CommitError, Decided, Error, Written};
-use sprag_store::Question;
+use sprag_store::{Question, rules};
 use sprag_transport::{Session, Settlement};
 use tokio::{
     sync::{Semaphore, oneshot},
@@ -122,12 +122,17 @@ impl Pipeline {
         }
         let Some(write) = writes.pop() else { return Ok(None) };
         let decision = write.decision.clone();
+        let claim = write.outcome.as_ref().filter(|_| write.claims_event && decision.is_some()).cloned();
         let result = store.write(endpoint, write).await;
         let written = endpoint_fence.classify(&**store, endpoint, result).await.map_err(store_error)?;
         if let (Written::AlreadyDecided, Some(own)) = (written, decision) {
-            let (message_id, event_id) = (Some(&own.message_id), &"".into());
-            let query = Question { endpoint, message_id, source_id: None, event_id, inbox: false, outcome: false };
-            if store.check(query).await.map_err(store_error)?.decision.is_some_and(|first| first != own) {
+            let event_id = &claim.as_ref().map_or_else(|| "".into(), |claim| claim.event_id.clone());
+            let (message_id, outcome) = (Some(&own.message_id), claim.is_some());
+            let query = Question { endpoint, message_id, source_id: None, event_id, inbox: false, outcome };
+            let found = store.check(query).await.map_err(store_error)?;
+            // A different message with the same id can have led to an equal decision.
+            let is_taken = found.owner.zip(claim).is_some_and(|(owner, claim)| rules::is_event_taken(&owner, &claim));
+            if is_taken || found.decision.is_some_and(|first| first != own) {
                 // Only the first decision's effects may be applied, and the machine decides which of them still are.
                 return Err(CommitError::Partial("another holder of this message decided it first".to_owned()));
             }

@@ -3,7 +3,7 @@
 //! A host that loses the race for a key waits until the winner commits and then gets a duplicate-key error. Its next
 //! attempt sees the row.
 
-use sprag_core::{effect::OutcomeGuard, ids::MessageId, time::Timestamp};
+use sprag_core::{effect::OutcomeGuard, ids::MessageId};
 use sprag_sql::common::{
     plan::{self, Locked, Plan},
     row::keys,
@@ -50,7 +50,7 @@ macro_rules! text {
 /// The columns of `event`, and as many places.
 const EVENT_COLUMNS: &str = "hash, endpoint, event_id, message_id, source_id, session_id, event_type, outcome, reason, error_kind, error_text, attempts, \
      handler, digest, enqueued_at, noted_at, kept_session, kept_header, kept_body, recording, id_key, message_key, source_key, session_key, \
-     correlation_id, correlation_key";
+     correlation_id, correlation_key, payload_digest";
 /// Texts that meet the row's own in one expression are compared as those are, so that no two comparisons contend for it.
 const EVENT_ROW: &str = concat!(
     "(CAST(? AS binary(32)), ?, ?, ",
@@ -67,7 +67,7 @@ const EVENT_ROW: &str = concat!(
     text!(),
     ", ?, ?, ?, ?, ?, ?, ?, ",
     text!(),
-    ", ?)"
+    ", ?, CAST(? AS bigint))"
 );
 
 /// What the new outcome leaves unsaid stays.
@@ -80,7 +80,8 @@ const EVENT_CHANGES: &str = "message_id = COALESCE(v.message_id, e.message_id), 
      noted_at = v.noted_at, kept_session = CASE WHEN v.kept_header IS NULL THEN e.kept_session ELSE v.kept_session END, \
      kept_header = COALESCE(v.kept_header, e.kept_header), kept_body = COALESCE(v.kept_body, e.kept_body), \
      recording = COALESCE(v.recording, e.recording), correlation_id = COALESCE(v.correlation_id, e.correlation_id), \
-     correlation_key = COALESCE(v.correlation_key, e.correlation_key)";
+     correlation_key = COALESCE(v.correlation_key, e.correlation_key), \
+     payload_digest = COALESCE(v.payload_digest, e.payload_digest)";
 
 const KEEP_SESSION: &str =
     "session_id = COALESCE(v.session_id, e.session_id), session_key = COALESCE(v.session_key, e.session_key)";
@@ -88,7 +89,7 @@ const CLAIM_SESSION: &str = "session_id = v.session_id, session_key = v.session_
 
 /// 1 if the row `e` belongs to another message than the claim `v`. Compares hashes, because text comparison ignores
 /// trailing spaces.
-const IS_TAKEN: &str = "CASE WHEN e.source_id IS NULL THEN 0 \
+const IS_TAKEN: &str = "CASE WHEN e.source_id IS NULL THEN 0 WHEN e.payload_digest <> v.payload_digest THEN 1 \
      WHEN v.source_id IS NOT NULL AND COALESCE(e.source_key, e.id_key) = COALESCE(v.source_key, v.id_key) \
      AND (e.session_key = v.session_key OR (e.session_key IS NULL AND v.session_key IS NULL)) THEN 0 ELSE 1 END";
 
@@ -232,29 +233,6 @@ pub(crate) async fn leave(connection: &mut Connection, outgoing: &[&OutgoingRow]
     connection.all_rows(send(outgoing)).await.map(drop)
 }
 
-/// Sets a deferred event to skipped if its row is as it was seen, and adds the line.
-pub(crate) async fn skip_record(
-    connection: &mut Connection,
-    seen_at: Timestamp,
-    attempts: i64,
-    line: &Line,
-) -> Result<bool, Fault> {
-    connection.begin().await?;
-    let result = async {
-        let sql = "UPDATE #event SET outcome = 'skipped', reason = ?, error_kind = NULL, error_text = NULL, noted_at = ?, \
-             kept_at = CASE WHEN kept_header IS NOT NULL THEN ? END \
-             WHERE hash = CAST(? AS binary(32)) AND outcome = 'deferred' AND noted_at = ? AND attempts = ?";
-        let values = values![&line.reason, line.at, line.at, &line.event, seen_at.0, attempts];
-        if connection.execute(Script::of(sql, values)).await? == 0 {
-            return Ok(false);
-        }
-        connection.all_rows(add_lines(&[line])).await?;
-        Ok(true)
-    }
-    .await;
-    connection.end(result).await
-}
-
 /// The index key of a message or source id. The usual event has one id for all three, and needs none.
 fn secondary_key(event: &Event, id: Option<&Text<MessageId>>) -> Option<Key> {
     id.map(|id| id.0.as_str()).filter(|id| *id != event.event_id.0.as_str()).map(digest_key)
@@ -288,6 +266,7 @@ fn event_row(row: &Event) -> Vec<Value<'_>> {
         row.session.as_ref().map(|session| digest_key(session.0.as_str())).into(),
         (&row.correlation_id).into(),
         row.correlation_id.as_ref().map(|id| digest_key(&id.0)).into(),
+        row.payload_digest.into(),
     ]
 }
 

@@ -12,7 +12,7 @@ use super::{
 /// Every part is a look-up by a unique key, so no question has more than one row.
 const ASK: &str = "SELECT q.n, CASE WHEN io.IdentityHash IS NULL THEN 0 ELSE 1 END, CASE WHEN ir.IdentityHash IS NULL THEN 0 ELSE 1 END, \
      CASE WHEN fo.hash IS NULL AND fr.hash IS NULL THEN 0 ELSE 1 END, d.rest, d.outcome, e.outcome, e.attempts, \
-     e.source_id, e.session_id, e.event_type FROM (...) \
+     e.source_id, e.session_id, e.event_type, e.payload_digest FROM (...) \
      AS q(n, own, source, event) LEFT JOIN #inbox AS io ON io.IdentityHash = q.own LEFT JOIN #inbox AS ir ON ir.IdentityHash = q.source \
      LEFT JOIN #final AS fo ON fo.hash = q.own LEFT JOIN #final AS fr ON fr.hash = q.source \
      LEFT JOIN #decision AS d ON d.hash = q.own LEFT JOIN #event AS e ON e.hash = q.event \

@@ -54,14 +54,14 @@ fn check_prefix(name: &str, prefix: Option<&String>) -> Result<(), Error> {
 
 /// The columns that [`EVENT`] is made of. They are named wherever rows are put together: engines differ in what they make of `*` there.
 const EVENT_COLUMNS: &str = "hash, endpoint, event_id, message_id, source_id, session_id, event_type, outcome, reason, error_kind, error_text, attempts, \
-     handler, digest, enqueued_at, noted_at, kept_header, correlation_id";
+     handler, digest, enqueued_at, noted_at, kept_header, correlation_id, payload_digest";
 
 /// An event's columns.
 pub(crate) const EVENT: &str = "e.hash, e.endpoint, e.event_id, e.message_id, e.source_id, e.session_id, e.event_type, e.outcome, e.reason, e.error_kind, \
      e.error_text, e.attempts, e.handler, e.digest, e.enqueued_at, e.noted_at, CASE WHEN e.kept_header IS NULL THEN 0 ELSE 1 END, \
      (SELECT COUNT(*) FROM #history AS h WHERE h.event = e.hash AND h.kind = 'duplicate'), \
      (SELECT o.action_id FROM #open_action AS o WHERE o.target = e.hash), \
-     (SELECT MIN(h.n) FROM #history AS h WHERE h.event = e.hash), e.correlation_id";
+     (SELECT MIN(h.n) FROM #history AS h WHERE h.event = e.hash), e.correlation_id, e.payload_digest";
 
 /// `= 'failed'`, for the column of the outcome.
 fn is_it(outcome: Outcome) -> String {

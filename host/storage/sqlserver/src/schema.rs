@@ -35,8 +35,7 @@ const STEPS: [&str; VERSION as usize] = [
     include_str!("schema_v4.sql"),
     include_str!("schema_v5.sql"),
     include_str!("schema_v6.sql"),
-    // Version 7 changes no table, but the form of some stored values.
-    "",
+    include_str!("schema_v7.sql"),
 ];
 
 /// How often a host begins again that found others making the same tables.

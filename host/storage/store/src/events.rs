@@ -177,9 +177,4 @@ pub trait Events: Send + Sync + 'static {
     async fn may_have_uncompleted(&self, _session: &SessionId) -> Result<bool, Error> {
         Ok(true)
     }
-
-    /// Marks a deferred event as skipped, with the time and reason of `line`, and adds that line. Returns false and
-    /// changes nothing unless the event is still deferred, with the time and attempts of `seen`.
-    async fn skip_record(&self, endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine)
-    -> Result<bool, Error>;
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use sprag_core::{
     effect::{ExpectedEvent, OutcomeGuard, OutcomeWrite, StoreWrite},
     ids::EventId,
+    machine::EventOwner,
     outcome::Outcome,
     run::{StateRead, Version},
     time::Timestamp,
@@ -70,11 +71,11 @@ pub fn admit_to_batch(alone: Result<Standing, Error>) -> Result<(), Error> {
     }
 }
 
-/// Whether an event's row, which has this source id and session, belongs to another message than `claim`.
-pub fn is_event_taken(source_id: Option<&str>, session: Option<&str>, claim: &OutcomeWrite) -> bool {
-    source_id.is_some()
-        && (source_id != claim.source_id.as_ref().map(|id| id.as_str())
-            || session != claim.session.as_ref().map(|id| id.as_str()))
+/// Whether an event's row, which describes `owner`, belongs to another message than `claim`.
+pub fn is_event_taken(owner: &EventOwner, claim: &OutcomeWrite) -> bool {
+    let has_other_payload = owner.payload_digest.zip(claim.payload_digest).is_some_and(|(one, other)| one != other);
+    owner.source_id.is_some()
+        && (owner.source_id != claim.source_id || owner.session != claim.session || has_other_payload)
 }
 
 /// Whether an event's outcome and attempt count differ from those that a write was decided on. `recorded`: the write's
@@ -105,6 +106,7 @@ pub fn merge_outcome(new: OutcomeWrite, stored: &OutcomeWrite) -> OutcomeWrite {
         session: new.session.or_else(|| stored.session.clone()),
         event_type: if new.event_type.as_str().is_empty() { stored.event_type.clone() } else { new.event_type },
         correlation_id: new.correlation_id.or_else(|| stored.correlation_id.clone()),
+        payload_digest: new.payload_digest.or(stored.payload_digest),
         handler: new.handler.or_else(|| stored.handler.clone()),
         digest: new.digest.or(stored.digest),
         enqueued_at: if new.enqueued_at == Timestamp::default() { stored.enqueued_at } else { new.enqueued_at },

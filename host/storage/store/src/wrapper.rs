@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use sprag_core::{
     action::Action,
-    effect::{HistoryLine, OutcomeWrite},
+    effect::HistoryLine,
     ids::{ActionId, EndpointName, EventId, SessionId},
     message::Message,
 };
@@ -64,7 +64,6 @@ forward! {
         largest_groups(filter: &EventFilter, page: &GroupPage) -> Vec<FailureGroup>;
         blocked_sessions() -> Vec<(EndpointName, u64)>;
         may_have_uncompleted(session: &SessionId) -> bool;
-        skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool;
     }
     Actions {
         create_actions(requests: Vec<NewAction>, audit: AuditEntry) -> Vec<Result<ActionId, ActionRefused>>;

@@ -62,7 +62,7 @@ pub(crate) async fn process<'a>(
     let arrival = facts.arrival();
     let handler = handlers::select(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, arrival);
     let mut workflow = None;
-    if workflows::may_concern(&endpoint.workflows, arrival, &before.state, &handler) {
+    if arrival.reuse.is_none() && workflows::may_concern(&endpoint.workflows, arrival, &before.state, &handler) {
         let step_tries = claim.step_tries.get_or_init(Arc::default);
         let known = facts.known(claim, &before, &handler, too_large);
         let Facts { workflows: records, passes_block, .. } = facts;

@@ -9,7 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use sprag_core::{
     ids::{EventId, EventType, MessageId, SessionId},
-    machine::{Answer, Arrival, EventOwner, Ownership},
+    machine::{Answer, Arrival, Difference, EventOwner, Ownership},
     message::{MessageType, Origin},
     outcome::Outcome,
     session_state::Block,
@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::config::EndpointConfig;
+use crate::{config::EndpointConfig, inbox::reuse};
 
 /// How long a delivery waits for a copy that is in flight in another session.
 const COPY_WAIT: Duration = Duration::from_secs(3);
@@ -49,15 +49,21 @@ impl Reservations {
             if let Some(reservation) = self.try_reserve(arrival) {
                 return Some(reservation);
             }
-            let is_other = self
-                .holders
-                .lock()
-                .get(&arrival.event_id)
-                .is_some_and(|((source, _), _)| source.as_ref() != arrival.source_id());
+            let is_other = self.holder(arrival).is_some_and(|(source, _)| source.as_ref() != arrival.source_id());
             if is_other || Instant::now() >= deadline || timeout_at(deadline, released).await.is_err() {
                 return None;
             }
         }
+    }
+
+    fn holder(&self, arrival: &Arrival) -> Option<Claimant> {
+        self.holders.lock().get(&arrival.event_id).map(|(holder, _)| holder.clone())
+    }
+
+    /// Whether a message with the same id is in flight in another session.
+    fn is_in_other_session(&self, arrival: &Arrival) -> bool {
+        let holder = self.holder(arrival);
+        holder.is_some_and(|(source, session)| source.as_ref() == arrival.source_id() && session != arrival.session)
     }
 
     /// None: a different message is in flight under this event id.
@@ -98,15 +104,32 @@ pub(crate) async fn identify(
     block: Option<&Block>,
 ) -> Result<Identified, Error> {
     loop {
-        let blocker = block.filter(|block| arrival.kind == MessageType::Event && arrival.is_copy_of(block));
+        let may_be_copy = arrival.kind == MessageType::Event && arrival.reuse.is_none();
+        let blocker = block.filter(|block| may_be_copy && arrival.is_copy_of(block));
         if let Some(block) = blocker {
             arrival.event_id = block.event_id.clone();
         }
         // Reserved before the query: an earlier holder has then either committed or is still seen here.
         let reservation = reservations.reserve(&arrival).await;
+        let is_running_elsewhere = reservation.is_none() && reservations.is_in_other_session(&arrival);
         let answer = check(config, &arrival).await?;
+        if reuse::is_suspected(config, &arrival, &answer)
+            && let Some(reuse) = Box::pin(reuse::find(config, &arrival, &answer, blocker.is_some())).await?
+        {
+            arrival = reuse;
+            continue;
+        }
         let ownership = arrival.ownership(&answer);
-        let keeps_id = arrival.kind != MessageType::Event || blocker.is_some();
+        // The first message has no row to compare with until its run ends.
+        if is_running_elsewhere && ownership == Ownership::Free && config.inbox.is_some() && arrival.may_reuse_id() {
+            arrival = arrival.as_reuse(Difference::Session);
+            continue;
+        }
+        // A message that was parked before its id was used keeps its row.
+        let is_parked_reuse = arrival.reuse.is_some()
+            && arrival.origin == Origin::Parked
+            && answer.owner.as_ref().is_some_and(|owner| arrival.difference_from(owner, &config.formats).is_none());
+        let keeps_id = arrival.kind != MessageType::Event || blocker.is_some() || is_parked_reuse;
         if keeps_id || ownership == Ownership::Own {
             // A duplicate joins the row of a copy in another session, unless it already has a row to resolve.
             let is_shared = !keeps_id && answer.owner.as_ref().is_some_and(|owner| owner.session != arrival.session);

@@ -31,6 +31,7 @@ fn write(outcome: Outcome, error: Option<Failure>) -> OutcomeWrite {
         session: Some("s".into()),
         event_type: "OrderPlaced".into(),
         correlation_id: None,
+        payload_digest: None,
         outcome,
         guard: OutcomeGuard::Newer,
         reason: None,

@@ -25,7 +25,7 @@ simulated! {
 on_every_store! { remote in variants:
     a_message_that_waits_is_found
     a_record_without_a_message_is_skipped_alone
-    a_message_that_comes_after_all_is_shown_as_it_ended
+    a_message_that_reappears_after_its_skip_does_not_run
 }
 
 /// The record of an event that was deferred so long ago, and has no message anywhere.
@@ -38,6 +38,7 @@ async fn lost(world: &World, id: &str, ago: Duration) {
         session: Some("s".into()),
         event_type: "Order".into(),
         correlation_id: None,
+        payload_digest: None,
         outcome: Outcome::Deferred,
         guard: OutcomeGuard::Newer,
         reason: Some("waits for E1".into()),
@@ -131,8 +132,8 @@ async fn a_record_without_a_message_is_skipped_alone(bench: Bench) {
     world.end().await;
 }
 
-/// A message that was only hard to find runs in its turn, and its record says how it ended.
-async fn a_message_that_comes_after_all_is_shown_as_it_ended(bench: Bench) {
+/// Whether the message was still parked, or is sent again.
+async fn a_message_that_reappears_after_its_skip_does_not_run(bench: Bench) {
     let world = World::start(bench, Setup::default(), |input, _| match input.event_id.as_str() {
         "E1" => fails("no"),
         _ => End::Done,
@@ -147,11 +148,13 @@ async fn a_message_that_comes_after_all_is_shown_as_it_ended(bench: Bench) {
         kind: HistoryKind::Action,
         ..world.history("E2").await.remove(0)
     };
-    assert!(world.store.skip_record(&ENDPOINT.into(), &seen, line).await.expect("the store answers"));
+    let skip = sprag_core::machine::skip_lost_event(&seen, line);
+    world.store.write(&ENDPOINT.into(), skip).await.expect("the store answers");
     assert_eq!(world.outcome("E2").await, Some(Outcome::Skipped));
     world.act_and_wait(ActionKind::Skip, "E1").await;
-    world.until_outcome("E2", Outcome::Completed).await;
-    assert_eq!(world.script.runs_of("E2"), 1);
+    world.send_events("s", &["E2", "E3"]).await;
+    world.until_outcome("E3", Outcome::Completed).await;
+    assert_eq!((world.outcome("E2").await, world.script.runs_of("E2")), (Some(Outcome::Skipped), 0));
     world.until_idle().await;
     world.end().await;
 }

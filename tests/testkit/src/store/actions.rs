@@ -7,6 +7,7 @@ use sprag_core::{
     action::{ActionKind, ActionState},
     effect::{ActionResult, ActionWrite, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
     ids::{ActionId, EventId, SessionId},
+    machine,
     message::{Value, property},
     outcome::Outcome,
 };
@@ -16,7 +17,7 @@ use super::{
     sample::{self, at, endpoint, failed, only, outcome, write},
 };
 use sprag_store::{
-    ActionCounts, ActionRefused, KeyedAction, NewAction, Retention, Try,
+    ActionCounts, ActionRefused, Error, KeyedAction, NewAction, Retention, Try, Written,
     query::{AuditEntry, Page},
 };
 
@@ -216,7 +217,7 @@ pub async fn a_conflict_ends_an_action_too(store: &Subject) {
     create_one(store, wish(ActionKind::Skip, "e1", "otto")).await.expect("the event is free again");
 }
 
-/// Seed 003: a deferred record is skipped as it was seen, and whoever has written it since wins.
+/// Skipping a deferred event makes its id final, unless the event has been decided since it was read.
 pub async fn a_record_is_skipped_as_it_was_seen(store: &Subject) {
     let deferred =
         |event: &str| OutcomeWrite { reason: Some("waits for e0".into()), ..outcome(event, Outcome::Deferred) };
@@ -234,7 +235,10 @@ pub async fn a_record_is_skipped_as_it_was_seen(store: &Subject) {
     }
     let skip = |seen: OutcomeWrite| async move {
         let line = line(seen.event_id.as_str());
-        store.skip_record(&endpoint(), &seen, line).await.expect("an answer")
+        match store.write(&endpoint(), machine::skip_lost_event(&seen, line)).await {
+            Err(Error::EventChanged) => false,
+            written => written.expect("an answer") == Written::Done,
+        }
     };
     assert!(skip(deferred("e1")).await);
     let row = store.find_events("e1").await.expect("events are found").remove(0);
@@ -244,8 +248,8 @@ pub async fn a_record_is_skipped_as_it_was_seen(store: &Subject) {
     assert_eq!(history, [sample::line("e1", HistoryKind::Parked), line("e1")]);
     assert!(!skip(deferred("e1")).await, "it is not deferred any more");
 
-    write(store, only(OutcomeWrite { at: at(9), ..deferred("e2") })).await;
-    assert!(!skip(deferred("e2")).await, "it was deferred once more");
+    write(store, only(OutcomeWrite { attempts: 2, ..deferred("e2") })).await;
+    assert!(!skip(deferred("e2")).await, "it has run, and was deferred once more");
     write(store, only(OutcomeWrite { attempts: 2, ..outcome("e3", Outcome::Completed) })).await;
     assert!(!skip(deferred("e3")).await, "it has completed");
     assert!(!skip(deferred("never seen")).await);

@@ -186,16 +186,18 @@ pub async fn outcomes_are_replaced_as_the_rules_say(store: &Subject) {
 }
 
 pub async fn events_are_taken_as_the_rules_say(store: &Subject) {
-    let owners = [(None, None), (Some("m"), None), (Some("m"), Some("s")), (Some("n"), Some("s"))];
+    let (m, n, s) = (Some("m"), Some("n"), Some("s"));
+    let owners = [(None, None, None), (m, None, None), (m, s, None), (m, s, Some(1)), (m, s, Some(-1)), (n, s, None)];
     for (old, new) in owners.into_iter().flat_map(|old| owners.map(|new| (old, new))) {
-        let row = |(source, session): (Option<&str>, Option<&str>)| OutcomeWrite {
+        let row = |(source, session, payload_digest): (Option<&str>, Option<&str>, Option<i64>)| OutcomeWrite {
+            payload_digest,
             source_id: source.map(Into::into),
             session: session.map(Into::into),
             ..outcome(&format!("{old:?} {new:?}"), Outcome::Failed)
         };
         write(store, only(row(old))).await;
         let result = store.write(&endpoint(), StoreWrite { claims_event: true, ..only(row(new)) }).await;
-        let both = (rules::is_event_taken(old.0, old.1, &row(new)), result);
+        let both = (rules::is_event_taken(&(&row(old)).into(), &row(new)), result);
         assert!(matches!(both, (true, Err(Error::EventChanged)) | (false, Ok(_))), "{old:?} {new:?}: {both:?}");
     }
 }

@@ -38,8 +38,12 @@ pub async fn a_taken_event_id_refuses_the_whole_write(store: &Subject) {
                 assert!(matches!(refused, Err(Error::EventChanged)), "{event} {source:?} {session:?}: {refused:?}");
             }
         }
-        let first =
-            EventOwner { source_id: Some("m".into()), session: Some("s".into()), event_type: "order-placed".into() };
+        let first = EventOwner {
+            source_id: Some("m".into()),
+            session: Some("s".into()),
+            event_type: "order-placed".into(),
+            payload_digest: None,
+        };
         assert_eq!(owner(store, event).await, Some(first));
         assert!(!is_recorded(store, &endpoint(), "late").await);
         assert_eq!(store.history(&endpoint(), &event.into()).await.expect("the history").len(), 1);

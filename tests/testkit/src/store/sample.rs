@@ -151,6 +151,7 @@ pub fn outcome(event: &str, outcome: Outcome) -> OutcomeWrite {
         session: Some("customer-1".into()),
         event_type: "order-placed".into(),
         correlation_id: None,
+        payload_digest: None,
         outcome,
         guard: OutcomeGuard::Newer,
         reason: None,

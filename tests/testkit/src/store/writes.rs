@@ -295,6 +295,7 @@ pub async fn a_resubmission_writes_over_a_final_outcome(store: &Subject) {
 pub async fn what_an_outcome_does_not_say_stays(store: &Subject) {
     let first = OutcomeWrite {
         correlation_id: Some("order-1".into()),
+        payload_digest: Some(i64::MIN),
         message_id: Some("own".into()),
         source_id: Some("source".into()),
         reason: Some("why".into()),
@@ -308,6 +309,7 @@ pub async fn what_an_outcome_does_not_say_stays(store: &Subject) {
         session: None,
         event_type: "".into(),
         correlation_id: None,
+        payload_digest: None,
         outcome: Outcome::Skipped,
         guard: OutcomeGuard::Newer,
         reason: None,

@@ -59,7 +59,12 @@ fn the_inbox_knows_an_event_by_its_source_id() {
 #[test]
 fn a_copy_under_a_new_message_id_owns_the_row_of_its_unique_event_id() {
     let ownership = |read: Arrival, session: &str| {
-        let owner = EventOwner { source_id: Some("m0".into()), session: Some(session.into()), event_type: "T".into() };
+        let owner = EventOwner {
+            source_id: Some("m0".into()),
+            session: Some(session.into()),
+            event_type: "T".into(),
+            payload_digest: None,
+        };
         read.ownership(&Answer { owner: Some(owner), ..Answer::default() })
     };
     let numbered = |message: &mut Message| message.set_property(property::DEFERRAL_SEQUENCE, Value::Uint(1));

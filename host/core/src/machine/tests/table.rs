@@ -140,11 +140,21 @@ impl Situation {
             "is" => {
                 answer.outcome = Some(StoredOutcome { outcome: Outcome::from_name(value).expect(word), attempts: 2 });
                 let session = message.session_id.clone();
-                answer.owner = Some(EventOwner { source_id: Some("m1".into()), session, event_type: "T".into() });
+                answer.owner = Some(EventOwner {
+                    source_id: Some("m1".into()),
+                    session,
+                    event_type: "T".into(),
+                    payload_digest: None,
+                });
             }
             "pending" => {
                 let session = message.session_id.clone();
-                answer.owner = Some(EventOwner { source_id: Some("m1".into()), session, event_type: "T".into() });
+                answer.owner = Some(EventOwner {
+                    source_id: Some("m1".into()),
+                    session,
+                    event_type: "T".into(),
+                    payload_digest: None,
+                });
             }
             "other-event" => self.record.as_mut().expect(word).event_id = "E2".into(),
             "attempts" => answer.outcome.as_mut().expect(word).attempts = number(),
@@ -359,7 +369,10 @@ impl Situation {
         let parts = [
             records.first().map(|it| format!("  call {}", describe_record(it))),
             write.outcome.as_mut().and_then(|it| it.keep.take()).map(|it| format!("  keep {}", self.message(*it))),
-            write.outcome.take().map(|it| format!("  row {}", changes(&it, &usual_outcome))),
+            write
+                .outcome
+                .take()
+                .map(|it| format!("  row {}", changes(&OutcomeWrite { payload_digest: None, ..it }, &usual_outcome))),
             write.history.take().map(|it| format!("  history {}", changes(&it, &usual_line))),
             (outgoing.len() + writes.len() > 0).then(|| format!("  publish {} write {}", outgoing.len(), writes.len())),
         ];

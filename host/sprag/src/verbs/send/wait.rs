@@ -1,7 +1,7 @@
 //! `send --wait` and `resubmit`: follows sent messages to their outcomes.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -15,8 +15,9 @@ use sprag_assembly::{
 use sprag_core::{
     format::{self, FormatConfig},
     ids::{EndpointName, EventId, MessageId, SessionId},
+    machine,
     message::property,
-    outcome::Outcome,
+    outcome::{Outcome, kind},
     reserved_ids,
     time::Timestamp,
 };
@@ -44,6 +45,10 @@ pub(crate) struct Tracked {
     due: Option<Timestamp>,
     /// The event that had this id before the send, per endpoint. Its outcome must not be mistaken for the new one.
     before: Vec<Option<EventDetail>>,
+    /// The event id that the message gets if a different one has used its id.
+    reuse_id: Option<String>,
+    /// The endpoints at which that event existed before the send, each with its number of duplicates.
+    reused_before: BTreeMap<EndpointName, u32>,
 }
 
 impl Tracked {
@@ -110,24 +115,42 @@ impl<'a> Waiter<'a> {
             session: event.session.clone(),
             due: None,
             before: Vec::new(),
+            reuse_id: None,
+            reused_before: BTreeMap::new(),
         })
     }
 
     /// Call this before sending the message, which must have an id.
     pub(super) fn track(&self, message: &sprag_server::wire::NewMessage) -> Result<Tracked, Failure> {
         let message = message.clone().sent_at(sprag_clock::now()).into_message().map_err(Failure::usage)?;
-        let envelope_id = format::decode(&message, &FormatConfig::default()).event_id;
+        let decoded = format::decode(&message, &FormatConfig::default());
+        let envelope_id = decoded.event_id.clone();
         let envelope_id = envelope_id.or_else(|| message.text_property(property::EVENT_ID).map(EventId::from));
-        let id = message.message_id.ok_or_else(|| Failure::usage("--wait needs a message id"))?;
-        let tracked =
-            Tracked { id, envelope_id, session: message.session_id, due: message.scheduled_for, before: Vec::new() };
-        self.with_earlier_events(tracked)
+        let id = message.message_id.clone().ok_or_else(|| Failure::usage("--wait needs a message id"))?;
+        let reuse_id = machine::reuse_id(envelope_id.as_ref().map_or(id.as_str(), EventId::as_str), &message, &decoded);
+        self.with_earlier_events(Tracked {
+            id,
+            envelope_id,
+            session: message.session_id,
+            due: message.scheduled_for,
+            before: Vec::new(),
+            reuse_id: Some(reuse_id),
+            reused_before: BTreeMap::new(),
+        })
     }
 
     fn with_earlier_events(&self, tracked: Tracked) -> Result<Tracked, Failure> {
-        let before =
-            self.endpoints.iter().map(|endpoint| self.event(endpoint, &tracked, true)).collect::<Result<_, _>>()?;
-        Ok(Tracked { before, ..tracked })
+        let (mut before, mut reused_before) = (Vec::new(), BTreeMap::new());
+        for endpoint in &self.endpoints {
+            let event = self.event(endpoint, &tracked, true)?;
+            if let Some(id) = tracked.reuse_id.as_ref().filter(|_| event.is_some())
+                && let Some(reuse) = self.event_by_id(endpoint, id)?
+            {
+                reused_before.insert(endpoint.endpoint.clone(), reuse.duplicates);
+            }
+            before.push(event);
+        }
+        Ok(Tracked { before, reused_before, ..tracked })
     }
 
     /// Prints every message's outcomes. A failure takes precedence over an unfinished message in the exit code.
@@ -208,6 +231,17 @@ impl<'a> Waiter<'a> {
                 // An outcome is recorded before its message leaves the queue, so this second read is conclusive.
                 event = self.event(endpoint, message, before.is_some())?;
             }
+            // The event can be that of another message with this id, which was ahead in the queue.
+            let is_decided = event.as_ref().is_some_and(|it| it.event.outcome != Outcome::Pending);
+            if is_decided && lists(&self.queued(endpoint, message)?, message) {
+                waiting.push(endpoint.endpoint.as_str());
+                continue;
+            }
+            let is_unchanged = event.is_some() && progress(&event) == progress(before);
+            if let Some(result) = self.reuse(endpoint, message, is_unchanged)? {
+                results.push(result);
+                continue;
+            }
             let Some(mut detail) = event else { continue };
             let duplicate = before.as_ref().is_some_and(|before| runs(before) == runs(&detail));
             // Without an inbox a repeated id runs again, but a final outcome on record is never replaced.
@@ -229,12 +263,37 @@ impl<'a> Waiter<'a> {
         Ok((results, waiting))
     }
 
-    /// A subscription's filter may have excluded the message. Only one page is read, because pages include bodies.
+    /// A subscription's filter may have excluded the message.
     fn may_be_queued(&self, endpoint: &Endpoint, message: &Tracked) -> Result<bool, Failure> {
+        let page = self.queued(endpoint, message)?;
+        Ok(page.next.is_some() || lists(&page, message))
+    }
+
+    /// Only one page is read, because pages include bodies.
+    fn queued(&self, endpoint: &Endpoint, message: &Tracked) -> Result<Listing<PeekedMessage>, Failure> {
         let session = message.session.as_ref().filter(|_| endpoint.requires_session == Some(true));
-        let query = json!({ "entity": endpoint.source, "limit": 20, "session": session });
-        let page: Listing<PeekedMessage> = self.get("peek", &query)?;
-        Ok(page.next.is_some() || page.items.iter().any(|it| it.message.message_id.as_ref() == Some(&message.id)))
+        self.get("peek", &json!({ "entity": endpoint.source, "limit": 20, "session": session }))
+    }
+
+    /// The message's dead letter, if a different message has used its id. An endpoint with its own format settings
+    /// derives another event id, so the latest such dead letter counts if the message has left no other trace.
+    fn reuse(
+        &self,
+        endpoint: &Endpoint,
+        message: &Tracked,
+        has_no_trace: bool,
+    ) -> Result<Option<EndpointResult>, Failure> {
+        let Some(id) = &message.reuse_id else { return Ok(None) };
+        if let Some(detail) = self.event_by_id(endpoint, id)? {
+            let before = message.reused_before.get(&endpoint.endpoint);
+            let is_reached = before != Some(&detail.duplicates);
+            return Ok(is_reached.then(|| EndpointResult { duplicate: before.is_some(), detail }));
+        }
+        let Some(id) = machine::without_suffix(id).filter(|_| has_no_trace) else { return Ok(None) };
+        let filter = json!({ "endpoint": endpoint.endpoint, "id": format!("{id}~"), "session": message.session });
+        let Some(event) = self.first_event(filter, is_reuse)? else { return Ok(None) };
+        let detail = self.event_by_id(endpoint, event.event_id.as_str())?;
+        Ok(detail.map(|detail| EndpointResult { detail, duplicate: false }))
     }
 
     /// The latest event with the message's id and session. If another message owns the id, that is `ID~SUFFIX`.
@@ -257,15 +316,20 @@ impl<'a> Waiter<'a> {
         }
         let id = format!("{}~", owner.event.event_id);
         let since = is_same_session.then_some(owner.event.updated_at);
-        let mut filter = json!({ "endpoint": endpoint.endpoint, "id": id, "session": message.session, "since": since });
-        let mut page: Listing<Event> = self.get("events", &filter)?;
-        while page.items.is_empty()
-            && let Some(next) = page.next.take()
-        {
-            filter["after"] = json!(next);
-            page = self.get("events", &filter)?;
+        let filter = json!({ "endpoint": endpoint.endpoint, "id": id, "session": message.session, "since": since });
+        let renamed = self.first_event(filter, |event| !is_reuse(event))?;
+        renamed.map_or(Ok(Some(owner)), |event| self.event_by_id(endpoint, event.event_id.as_str()))
+    }
+
+    fn first_event(&self, mut filter: Value, is_wanted: fn(&Event) -> bool) -> Result<Option<Event>, Failure> {
+        loop {
+            let page: Listing<Event> = self.get("events", &filter)?;
+            let event = page.items.into_iter().find(is_wanted);
+            if event.is_some() || page.next.is_none() {
+                return Ok(event);
+            }
+            filter["after"] = json!(page.next);
         }
-        page.items.first().map_or(Ok(Some(owner)), |event| self.event_by_id(endpoint, event.event_id.as_str()))
     }
 
     fn event_by_id(&self, endpoint: &Endpoint, id: &str) -> Result<Option<EventDetail>, Failure> {
@@ -290,6 +354,14 @@ impl<'a> Waiter<'a> {
 #[expect(clippy::disallowed_methods, reason = "the interval of a bounded poll")]
 fn pause(time: Duration) {
     std::thread::sleep(time);
+}
+
+fn lists(page: &Listing<PeekedMessage>, message: &Tracked) -> bool {
+    page.items.iter().any(|it| it.message.message_id.as_ref() == Some(&message.id))
+}
+
+fn is_reuse(event: &Event) -> bool {
+    event.error.as_ref().is_some_and(|error| error.kind == kind::ID_REUSED)
 }
 
 fn runs(detail: &EventDetail) -> (EventId, usize) {

@@ -152,7 +152,7 @@ impl Queries {
             "SELECT p.name AS endpoint, t.event_id, iif(t.flags & 1, t.event_id, t.message_id) AS message_id, \
              iif(t.flags & 2, t.event_id, t.source_id) AS source_id, t.session, t.event_type, {} AS outcome, t.reason, \
              t.error_kind, t.error_text, t.attempts, v.handler, v.digest, t.enqueued_at, t.at, t.correlation_id, \
-             k.session AS kept_session, k.header AS kept_header, {} AS kept_body, k.original_session, \
+             t.payload_digest, k.session AS kept_session, k.header AS kept_header, {} AS kept_body, k.original_session, \
              k.original_header, {} AS original_body, {} AS recording \
              FROM {} LEFT JOIN version v ON v.id = t.version LEFT JOIN kept k ON k.event = t.id",
             outcome(),

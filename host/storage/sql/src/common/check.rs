@@ -5,7 +5,7 @@ use sprag_store::{Answer, EventOwner, Question, StoredOutcome, decision};
 
 use super::{
     fault::Fault,
-    row::{Cells, bytes, count, optional_outcome, optional_text},
+    row::{Cells, bytes, count, optional_number, optional_outcome, optional_text},
     write::{Key, event_key, message_key},
 };
 
@@ -31,7 +31,8 @@ impl Asked {
         }
     }
 
-    /// `decided` has the columns rest and outcome; `event` has outcome, attempts, source id, session and type.
+    /// `decided` has the columns rest and outcome; `event` has outcome, attempts, source id, session, type and
+    /// payload digest.
     pub fn answer(
         &self,
         [own, source, is_final]: [bool; 3],
@@ -51,7 +52,9 @@ impl Asked {
             answer.outcome = Some(StoredOutcome { outcome, attempts: count(row, 1)? });
         }
         let (source_id, session) = (optional_text(row, 2)?.map(Into::into), optional_text(row, 3)?.map(Into::into));
-        answer.owner = optional_text(row, 4)?.map(|name| EventOwner { source_id, session, event_type: name.into() });
+        let payload_digest = optional_number(row, 5)?;
+        let owner = |name: String| EventOwner { source_id, session, event_type: name.into(), payload_digest };
+        answer.owner = optional_text(row, 4)?.map(owner);
         Ok(answer)
     }
 }

@@ -145,6 +145,7 @@ pub struct Event {
     pub session: Option<Text<SessionId>>,
     pub event_type: Text<EventType>,
     pub correlation_id: Option<Text<String>>,
+    pub payload_digest: Option<i64>,
     /// None: it is pending.
     pub outcome: Option<&'static str>,
     pub reason: Option<Text<String>>,
@@ -246,6 +247,7 @@ impl Event {
             session: outcome.session.map(Text),
             event_type: Text(outcome.event_type),
             correlation_id: outcome.correlation_id.map(Text),
+            payload_digest: outcome.payload_digest,
             outcome: Some(outcome.outcome).filter(|it| *it != Outcome::Pending).map(Outcome::name),
             reason: outcome.reason.map(Text),
             error_kind,

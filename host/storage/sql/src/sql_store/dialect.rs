@@ -27,7 +27,7 @@ pub mod types {
         fault::Fault,
         plan::{KeyRead, Locked, Plan},
         row::{Parameter, Position, Row},
-        write::{Key, Line, OutgoingRow, Prepared},
+        write::{Key, OutgoingRow, Prepared},
     };
 }
 
@@ -103,7 +103,6 @@ macro_rules! dialect_items {
                 open_in_sessions = actions::open_in_sessions(sessions: &[&str]) -> Vec<Row>;
                 events_of_keys = actions::events(keys: Vec<Key>) -> Vec<Row>;
                 add_to_outbox = batch::leave(outgoing: &[&OutgoingRow]) -> ();
-                skip_record = batch::skip_record(at: Timestamp, attempts: i64, line: &Line) -> bool;
                 purge_inbox = purge::inbox(endpoint: EndpointName, before: Timestamp, limit: u32) -> u32;
                 purge_tracking = purge::tracking(keep: Retention, limit: u32) -> u32;
                 purge_events = purge::selected(request: EventPurge, limit: u32) -> u32;

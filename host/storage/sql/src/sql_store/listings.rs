@@ -57,6 +57,7 @@ pub(super) fn read_event(row: &Row) -> Result<EventRow, Fault> {
         session: optional_text(row, 5)?.map(Into::into),
         event_type: text(row, 6)?.into(),
         correlation_id: optional_text(row, 20)?,
+        payload_digest: optional_number(row, 21)?,
         outcome: optional_outcome(row, 7)?.unwrap_or(Outcome::Pending),
         guard: OutcomeGuard::default(),
         reason: optional_text(row, 8)?,

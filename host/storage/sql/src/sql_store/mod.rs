@@ -24,7 +24,7 @@ use std::{
 use bytes::Bytes;
 use sprag_core::{
     action::Action,
-    effect::{HistoryLine, OutcomeWrite, StoreWrite},
+    effect::{HistoryLine, StoreWrite},
     ids::{ActionId, EndpointName, EventId, LeaseOwner, MessageId, SessionId},
     message::Message,
     sql::TransactionId,
@@ -49,7 +49,7 @@ use crate::{
         check::Asked,
         fence,
         row::{Parameter, bytes, scalar, state_key, state_value},
-        write::{Line, Prepared, digest_key, event_key, message_key, millis, session_key},
+        write::{Prepared, digest_key, event_key, message_key, millis, session_key},
     },
     pool::Lender as _,
     together::Together,
@@ -370,8 +370,6 @@ implement! { Events(link)
             MayHaveUncompleted(session.clone()).submit(&self.session_checks, &self.pool).await
         }
     }
-    skip_record(endpoint: &EndpointName, seen: &OutcomeWrite, line: HistoryLine) -> bool =
-        link.skip_record(seen.at, seen.attempts.into(), &Line::new(&endpoint, line)).await;
     events(filter: &query::EventFilter, page: &Page) -> Listing<query::EventRow> = match filter.uses_group_index() {
         true => failures::group_events(link, filter, page).await,
         false => listings::events(link, filter, page).await,

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use sprag_core::{
     action::ActionState,
-    effect::{HistoryKind, HistoryLine, OutcomeWrite},
+    effect::{HistoryKind, HistoryLine},
     ids::{EndpointName, EventId},
     message::Message,
     outcome::Outcome,
@@ -109,23 +109,6 @@ impl Events for MemoryStore {
             }
         }
         Ok(blocked.into_iter().map(|(name, sessions)| (name.clone(), sessions.len() as u64)).collect())
-    }
-
-    async fn skip_record(
-        &self,
-        endpoint: &EndpointName,
-        seen: &OutcomeWrite,
-        line: HistoryLine,
-    ) -> Result<bool, Error> {
-        let mut tables = self.tables.lock();
-        let Some(Event { outcome, history, .. }) = tables.event(endpoint, &seen.event_id) else { return Ok(false) };
-        if (outcome.outcome, outcome.at, outcome.attempts) != (Outcome::Deferred, seen.at, seen.attempts) {
-            return Ok(false);
-        }
-        (outcome.outcome, outcome.at) = (Outcome::Skipped, line.at);
-        (outcome.reason, outcome.error) = (line.reason.clone(), None);
-        history.push(line);
-        Ok(true)
     }
 }
 

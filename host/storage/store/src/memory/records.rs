@@ -45,11 +45,7 @@ impl Records for MemoryStore {
             outcome: event
                 .filter(|event| event.outcome != Outcome::Pending)
                 .map(|event| StoredOutcome { outcome: event.outcome, attempts: event.attempts }),
-            owner: event.map(|event| EventOwner {
-                source_id: event.source_id.clone(),
-                session: event.session.clone(),
-                event_type: event.event_type.clone(),
-            }),
+            owner: event.map(EventOwner::from),
         })
     }
 
@@ -101,10 +97,7 @@ fn admit(endpoint: &mut Endpoint, write: &StoreWrite, now: Timestamp) -> Result<
         matches!(&write.lease, Some(LeaseEnd { id, owner: Some(owner), .. }) if held(endpoint, id, owner).is_none());
     let Endpoint { fences, decisions, events, inbox, state, .. } = &*endpoint;
     let is_taken = |claim: &OutcomeWrite| {
-        events.get(&claim.event_id).is_some_and(|Event { outcome: stored, .. }| {
-            let source_id = stored.source_id.as_ref().map(MessageId::as_str);
-            rules::is_event_taken(source_id, stored.session.as_ref().map(SessionId::as_str), claim)
-        })
+        events.get(&claim.event_id).is_some_and(|Event { outcome, .. }| rules::is_event_taken(&outcome.into(), claim))
     };
     let token = |session| fences.get(session).map(|(token, ..)| *token);
     let is_claim_lost = write.claims_event && write.outcome.as_ref().is_some_and(is_taken);

@@ -111,6 +111,13 @@ pub(super) const DELIVERY: Group = Group {
             advice: "The error has the database's text. Fix its cause, then resubmit the event.",
         },
         Kind {
+            name: "id-reused",
+            meaning: "An earlier message had the same id, but another type, session or payload. This one has not run, \
+                      and is a dead letter. Its session continues.",
+            advice: "Give each message its own id, and resubmit this event if it should run too. If the sender's \
+                     retries differ, for example in a timestamp, set the endpoint's `id_from`.",
+        },
+        Kind {
             name: "too-large-to-move",
             meaning: "The message cannot be parked, or its retry or handoff deadline cannot be scheduled. The copy \
                       with Sprag's properties exceeds the entity's size limit.",
