@@ -19,7 +19,8 @@ spec:
   containers:
     - name: sprag
       image: registry.example.com/sprag:latest
-      args: [restore, "-", --data, /data, --replace]
+      # A new volume cannot tell which tokens were revoked, so it gets none of them.
+      args: [restore, "-", --data, /data, --replace, --tokens, drop]
       stdin: true
       stdinOnce: true
       resources:

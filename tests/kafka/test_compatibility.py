@@ -57,7 +57,7 @@ class Compatibility(unittest.TestCase):
     def resume_from_moved_backup(self, release: str) -> None:
         self.unpack(release, "backup")
         self.replace_ids("backup.db")
-        self.run_command("restore", "backup.db")
+        self.run_command("restore", "backup.db", "--tokens", "keep")
         self.upgrade()
         self.configure_postgres(f"moved_{release.replace('.', '_')}")
         self.run_command("move")

@@ -45,7 +45,7 @@ fn a_host_goes_on_from_a_backup() {
     host.kill();
 
     let other = Place::new(CONFIG, &[("test-noop", "noop")]);
-    let restored = other.sprag(&["restore", file.to_str().expect("a path")]);
+    let restored = other.sprag(&["restore", file.to_str().expect("a path"), "--tokens", "keep"]);
     assert_eq!(restored.code, Some(0), "{}", restored.stderr);
     let host = other.run();
     host.outcome("before", "completed");
@@ -98,17 +98,19 @@ fn a_restore_keeps_revocations_or_names_the_tokens_that_return() {
     assert_eq!(host.stop(), Some(0));
 
     let data = place.path().join(".sprag");
-    let warns_of = |reason: &str| {
-        let printed = restore(&place);
-        assert!(printed.contains(reason) && printed.contains("work again: kept, leaked, rotated"), "{printed}");
+    let needs_a_choice = |reason: &str| {
+        let refused = place.sprag(&["restore", file, "--replace"]);
+        assert!(refused.code == Some(1) && refused.stderr.contains(reason), "{refused:?}");
+        let printed = place.sprag(&["restore", file, "--replace", "--tokens", "keep"]).done().stderr;
+        assert!(printed.contains("work again: kept, leaked, rotated"), "{printed}");
     };
     fs::write(data.join("tokens.json"), "{").unwrap();
-    warns_of("is damaged");
+    needs_a_choice("is damaged");
     fs::write(data.join("tokens.json"), "[]").unwrap();
     fs::write(data.join("control.key"), "another installation").unwrap();
-    warns_of("another signing key");
+    needs_a_choice("another signing key");
     fs::remove_dir_all(&data).unwrap();
-    warns_of("had no tokens.json");
+    needs_a_choice("had no tokens.json");
     assert_eq!(statuses(&place.run()), [200; 3]);
 }
 

@@ -126,7 +126,7 @@ fn resume_orders_and_calls(release: Release, place: &Place, store: &str) -> Host
 
 fn resume_from_moved_backup(release: Release) {
     let place = unpack_rebuilt(release, "backup");
-    place.sprag(&["restore", "backup.db"]).done();
+    place.sprag(&["restore", "backup.db", "--tokens", "keep"]).done();
     keep_defaults(&place);
     upgrading::apply(&place, &[]);
     let _postgres = moving::move_to_postgres(&place);
@@ -153,7 +153,7 @@ fn work_resumes_from_a_0_2_0_data_directory() {
 #[test]
 fn work_resumes_from_a_0_2_0_backup() {
     let place = unpack_rebuilt(Release::V0_2, "backup");
-    place.sprag(&["restore", "backup.db"]).done();
+    place.sprag(&["restore", "backup.db", "--tokens", "keep"]).done();
     assert_eq!(place.run().stop(), Some(0));
     resume_0_2_0(&place, "embedded");
 }

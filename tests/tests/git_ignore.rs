@@ -79,7 +79,7 @@ fn a_configured_directory_is_ignored_by_every_command_that_writes_it() {
     assert_eq!(untracked(&place), [""; 0]);
     host.kill();
 
-    place.sprag(&["restore", "backup.db", "--data", "restored"]).done();
+    place.sprag(&["restore", "backup.db", "--data", "restored", "--tokens", "keep"]).done();
     fs::remove_file(place.path().join("var/data/.gitignore")).unwrap();
     place.sprag(&["restore", "backup.db", "--replace"]).done();
     assert_eq!(untracked(&place), [""; 0]);

@@ -1,5 +1,6 @@
 //! `sprag migrate` on the embedded engine, PostgreSQL and the fake SQL Server. Tables are read with other clients.
 
+mod baselines;
 mod notations;
 mod postgres;
 
@@ -143,6 +144,8 @@ fn postgresql_applies_each_file_once_and_grants_only_new_tables() {
     let client = runtime.block_on(database.client());
     let execute = |sql: &str| runtime.block_on(client.batch_execute(sql));
     execute(&format!("CREATE TABLE payroll (n int); SET ROLE {role}")).unwrap();
+    write(&place, "1_nothing.sql", "/* empty */");
+    place.sprag(&["migrate", "--baseline", "none"]).done();
     let count = || runtime.block_on(client.query_one("SELECT count(*) FROM item", &[])).unwrap().get(0);
     check_rules(&place, "item", ";\n", 3, &count);
     assert_rejected(&place, "12_a.sql", "SELECT 'ü';\n\nSELEC 1;\nSELECT 2;", "12_a.sql:3");

@@ -50,11 +50,17 @@ pub(super) fn configure(place: &Place) -> Postgres {
     postgres
 }
 
-/// Checks that the data directory stays as it is.
+/// Checks that the data directory stays as it is, except for the mark that a finished move leaves in the database.
 pub(super) fn run_move(place: &Place, flags: &[&str]) -> Ended {
-    let before = data_files(place);
+    let mut before = data_files(place);
     let ended = place.sprag(&[&["move"], flags].concat());
-    assert!(data_files(place) == before, "the data directory has changed: {ended:?}");
+    let mut after = data_files(place);
+    if ended.stdout.starts_with("moved ") {
+        for files in [&mut before, &mut after] {
+            files.retain(|name, _| !name.to_string_lossy().starts_with("engine.db"));
+        }
+    }
+    assert!(after == before, "the data directory has changed: {ended:?}");
     ended
 }
 

@@ -206,7 +206,7 @@ fn an_embedded_host_with_nothing_to_decide_upgrades_itself_after_a_rebuild() {
     // The copy has the release's data, so the workflow finishes once more.
     fs::rename(place.path().join(COPY), place.path().join("copy.db")).unwrap();
     fs::remove_dir_all(place.path().join(".sprag")).unwrap();
-    place.sprag(&["restore", "copy.db"]).done();
+    place.sprag(&["restore", "copy.db", "--tokens", "keep"]).done();
     assert_eq!(embedded_version(&place), RELEASED_SCHEMA);
     finish(place.run());
 }

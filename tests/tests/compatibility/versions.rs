@@ -34,7 +34,8 @@ pub(super) fn continue_and_withdraw_canary(place: &Place, host: &Host) {
     });
     assert_eq!(call(host, recorded["refused_session"].as_str().expect("a session"), "refused"), 422);
 
-    place.sprag(&["rollback", "prices"]).done();
+    assert!(place.sprag(&["rollback", "prices"]).stderr.contains("--to 1 replaces it"));
+    place.sprag(&["rollback", "prices", "--to", "1"]).done();
     assert_eq!(call(host, "new", "new-1"), 200);
     assert_eq!(host.outcome("new-1", "completed")["digest"], *file);
 }

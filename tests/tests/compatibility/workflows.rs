@@ -304,7 +304,7 @@ fn resume_from_data_directory(recording: Recording) {
 fn resume_from_moved_backup(recording: Recording) {
     let place = recording.unpack("backup");
     let provider = Provider::start(&place);
-    place.sprag(&["restore", "backup.db"]).done();
+    place.sprag(&["restore", "backup.db", "--tokens", "keep"]).done();
     upgrade(recording, &place, || kill_embedded_conversion(&place));
     let _postgres = move_to_postgres(&place);
     resume(recording, &place, &provider);

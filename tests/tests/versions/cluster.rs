@@ -193,7 +193,7 @@ mod stress {
         cluster.restart(1);
         let last_promoted_round = cluster.catch_up(&load);
 
-        assert_eq!(release(&cluster.places[0], "rollback orders --no-wait")["version"], 1);
+        assert_eq!(release(&cluster.places[0], "rollback orders --to 1 --no-wait")["version"], 1);
         cluster.kill(0);
         wait_for_version(cluster.host(1), 1);
         let first_restored_round = load.next_round();

@@ -64,9 +64,9 @@ fn a_restart_with_an_unchanged_folder_keeps_a_deployment() {
 }
 
 #[test]
-fn a_watched_file_that_changes_replaces_a_deployment() {
-    let place = project(&format!("{CONFIG}watch = true"));
-    let host = place.run();
+fn in_dev_a_file_that_changes_replaces_a_deployment() {
+    let place = project(CONFIG);
+    let host = place.dev();
     deploy(&place, "round-up", "");
     change_file(&place, "copy-card");
     wait_for_version(&host, 3);
@@ -81,9 +81,9 @@ fn a_watched_file_that_changes_replaces_a_deployment() {
 }
 
 #[test]
-fn a_file_that_changes_between_starts_replaces_a_deployment() {
+fn in_dev_a_file_that_changes_between_starts_replaces_a_deployment() {
     let place = project(CONFIG);
-    let mut host = place.run();
+    let mut host = place.dev();
     // The second file is one that the history already has.
     for (behaviour, expected) in
         [("copy-card", "3 live, 2 inactive, 1 inactive"), ("round-down", "3 inactive, 2 inactive, 1 live")]
@@ -91,7 +91,7 @@ fn a_file_that_changes_between_starts_replaces_a_deployment() {
         assert_eq!(deploy(&place, "round-up", "")["version"], 2);
         assert_eq!(host.stop(), Some(0));
         change_file(&place, behaviour);
-        host = place.run();
+        host = place.dev();
         assert_eq!(process(&host, behaviour), digest(behaviour));
         wait_for_states(&host, expected);
     }

@@ -282,7 +282,11 @@ fn forget_leaves_no_trace_of_a_workflow() {
     start_with_kept_signals(&host, "bob", "bob@example.com");
     assert!(is_on_disk(&place, "ada@example.com"));
 
-    let report = sprag(&place, "forget --session ada --reason request --yes").done().stdout;
+    let refused = sprag(&place, "forget --session ada --reason request --yes");
+    assert!(refused.code == Some(1) && refused.stderr.contains("--force"), "{refused:?}");
+    let preview = sprag(&place, "forget --session ada --json").done().json();
+    assert_eq!(preview["running"], json!([{ "endpoint": "work", "session": "ada", "type": "Script" }]));
+    let report = sprag(&place, "forget --session ada --force --reason request --yes").done().stdout;
     // The early signal is also kept for `Other`, which has not started.
     assert!(report.contains("workflows: 2"), "{report}");
     assert!(!is_on_disk(&place, "ada@example.com"));

@@ -75,7 +75,7 @@ fn a_waiting_step_is_no_stall_and_holds_up_no_erasure_or_shutdown() {
     assert!(stalls.iter().all(|stall| stall["kind"] == "endpoint"), "{stalls:?}");
     sprag(&project, "endpoints resume work").done();
 
-    sprag(&project, "forget --session erased --reason test --yes").done();
+    sprag(&project, "forget --session erased --force --reason test --yes").done();
     project.provider.wait_until_closed("erased");
     assert_eq!(reports(&host.api(), "erased"), Value::Null);
 
@@ -110,7 +110,7 @@ fn another_host_shows_progress_until_the_try_or_its_host_ends() {
     project.provider.accept("finished");
     expect("finished", json!([]));
     sprag(&other, "workflows cancel --session cancelled --force --reason test --yes").done();
-    sprag(&other, "forget --session erased --reason test --yes").done();
+    sprag(&other, "forget --session erased --force --reason test --yes").done();
     let rows = project.runtime.block_on(async {
         let client = project.database.as_ref().unwrap().client().await;
         client.query("SELECT FROM sprag_step WHERE position('erased'::bytea IN steps) > 0", &[]).await.unwrap()

@@ -86,7 +86,7 @@ fn erasing_a_callee_fails_its_call(engine: Engine) {
     call(&host, "e", &call_node("begun", &json!({ "seq": [{ "step": "pay", "count": "paid" }, go()] })), "1ms");
     until_status(&host, "begun", "waiting");
 
-    let command = "forget --session running --session failed --session queued --session begun --json";
+    let command = "forget --session running --session failed --session queued --session begun --force --json";
     let callers = [("a", "running"), ("b", "failed"), ("c", "failed"), ("d", "queued"), ("e", "begun")]
         .map(|(own, called)| json!({ "endpoint": "work", "session": own, "type": "Script", "called_session": called }));
     assert_eq!(sprag(&project, command).done().json()["callers"], json!(callers));
@@ -163,7 +163,7 @@ fn deleting_a_queue_fails_its_calls(engine: Engine) {
     let host = project.run();
     let refused = sprag(&project, "entities delete depot --yes");
     assert!(refused.stderr.contains("endpoint depot has running workflows"), "{refused:?}");
-    sprag(&project, "forget --session running --reason test --yes").done();
+    sprag(&project, "forget --session running --force --reason test --yes").done();
     sprag(&project, "entities delete depot --yes").done();
     assert_eq!(answer(&host, "b").ok()["error"], "call-removed");
     project.provider.accept("c");

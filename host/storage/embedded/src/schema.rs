@@ -45,6 +45,15 @@ pub(crate) fn check(connection: &Connection, file: &Path) -> Result<i64, OpenErr
     }
 }
 
+/// The names of the tables that are neither the engine's nor SQLite's.
+pub(crate) fn handler_tables(connection: &Connection) -> rusqlite::Result<Vec<String>> {
+    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' \
+        AND lower(name) NOT GLOB 'sqlite_*' AND lower(name) NOT GLOB 'sprag_*' ORDER BY name";
+    let mut names: Vec<String> = connection.prepare(sql)?.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
+    names.retain(|name| !TABLES.contains(&name.as_str()));
+    Ok(names)
+}
+
 fn is_complete(connection: &Connection) -> rusqlite::Result<bool> {
     connection.prepare("SELECT 1 FROM counter WHERE name = 'upgraded_to' AND value = ?1")?.exists([VERSION])
 }

@@ -633,11 +633,19 @@ async fn a_closed_engine_refuses_and_a_backup_opens() {
     let mut carried = Vec::new();
     let restore = |from: &std::path::Path, to: &std::path::Path, carried: &mut Vec<sprag_embedded::Beside>| {
         let file = std::fs::File::open(from).unwrap();
-        sprag_embedded::restore(file, from, to, sprag_embedded::Present::Kept, now, |beside| {
-            beside.iter().try_for_each(|(name, bytes)| std::fs::write(to.join(name), bytes))?;
-            carried.extend_from_slice(beside);
-            Ok(())
-        })
+        sprag_embedded::restore(
+            file,
+            from,
+            to,
+            sprag_embedded::Present::Kept,
+            now,
+            |_| Ok(()),
+            |beside| {
+                beside.iter().try_for_each(|(name, bytes)| std::fs::write(to.join(name), bytes))?;
+                carried.extend_from_slice(beside);
+                Ok(())
+            },
+        )
     };
     restore(&backup, &copy, &mut carried).unwrap();
     assert_eq!(carried, beside);

@@ -94,8 +94,8 @@ forward! {
         recordings(scope: RecordingScope, page: &Page) -> Listing<RecordingRow>;
         find_call_records(endpoint: &EndpointName, owners: &[String]) -> Option<Vec<String>>;
         erase_recordings(endpoint: &EndpointName, ids: &[EventId]) -> ();
-        count_actions(session: &SessionId) -> u64;
-        erase_actions(session: &SessionId) -> u64;
+        count_actions(session: &SessionId, endpoints: &[EndpointName]) -> u64;
+        erase_actions(session: &SessionId, endpoints: &[EndpointName]) -> u64;
         erase_outbox(ids: &[i64]) -> u64;
     }
     WorkflowIndex {

@@ -54,7 +54,7 @@ fn moving_refuses_running_hosts_and_a_used_database() {
     assert_eq!(postgres.value(state), "both target, here source, there target");
     assert_eq!(postgres.value("SELECT string_agg(by_whom, ' ' ORDER BY id) FROM sprag_audit"), "target source olga");
 
-    edit_source(&place, "DELETE FROM message");
+    edit_source(&place, "DROP TABLE sprag_moved; DELETE FROM message");
     assert_refused(&place, &[], 1, "a host has used this one since");
 }
 

@@ -228,6 +228,7 @@ mod stress {
         let host = new.run();
         revoke(&host, "ci");
         host.stop();
+        sprag_embedded::Engine::undo_move(&old.path().join(".sprag")).unwrap();
         services.run(&old, "orders", MEMBER).stop();
         assert!(!accepts(&new.run(), &token));
     }

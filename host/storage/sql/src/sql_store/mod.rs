@@ -310,9 +310,9 @@ implement! { Erase(link)
         let keys = Vec::from_iter(ids.iter().map(|id| event_key(&endpoint, id)));
         sql!(link.execute(erase_recordings, keys)).map(drop)
     };
-    count_actions(session: &SessionId) -> u64 = Ok(erase::actions(link, &session).await?.len() as u64);
-    erase_actions(session: &SessionId) -> u64 = {
-        let ids = erase::actions(link, &session).await?;
+    count_actions(session: &SessionId, endpoints: &[EndpointName]) -> u64 = Ok(erase::actions(link, &session, &endpoints).await?.len() as u64);
+    erase_actions(session: &SessionId, endpoints: &[EndpointName]) -> u64 = {
+        let ids = erase::actions(link, &session, &endpoints).await?;
         let count = ids.len() as u64;
         sql!(link.execute(erase_actions, ids)).map(|_| count)
     };
