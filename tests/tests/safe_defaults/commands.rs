@@ -19,7 +19,7 @@ endpoint = [
     { name = "customers", source.queue = "customers", handlers = ["steps"] },
     { name = "orders", source.queue = "orders", handlers = ["steps"] },
 ]
-handler.steps = { limits.time = "1h", grant = ["state", "publish:*"], config = {} }
+handler.steps = { limits.time = "1h", grant = ["state"], config = {} }
 
 [host]
 console = "127.0.0.1:0"
