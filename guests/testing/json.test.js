@@ -39,6 +39,13 @@ test("only numbers that a double would change get another type", () => {
   assert.throws(() => new JsonNumber('1,"admin":true'), TypeError);
 });
 
+test("an unreadable body fails a message that has a session, unless it is a call", async () => {
+  const read = (message) => deliver((it) => send(it.json()), {}, { body: "{", sessionId: "s", ...message });
+  const { result, kind } = await read({});
+  assert.deepEqual([result, kind], ["failed", "bad-body"]);
+  assert.equal((await read({ replyTo: "$caller" })).result, "dead-letter");
+});
+
 test("bytes are UTF-8 with an optional byte order mark, and the error for any others says so", async () => {
   const read = (body) => deliver((message) => send(message.json()), {}, { body });
   for (const text of ['{"a":"é"}', '\ufeff{"a":"é"}']) {

@@ -316,7 +316,7 @@ def test_a_second_start_is_refused_unless_the_workflow_receives_it() -> None:
         return [first.json(), (await w.receive("Batch")).json()]
 
     host = start(lambda w, _: w.sleep(HOUR))
-    assert host.deliver("Flow").result == "discard"
+    assert host.deliver("Flow").reason == "still-running"
     host.deliver("Batch", json=1)
     host.deliver("Batch", json=2)
     assert host.workflow("Batch").output == [1, 2]

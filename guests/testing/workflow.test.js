@@ -125,11 +125,17 @@ test("signals are kept in order, and a receive times out on the workflow's clock
   await send("A", 1);
   await send("Flow");
   await send("B", 2);
-  assert.equal((await send("Flow")).result, "discard");
+  assert.equal((await send("Flow")).reason, "still-running");
   await host.advance(1499);
   assert.deepEqual(flow().waitingFor, ["receive A"]);
   await host.advance(5000);
   assert.deepEqual(flow().output, [[1, 2], true, 1500]);
+});
+
+test("an unreadable start fails", async () => {
+  const { host } = await start(async (w, message) => message.json());
+  const { result, kind } = await host.deliver("Flow", { sessionId: "t", body: "{" });
+  assert.deepEqual([result, kind], ["failed", "bad-body"]);
 });
 
 test("an unreadable signal becomes a dead letter, and the workflow keeps waiting", async () => {

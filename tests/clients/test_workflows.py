@@ -88,7 +88,7 @@ class Workflows(ClientTestCase):
         session = new_session()
         self.start_workflow(client, session, RECEIVE)
         second = script(session, RECEIVE, id=new_session())
-        refusal = {"kind": "discarded", "messageIds": [second["id"]]}
+        refusal = {"kind": "still-running", "messageIds": [second["id"]]}
         # Whether the first attempt already knows the refusal depends on the worker's speed.
         if client.start("startWorkflow", "work", second).exception(LIMIT) is None:
             self.error_of(client.start("awaitWorkflow", "work", id=second["id"]), "CallFailed", **refusal)

@@ -265,14 +265,14 @@ fn a_host_leaves_a_session_to_the_host_that_claims_its_next_type() {
     old.send("work", &messages);
     for session in 0..10 {
         (0..3).for_each(|n| drop(old.outcome(&format!("{session}-{n}"), "completed")));
-        old.outcome(&format!("{session}-3"), "unsupported");
+        assert_eq!(old.outcome(&format!("{session}-3"), "failed")["error"]["kind"], "no-handler");
     }
 
     new.kill();
     execute(&runtime, &database, flow::EXPIRE_LEASES);
     execute(&runtime, &database, "DELETE FROM sprag_state WHERE endpoint LIKE '%event-types'");
     old.send("work", &[message(98, 0, kinds[0])]);
-    old.outcome("98-0", "unsupported");
+    assert_eq!(old.outcome("98-0", "failed")["error"]["kind"], "no-handler");
 }
 
 mod stress {

@@ -128,7 +128,7 @@ fn populate(host: &Host, session: &str, text: &str) {
         { "op": "set-timer", "name": "reminder", "delay": 3_600_000, "event_type": "T", "body": text },
         { "op": "reply", "event_type": "Reply", "body": text },
         { "op": "publish", "entity": "replies", "event_type": "Copy", "body": text },
-        { "op": "publish", "entity": "work", "event_type": "Unknown", "session_id": "stock", "message_id": id("stock") },
+        { "op": "publish", "entity": "work", "event_type": "Unknown", "session_id": id("stock"), "message_id": id("stock") },
     ]);
     let mut first = message(session, &id("done"), steps, done());
     (first["reply_to"], first["reply_to_session"]) = (json!("replies"), json!("browser"));
@@ -145,7 +145,7 @@ fn populate(host: &Host, session: &str, text: &str) {
         &[message(session, &id("failed"), log.clone(), failure), message(session, &id("parked"), log, done())],
     );
     host.outcome(&id("parked"), "deferred");
-    host.outcome(&id("stock"), "unsupported");
+    host.outcome(&id("stock"), "failed");
 }
 
 fn erases_one_session_and_nothing_else(backend: Backend) {
@@ -200,7 +200,7 @@ fn erases_one_session_and_nothing_else(backend: Backend) {
     host.outcome("ada-new", "completed");
     assert_eq!(host.items("/api/state").iter().map(|entry| &entry["key"]).collect::<Vec<_>>(), ["bob/mail"]);
 
-    host.outcome("ada-stock", "unsupported");
+    host.outcome("ada-stock", "failed");
     host.api().post("/api/events/bob-failed/skip", "unblock", &json!({ "reason": "test" })).expect("a response").ok();
     host.outcome("bob-parked", "completed");
 }

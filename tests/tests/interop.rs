@@ -79,9 +79,9 @@ fn unreadable_messages_are_kept_with_a_reason() {
         json!({ "id": "cut", "session": "a", "content_type": "application/cloudevents+json", "body": "{\"id\":" });
     host.send("in", &[malformed, json!({ "id": "untyped", "session": "b", "headers": { "x-kind": "A" }, "body": {} })]);
 
-    let untyped = host.outcome("untyped", "unsupported").to_string();
+    let untyped = host.outcome("untyped", "failed").to_string();
     assert!(untyped.contains("x-kind") && untyped.contains("type_from"), "{untyped}");
-    let malformed = host.outcome("cut", "unsupported").to_string();
+    let malformed = host.outcome("cut", "failed").to_string();
     assert!(malformed.contains("invalid cloudevents message: not valid JSON"), "{malformed}");
     assert_eq!(project.sprag(&["events", "show", "cut", "--json"]).done().json()["message"]["body"], "{\"id\":");
 

@@ -197,6 +197,17 @@ fn oversized_messages_move_to_a_side_queue(server: &RabbitMq, host: &Host) {
         "send('huge', 'a', 'x' * 17_000_000, expiration='600000')\n\
          send('padded', 'k' * 2000, 'x' * (2**24 - 1000))\nsend('after-huge', 'a', 'ok')",
     );
+    host.outcome("after-huge", "deferred");
+    let error = &host.outcome("huge:placeholder", "failed")["error"];
+    assert!(error["kind"] == "bad-body" && contains(&error["text"], "MessageSizeExceeded"), "{error}");
+    let resubmit = |key: &str, request: Value| {
+        let action = host.api().post("/api/events/huge:placeholder/resubmit", key, &request).expect("a response").ok();
+        host.get(&format!("/api/actions/{}?wait=60s", action["id"]));
+    };
+    resubmit("empty", json!({}));
+    assert_eq!(host.get("/api/events/huge:placeholder")["error"]["kind"], "bad-body");
+    resubmit("replaced", json!({ "body": "ok" }));
+    host.outcome("huge:placeholder", "completed");
     host.outcome("after-huge", "completed");
     for id in ["huge:oversized", "padded:oversized"] {
         let letter =
@@ -222,6 +233,12 @@ fn oversized_messages_move_to_a_side_queue(server: &RabbitMq, host: &Host) {
         host.items("/api/dead-letters").into_iter().find(|it| it["message_id"] == "unmovable")
     });
     assert!(contains(&letter["description"], "could not be moved"), "{letter}");
+    host.outcome("unmovable:placeholder", "failed");
+    host.api()
+        .post("/api/events/unmovable:placeholder/skip", "skip", &json!({ "reason": "test" }))
+        .expect("a response")
+        .ok();
+    host.outcome("unmovable:placeholder", "skipped");
 }
 
 #[test]

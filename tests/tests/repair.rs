@@ -25,6 +25,11 @@ requires_session = true
 [[queue]]
 name = "tally"
 
+# A queue that a topic feeds passes unknown types.
+[[topic]]
+name = "feed"
+subscription = [{ name = "work", forward_to = "work" }]
+
 [handler.main]
 limits.time = "1h"
 grant = ["state", "http:127.0.0.1"]

@@ -27,7 +27,7 @@ typedef struct sprag_json {
 } sprag_json;
 
 /// Reads UTF-8, with or without a byte order mark.
-/// Returns NULL for absent input. Invalid JSON also records an error, which dead-letters the message as `bad-body`.
+/// Returns NULL for absent input. Invalid JSON also records an error, which fails the message as `bad-body`.
 const sprag_json *sprag_json_read(sprag_bytes text);
 
 /// Returns an object's member, or NULL.
@@ -39,7 +39,7 @@ double sprag_json_number(const sprag_json *object, const char *name, double othe
 /// Returns a boolean member, or `otherwise` if it is missing or has another type.
 bool sprag_json_boolean(const sprag_json *object, const char *name, bool otherwise);
 /// Like sprag_json_number(), but reads an integer exactly. Any other number, such as 1.5 or 2^63, records an error that
-/// dead-letters the message as `bad-body`.
+/// fails the message as `bad-body`.
 int64_t sprag_json_integer(const sprag_json *object, const char *name, int64_t otherwise);
 
 /// Creates an empty object.

@@ -98,7 +98,7 @@ export class Message {
   text(): string;
   /**
    * The payload as JSON, from UTF-8 with or without a byte order mark. Keys keep their case, and `parseJson` describes
-   * numbers. Any other payload dead-letters the message as `bad-body`.
+   * numbers. Any other payload fails the message as `bad-body`.
    */
   json<T = any>(): T;
   /**
@@ -192,7 +192,7 @@ export function discard(reason: string): Success;
  * `expectedBy`, a time, an unsettled handoff fails as `handoff-expired`.
  */
 export function handoff(reason: string, options?: { externalId?: string; expectedBy?: Date | number }): Success;
-/** Throw it for a temporary failure: the message is redelivered after at least `retryAfter` milliseconds. */
+/** Throw it for a temporary failure: the message is redelivered after `retryAfter` milliseconds, up to a day. */
 export function transient(text: string, options?: { retryAfter?: number }): Failure;
 /** Throw it to fail the event and block its session. `kind` is a short, stable name that retry rules can match. */
 export function failed(kind: string, text?: string, options?: { retryAfter?: number }): Failure;

@@ -183,7 +183,7 @@ class Message:
         return self.payload().decode().removeprefix("\ufeff")
 
     def json(self, **options: Any) -> Any:
-        """The payload, read by `json.loads` with these options. Invalid JSON is dead-lettered as `bad-body`.
+        """The payload, read by `json.loads` with these options. Invalid JSON fails as `bad-body`.
 
         It may be UTF-8 or UTF-16, with or without a byte order mark. `parse_float=Decimal` reads amounts as
         decimals."""
@@ -260,7 +260,7 @@ class Failure(Exception):
 
 
 def transient(text: str, retry_after: Union[timedelta, int, None] = None) -> Failure:
-    """A temporary failure, such as an outage: the message is redelivered after at least `retry_after` (ms)."""
+    """A temporary failure, such as an outage: the message is redelivered after `retry_after` (ms), up to a day."""
     delay = _check.to_duration("retry_after", retry_after)
     return Failure(types.Failure_Transient(types.Transient(_check.to_display(text), delay)), text)
 

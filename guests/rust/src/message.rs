@@ -93,8 +93,8 @@ impl Message {
         self.unwrapped.as_deref().unwrap_or(&self.body)
     }
 
-    /// Parses the payload as UTF-8 JSON. If that fails, the message is dead-lettered as `bad-body` unless the handler
-    /// catches the error.
+    /// Parses the payload as UTF-8 JSON. Any other payload fails the message as `bad-body`, unless the handler catches
+    /// the error.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         crate::json::from_slice(self.payload()).map_err(|error| self.bad_body(format!("{}: {error}", self.event_type)))
     }

@@ -17,6 +17,7 @@ mod defaults;
 mod report;
 mod stores;
 mod survey;
+mod unclaimed_types;
 
 use std::path::{Path, PathBuf};
 
@@ -29,6 +30,7 @@ pub use self::report::{
     ChangedDefault, Obstacle, OutdatedStore, REFUSED, Report, Section, Status, WorkflowFinding, WorkflowVerdict,
 };
 use self::survey::{Installation, Survey};
+pub use self::unclaimed_types::unclaimed_types;
 use crate::{
     backup,
     dev::HostSettings,

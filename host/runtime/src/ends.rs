@@ -88,11 +88,14 @@ pub(crate) fn name(mut came: Came, state: &RunState) -> End {
         Came::Answered(Ok(_)) if state.faults.awaits_rollback => {
             End::failed(kind::SQL_ABORTED, "a statement failed in a transaction that the handler did not roll back")
         }
-        Came::Answered(Ok(success)) => match &state.faults.refused {
-            Some(text) => End::failed(kind::PUBLISH_NOT_ALLOWED, text.clone()),
-            None => succeeded(success),
+        Came::Answered(answer) => match (&state.faults.refused, answer) {
+            // Under another kind, the run would be retried.
+            (Some(text), Ok(_) | Err(wit::Failure::Failed(_) | wit::Failure::Transient(_))) => {
+                End::failed(kind::PUBLISH_NOT_ALLOWED, text.clone())
+            }
+            (_, Ok(success)) => succeeded(success),
+            (_, Err(failure)) => failed(failure, denied),
         },
-        Came::Answered(Err(failure)) => failed(failure, denied),
         Came::TimedOut => timeout(denied, state),
         Came::Broke(error) => broke(&error, state, denied),
     };

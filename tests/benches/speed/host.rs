@@ -115,6 +115,7 @@ impl Host {
                 endpoints: vec![EndpointConfig {
                     intake: sprag_worker::Intake::new(None),
                     has_connector: false,
+                    pass_rule: sprag_core::machine::PassRule::Nothing,
                     unreadable: Arc::default(),
                     readers: None,
                     reply_scope: None,

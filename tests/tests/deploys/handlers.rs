@@ -33,7 +33,7 @@ fn messages_wait_for_a_missing_file_until_it_returns_or_is_retired() {
     wait_for_health(&mut host, 503, REMEDY);
     host.send("work", &[message("2", "wasi", "nap")]);
     place.sprag(&["handlers", "retire", "clock", "--reason", "obsolete"]).done();
-    host.outcome("2", "unsupported");
+    assert_eq!(host.outcome("2", "failed")["error"]["kind"], "no-handler");
     assert!(host.items("/api/audit").iter().any(|it| it["verb"] == "retire-handler" && it["reason"] == "obsolete"));
     host.kill();
     assert_eq!(place.run().items("/api/handlers").len(), 1);
@@ -81,7 +81,7 @@ fn a_handler_whose_file_stays_is_retired_across_restarts_until_restored() {
     assert_eq!(place.sprag(&["handlers", "restore", "clock"]).code, Some(1));
     place.sprag(&["handlers", "retire", "clock"]).done();
     host.send("work", &[message("1", "wasi", "nap")]);
-    host.outcome("1", "unsupported");
+    assert_eq!(host.outcome("1", "failed")["error"]["kind"], "no-handler");
     host.kill();
 
     let host = place.run();

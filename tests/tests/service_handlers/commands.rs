@@ -71,7 +71,7 @@ fn a_file_takes_neither_the_name_nor_a_type_of_a_service() {
     let host = place.run();
     host.send("jobs", &[order("s", 0), job("m", "t")]);
     assert_eq!(host.outcome("s-0", "completed")["handler"], "billing");
-    host.outcome("m", "unsupported");
+    assert_eq!(host.outcome("m", "failed")["error"]["kind"], "no-handler");
 }
 
 #[test]

@@ -152,7 +152,7 @@ fn a_deployed_handler_can_be_retired_and_restored() {
     let assert_retired = |host: &Host, session: &str| {
         wait_for(host, HISTORY, |history| states(history) == "1 inactive" && history["hosts"][0]["is_current"] == true);
         host.send("orders", &[order(session, 1)]);
-        host.outcome(&format!("{session}-1"), "unsupported");
+        assert_eq!(host.outcome(&format!("{session}-1"), "failed")["error"]["kind"], "no-handler");
     };
     assert_retired(&host, "a");
     host.kill();

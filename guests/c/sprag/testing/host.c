@@ -87,6 +87,11 @@ sprag_test_run sprag_test_deliver_message(sprag_test_host *host, sprag_message m
   has_error = false;
   sprag_end end = handler->handle(&message);
   output.end = has_error && is_good(end) ? error.end : end;
+  // As in the host, an unreadable body fails a message that has a session, unless it is a call.
+  bool is_ordered = message.session_id != NULL && !equal(message.reply_to, "$caller");
+  if (is_ordered && output.end.as == SPRAG_DEAD_LETTER && equal(output.end.name, "bad-body")) {
+    output.end.as = SPRAG_FAILED;
+  }
   if (output.end.as == SPRAG_DONE || output.end.as == SPRAG_HANDOFF) {
     *host = staged;
   } else {

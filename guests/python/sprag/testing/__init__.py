@@ -179,6 +179,10 @@ class TestHost:
             run.attempt = attempt
             run.delivery_count = delivery_count
             result = run.execute(self._world().handle)
+            # As in the host, an unreadable body fails a message that has a session, unless it is a call.
+            is_ordered = session_id is not None and reply_to != "$caller"
+            if is_ordered and (result.result, result.reason) == ("dead-letter", "bad-body"):
+                result = RunResult("failed", kind="bad-body", text=result.text)
             result.requests, result.logs = run.requests, run.logs
             if result.result in ("done", "handoff"):
                 self._commit(run, result)

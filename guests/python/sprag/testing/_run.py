@@ -148,7 +148,7 @@ class Run:
         if self.refused_effect:
             kind, text = self.refused_effect
             return RunResult("failed", kind=kind, text=text)
-        if self.denied_destination and isinstance(returned, types.Success):
+        if self.denied_destination and not isinstance(returned, types.Failure_DeadLetter):
             return RunResult("failed", kind="publish-not-allowed", text=self.denied_destination)
         return _to_result(returned)
 

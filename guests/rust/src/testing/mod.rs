@@ -208,7 +208,15 @@ impl TestHost {
         if is_for_workflows {
             return self.relay_message(message);
         }
+        let is_ordered = message.session_id.is_some() && message.reply_to.as_deref() != Some("$caller");
         let Run { host, mut output, .. } = Run::new(self.clone(), message).execute();
+        // As in the host, an unreadable body fails a message that has a session, unless it is a call.
+        output.result = output.result.map_err(|failure| match failure {
+            crate::Failure::DeadLetter(letter) if is_ordered && letter.reason == "bad-body" => {
+                crate::Failure::failed(letter.reason, letter.text)
+            }
+            other => other,
+        });
         if matches!(output.result, Ok(Success::Done | Success::Handoff(_))) {
             (self.state, self.timers, self.expiries) = (host.state, host.timers, host.expiries);
         } else {

@@ -102,7 +102,9 @@ impl Run {
         run.output.result = match (returned, &run.exceeded_limit, &run.denied_destination) {
             (Err(panic), ..) if run.in_stub => resume_unwind(panic),
             (_, Some(text), _) => Err(Failure::failed("output-limit", text)),
-            (Ok(Ok(_)), _, Some(text)) => Err(Failure::failed("publish-not-allowed", text)),
+            (Ok(Ok(_) | Err(Failure::Failed(_) | Failure::Transient(_))), _, Some(text)) => {
+                Err(Failure::failed("publish-not-allowed", text))
+            }
             (Ok(Err(Failure::Failed(failed))), ..) => {
                 let kind = Some(failed.kind.trim()).filter(|kind| !kind.is_empty()).unwrap_or("component-error");
                 Err(Failure::Failed(Failed { kind: kind.to_owned(), ..failed }))

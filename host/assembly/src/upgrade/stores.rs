@@ -112,7 +112,7 @@ fn sql_stores(config: &Config) -> impl Iterator<Item = (&String, &Database)> {
     config.stores.iter().filter(|(_, database)| database.kind != StoreKind::Cosmos)
 }
 
-fn read_embedded(config: &Config) -> Result<Option<StateReader>, Failure> {
+pub(super) fn read_embedded(config: &Config) -> Result<Option<StateReader>, Failure> {
     if config.host.engine.is_some() {
         return Ok(None);
     }
@@ -178,7 +178,7 @@ pub(super) async fn open_for_reading(config: &Config) -> Result<Vec<ReadableStor
     Ok(stores)
 }
 
-async fn open_unchecked(
+pub(super) async fn open_unchecked(
     config: &Config,
     name: &str,
     database: &Database,

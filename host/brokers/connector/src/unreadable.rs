@@ -35,7 +35,7 @@ pub fn push_in_order(batch: &mut Vec<Inbound>, inbound: Inbound, max_size: u64) 
 /// its own, so that the real message is no duplicate if it is sent again.
 pub fn placeholder(message: &Message, rejection: &Rejection, max_size: u64) -> Inbound {
     let bare = Message {
-        message_id: message.message_id.as_ref().map(|id| format!("{id}:oversized").into()),
+        message_id: message.message_id.as_ref().map(|id| format!("{id}:placeholder").into()),
         session_id: message.session_id.clone(),
         first_stored_at: message.first_stored_at,
         ..Message::default()
@@ -144,7 +144,7 @@ mod tests {
             });
             let [placeholder, letter] = &batch[..] else { panic!("expected two messages: {batch:?}") };
             assert_eq!((&placeholder.rejection, check_size(&placeholder.message, MAX_SIZE)), (&None, Ok(())));
-            assert_eq!(placeholder.message.message_id, Some("m:oversized".into()));
+            assert_eq!(placeholder.message.message_id, Some("m:placeholder".into()));
             assert_eq!(placeholder.message.property("small"), Some(&Value::Int(1)));
             assert!(letter.rejection.is_some() && !letter.message.body.is_empty());
         }

@@ -32,7 +32,7 @@ pub(crate) struct RetrySection {
     /// Randomise delays: `full` between 0 and the delay, `bounded` within 25% of it.
     #[schemars(extend("default" = "full"))]
     jitter: Jitter,
-    /// Failure kinds to retry. Default: all except expired and failed handoffs.
+    /// Failure kinds to retry. Default: all except refusals, `bad-body`, and expired and failed handoffs.
     #[schemars(example = ["timeout", "trap"])]
     on: Vec<String>,
     /// Overrides for matching failures. Precedence: `text`, then `kind`, then `event_type`. Omitted keys are inherited

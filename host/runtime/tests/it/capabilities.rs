@@ -180,7 +180,7 @@ async fn an_unknown_entity_fails_the_run() {
     let only_out = |body| RunInput { destinations: Arc::new(OnlyOut), ..input(body) };
     let (kind, text) = failure(probe.run(only_out("publish-hide nowhere")).await.end);
     assert!(kind == kind::PUBLISH_NOT_ALLOWED && text.contains("nowhere"), "{kind} {text}");
-    assert_eq!(failure(probe.run(only_out("publish nowhere")).await.end).0, "not-allowed");
+    assert_eq!(failure(probe.run(only_out("publish nowhere")).await.end).0, kind::PUBLISH_NOT_ALLOWED);
     assert_eq!(probe.run(only_out("publish-hide out")).await.end, End::Done);
 }
 

@@ -137,7 +137,10 @@ impl Messenger {
         let mut runs = Vec::new();
         loop {
             report.wake_at = simulator.settle().await?.map(|due| due.0.max(sprag_clock::now().0 + 1));
-            let ended = take(&mut simulator.probe.journal.lock().ended_runs);
+            let mut ended = take(&mut simulator.probe.journal.lock().ended_runs);
+            for run in &mut ended {
+                self.report_bad_body(run).await?;
+            }
             let outgoing = take(&mut simulator.probe.journal.lock().direct_messages);
             let sent_before = self.sent;
             self.skip_failed_deliveries(&ended).await?;
@@ -151,7 +154,7 @@ impl Messenger {
         let own = runs.iter().rfind(|run| Some(&run.event_id) == delivered.as_ref());
         let result = match (own, &delivered) {
             (Some(run), _) => run.end.clone(),
-            (None, Some(id)) if self.is_parked(id).await? => {
+            (None, Some(id)) if self.has_outcome(id, Outcome::Deferred).await? => {
                 End::Transient { text: PARKED.to_owned(), retry_after: None }
             }
             (None, _) => End::Done,
@@ -168,9 +171,19 @@ impl Messenger {
         })
     }
 
-    async fn is_parked(&self, id: &EventId) -> Result<bool, Problem> {
+    /// Replaces a dead letter by the failure that the worker has made of it.
+    async fn report_bad_body(&self, run: &mut EndedRun) -> Result<(), Problem> {
+        if let End::DeadLetter { reason, text } = &run.end
+            && self.has_outcome(&run.event_id, Outcome::Failed).await?
+        {
+            run.end = End::failed(reason, text);
+        }
+        Ok(())
+    }
+
+    async fn has_outcome(&self, id: &EventId, outcome: Outcome) -> Result<bool, Problem> {
         let rows = self.client.engine()?.find_events(id.as_str()).await.map_err(Problem::error)?;
-        Ok(rows.iter().any(|row| row.outcome.outcome == Outcome::Deferred))
+        Ok(rows.iter().any(|row| row.outcome.outcome == outcome))
     }
 
     /// The engine's ids are the server's own, so that a test can deliver one message id twice.

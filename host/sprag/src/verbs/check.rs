@@ -18,7 +18,7 @@ use sprag_config::{Config, ConfigError, ConfigFinding, json_schema, sample};
 use sprag_servicebus::{connector::SourceQueue, topology::Severity};
 use sprag_worker::workflows::unsupported_reason;
 
-use super::{check_schedules::SchedulePreview, offsets::describe_lag};
+use super::{check_schedules::SchedulePreview, check_types, offsets::describe_lag};
 use crate::{
     args::CheckArgs,
     live_check::{self, StepResult},
@@ -145,6 +145,7 @@ fn components(config: &Config, are_deployed: bool) -> Result<Vec<Found>, Failure
     found.extend(unreadable.map(|text| Found::coded("warning", "SPR0403", text)));
     found.extend(unsupported_workflows(config, &registry).into_iter().map(error));
     found.extend(sprag_assembly::split_workflows(&registry).into_iter().map(Found::warning));
+    found.extend(check_types::warnings(config, &registry)?.into_iter().map(Found::warning));
     if are_deployed {
         return Ok(found);
     }

@@ -5,6 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod call;
 pub(crate) mod check;
 mod check_schedules;
+mod check_types;
 pub(crate) mod demo;
 pub(crate) mod doctor;
 pub(crate) mod entities;

@@ -9,12 +9,15 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rusqlite::{Connection, OpenFlags, OptionalExtension as _};
-use sprag_core::ids::{EndpointName, EntityName};
+use rusqlite::{Connection, OpenFlags, OptionalExtension as _, Row};
+use sprag_core::{
+    ids::{EndpointName, EntityName, EventType},
+    outcome::{Outcome, kind::NO_HANDLER},
+};
 use sprag_macros::async_trait;
 use sprag_store::{Error, State, Versioned, components::Components};
 
-use crate::{components, engine::FILE, error::ReadFailure, options::OpenError, schema, state};
+use crate::{codes, components, engine::FILE, error::ReadFailure, options::OpenError, schema, state};
 
 /// The schema versions that added the expiry of state keys, and the table of components.
 const HAS_EXPIRY: i64 = 8;
@@ -59,6 +62,17 @@ impl StateReader {
         self.read(|connection| {
             let sql = "SELECT spec ->> 'name', spec ->> 'requires_session' FROM entity";
             connection.prepare(sql)?.query_map([], |row| Ok((row.get::<_, String>(0)?.into(), row.get(1)?)))?.collect()
+        })
+    }
+
+    /// The types of an endpoint's unresolved events that had no handler, each with the number of its events.
+    pub fn unclaimed_types(&self, endpoint: &EndpointName) -> Result<BTreeMap<EventType, u64>, Error> {
+        self.read_endpoint(endpoint, |connection, id| {
+            let sql = "SELECT event_type, count(*) FROM event WHERE outcome IN (?2, ?3) \
+                       AND endpoint = ?1 AND (outcome = ?2 OR error_kind = ?4) GROUP BY 1";
+            let parameters = (id, codes::outcome(Outcome::Unsupported), codes::outcome(Outcome::Failed), NO_HANDLER);
+            let read = |row: &Row<'_>| Ok((row.get::<_, String>(0)?.into(), row.get::<_, i64>(1)?.unsigned_abs()));
+            connection.prepare(sql)?.query_map(parameters, read)?.collect()
         })
     }
 

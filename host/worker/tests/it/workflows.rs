@@ -57,7 +57,7 @@ use on_atomic_engines;
 on_atomic_engines! {
     a_resubmission_continues_at_the_failed_step
     a_returned_step_is_not_repeated_when_the_function_fails
-    a_second_start_is_discarded_until_the_workflow_has_ended
+    a_second_start_is_a_dead_letter_until_the_workflow_has_ended
     a_refused_signal_is_a_dead_letter_and_can_be_corrected
     consecutive_steps_need_no_replay_and_add_no_hops
     a_restart_keeps_the_caller_and_signals_and_changes_the_keys
@@ -131,7 +131,7 @@ async fn a_returned_step_is_not_repeated_when_the_function_fails(bench: Bench) {
     fixture.world.end().await;
 }
 
-async fn a_second_start_is_discarded_until_the_workflow_has_ended(bench: Bench) {
+async fn a_second_start_is_a_dead_letter_until_the_workflow_has_ended(bench: Bench) {
     let fixture = Fixture::start(bench, |context| async move {
         context.step("reserve").await?;
         context.receive(None).await?;
@@ -141,9 +141,9 @@ async fn a_second_start_is_discarded_until_the_workflow_has_ended(bench: Bench) 
     fixture.send("o", "first", ORDER, "first").await;
     fixture.until_waiting("o", RECEIVING).await;
     fixture.send("o", "second", ORDER, "second").await;
-    let second = fixture.until_event("o", Outcome::Skipped).await;
+    let second = fixture.until_event("o", Outcome::DeadLettered).await;
     assert_eq!(second.event_id.as_str(), "second");
-    assert!(second.reason.as_ref().is_some_and(|reason| reason.contains("already running")), "{second:?}");
+    assert_eq!(error_kind(&second), kind::STILL_RUNNING);
     fixture.send("o", "decision", DECISION, "yes").await;
     assert_eq!(fixture.until_ended("o").await, completed("first"));
 

@@ -72,7 +72,7 @@ function lost(error) {
   throw error;
 }
 
-function actions(event, blocks, endpoints, reload) {
+function actions(event, { blocks, mayBackOff }, endpoints, reload) {
   const path = `events/${segment(event.event_id)}`;
   const act = (label, spec) => button(label, async () => {
     const answer = await ask({
@@ -100,6 +100,7 @@ function actions(event, blocks, endpoints, reload) {
     can.complete && act("Complete handoff", { path: "handoff/complete", first: true, about: event.outcome === "handoff" ? "Marks the external work as done and unblocks the session." : "Marks the overdue external work as done and unblocks the session." }),
     can.fail && act("Fail handoff", { path: "handoff/fail", danger: true, about: "Marks the external work as failed. The session stays blocked." }),
     can.resubmit && kept && act("Resubmit", { path: "resubmit", first: true, about: "Runs the event again with the same message." }),
+    mayBackOff && event.open_action === null && act("Try now", { path: "resubmit", first: true, about: "Ends the delay after a transient error." }),
     can.resubmit && editable && act("Edit and resubmit", {
       path: "resubmit", verb: "Resubmit with this body", fields: [body, HEADERS],
       body: ({ body: text, headers }) => ({ ...edited(text), ...(headers.trim() && { headers: pairs(headers) }) }),
@@ -254,6 +255,7 @@ export function event(main, { id, query }, life) {
   };
   const content = (found) => {
     const blocks = session?.blocked_by?.event_id === found.event_id;
+    const mayBackOff = found.outcome === "deferred" && session?.blocked === false;
     const open = found.open_action;
     const hasFailed = found.failed_try || found.error !== null;
     const recording = keep("recording", [found.recording, found.why_no_recording, hasFailed], () => recordingSection(found, hasFailed));
@@ -263,7 +265,7 @@ export function event(main, { id, query }, life) {
       found.outcome === "failed" && workflow && keep("suspect", workflow.suspect_signal, () => suspectSignalNotice(workflow, life.again)),
       open !== null && keep("open", open, () => h("p", { class: "standing warn", role: "status" }, `Action ${open} is open and will be applied when the session is next processed.`)),
       !may("operator") && keep("role", null, () => h("p", { class: "hint" }, `Your role is ${me.role}: actions require the operator role.`)),
-      keep("actions", [found, blocks, endpoints], () => actions(found, blocks, endpoints, life.again)),
+      keep("actions", [found, blocks, mayBackOff, endpoints], () => actions(found, { blocks, mayBackOff }, endpoints, life.again)),
       found.error && keep("error", found.error, () => errorText(found)),
       hasFailed && recording,
       ["failed", "dead-lettered"].includes(found.outcome) && keep("preview", found.attempts, () => preview(found)),

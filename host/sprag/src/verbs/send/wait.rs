@@ -186,7 +186,7 @@ impl<'a> Waiter<'a> {
             }
             exits.extend(events.iter().map(|result| exit_code(result.detail.event.outcome)));
             exits.extend(problem.inspect(Failure::report).map(|problem| problem.exit));
-            let unsupported = events.iter().filter(|result| result.detail.event.outcome == Outcome::Unsupported);
+            let unsupported = events.iter().filter(|result| has_no_handler(&result.detail));
             unsupported_at.extend(unsupported.map(|result| result.detail.event.endpoint.to_string()));
         }
         for endpoint in &unsupported_at {
@@ -362,6 +362,11 @@ fn lists(page: &Listing<PeekedMessage>, message: &Tracked) -> bool {
 
 fn is_reuse(event: &Event) -> bool {
     event.error.as_ref().is_some_and(|error| error.kind == kind::ID_REUSED)
+}
+
+fn has_no_handler(EventDetail { event, .. }: &EventDetail) -> bool {
+    event.outcome == Outcome::Unsupported
+        || event.error.as_ref().is_some_and(|error| error.kind == sprag_core::outcome::kind::NO_HANDLER)
 }
 
 fn runs(detail: &EventDetail) -> (EventId, usize) {

@@ -74,6 +74,13 @@ impl Search<'_> {
                     return self.handle(world, state, state_changed, origin);
                 }
                 self.check_run(&world, &arrival, &answer);
+                if let Some(unclaimed) = world.with(Incident::Unclaimed) {
+                    let known = Known { claim: Claim::Nobody, ..known.clone() };
+                    let Next::Commit(commit) = machine::decide(&self.rules, &arrival, &known) else {
+                        panic!("a message without a handler is not decided{}", world.schedule);
+                    };
+                    self.commit(unclaimed, &arrival, &known, &commit);
+                }
                 for (world, end) in results(world) {
                     self.conclude(world, &arrival, &known, end, attempt);
                 }
@@ -201,6 +208,7 @@ fn results(mut world: World) -> Vec<(World, End)> {
             End::Handoff { reason: "job".into(), external_id: None, expected_by: Some(Timestamp(1_000)) },
         ),
         (Incident::DeadLetter, End::DeadLetter { reason: "reason".into(), text: "text".into() }),
+        (Incident::BadBody, End::DeadLetter { reason: "bad-body".into(), text: "text".into() }),
         (Incident::Discard, End::Discard { reason: "reason".into() }),
     ];
     let mut results: Vec<_> =

@@ -43,6 +43,16 @@ fn transient_results() {
 }
 
 #[test]
+fn a_resubmission_that_ends_a_backoff() {
+    Scope::new("ab", &[Transient, EndBackoff, Failure, Crash]).explore();
+}
+
+#[test]
+fn unreadable_bodies_and_unknown_types() {
+    Scope::new("aba", &[BadBody, Unclaimed, Resubmit, Crash]).explore();
+}
+
+#[test]
 fn dead_letters_and_discards() {
     Scope::new("aba", &[Failure, DeadLetter, Discard, Crash]).explore();
 }

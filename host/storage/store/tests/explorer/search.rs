@@ -9,7 +9,7 @@ use sprag_core::{
     action::{Action, ActionKind, ActionState},
     call::{Progress, Ticket},
     effect::{Effect, OutcomeWrite},
-    machine::{Answer, Arrival, DUPLICATE, Rules},
+    machine::{Answer, Arrival, DUPLICATE, PassRule, Rules, mark_next_try_request},
     message::{Message, MessageType, Origin, Value, property},
     outcome::Outcome,
     retry::{Jitter, RetryPolicy, Schedule, Strategy},
@@ -111,7 +111,7 @@ impl Scope {
 
 pub(crate) struct Search<'a> {
     pub(crate) scope: &'a Scope,
-    pub(crate) rules: PassRule, Rules,
+    pub(crate) rules: Rules,
     /// Those of the current claim.
     pub(crate) former_blockers: Vec<Block>,
     seen: HashSet<u64>,
@@ -199,6 +199,14 @@ impl Search<'_> {
                     self.act(next, *kind, &event);
                 }
             }
+            let is_waiting =
+                outcome == Outcome::Deferred && world.broker.state.is_backing_off_for(&event.as_str().into());
+            if let Some(mut next) = world.with(Incident::EndBackoff).filter(|_| is_waiting) {
+                let mut control = self.scope.message("action");
+                mark_next_try_request(&mut control);
+                next.request(ActionKind::Resubmit, Some(&event), control, &self.rules.seal);
+                self.visit(next);
+            }
         }
     }
 
@@ -237,6 +245,7 @@ impl Search<'_> {
 
     pub(crate) fn check_run(&self, world: &World, arrival: &Arrival, answer: &Answer) {
         let (event, schedule) = (arrival.event_id.as_str(), &world.schedule);
+        assert!(arrival.kind != MessageType::Resubmission || arrival.follows == 0, "an empty request runs{schedule}");
         assert!(!answer.own_recorded && !answer.source_recorded, "a recorded message runs{schedule}");
         assert!(self.scope.events().contains(event), "a copy runs as a second event{schedule}");
         let is_reopened = world.reopened.contains(event) && arrival.kind != MessageType::Event;
@@ -262,6 +271,11 @@ impl Search<'_> {
         assert!(repeats <= world.failed_handoffs, "effects are applied twice: {ledger}{schedule}");
         for event in self.scope.events().iter().filter(|event| world.outcome(event) == Some(Outcome::Completed)) {
             assert!(ledger.contains(event), "{event} completed without its effects{schedule}");
+        }
+        if self.scope.sessions && !self.scope.incidents.contains(&Incident::DeadLetter) {
+            let is_passed =
+                |event: &OutcomeWrite| matches!(event.outcome, Outcome::DeadLettered | Outcome::Unsupported);
+            assert!(!world.events().iter().any(is_passed), "an event is passed without a decision{schedule}");
         }
         if self.scope.nimbus {
             let is_dropped = |event: &OutcomeWrite| event.reason.as_deref() == Some(DUPLICATE);

@@ -38,9 +38,15 @@ pub(crate) enum Incident {
     Handoff,
     DeadLetter,
     Discard,
+    /// The handler cannot read the body.
+    BadBody,
+    /// No handler claims the type at this delivery.
+    Unclaimed,
     Skip,
     SkipSession,
     Resubmit,
+    /// An operator resubmits an event that waits for its next try.
+    EndBackoff,
     SettleHandoff,
     Crash,
     /// Later messages proceed while a completion is in flight, as in a batch, and that completion is lost.

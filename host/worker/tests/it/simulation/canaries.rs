@@ -179,7 +179,9 @@ impl Scenario for Canaries {
             let history = cluster.read(async |storage| storage.history(&event.id).await).await;
             for line in history.iter().filter(|line| line.at < active_until) {
                 self.requests.trace.count("new type during the canary");
-                if line.outcome == Some(Outcome::Unsupported) {
+                let has_no_handler =
+                    line.error.as_ref().is_some_and(|error| error.kind == sprag_core::outcome::kind::NO_HANDLER);
+                if has_no_handler || line.outcome == Some(Outcome::Unsupported) {
                     violations.push(format!("routing: {} was unsupported while a canary claimed its type", event.id));
                 }
             }

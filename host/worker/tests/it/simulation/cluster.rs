@@ -13,6 +13,7 @@ use futures_util::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use sprag_api::Operations;
 use sprag_applications::CallService;
+use sprag_core::machine::PassRule;
 use sprag_engine::EntitySettings;
 use sprag_gateway::amqp::Server;
 use sprag_macros::async_trait;
@@ -330,7 +331,8 @@ impl Cluster {
                 is_shared: self.shared.is_some(),
             };
             let endpoint = assembly::endpoint(&self.setup, Arc::new(broker.clone()), store, Arc::new(engine));
-            return EndpointConfig { has_connector: upstream.is_some(), ..endpoint };
+            let pass_rule = if upstream.is_some() { PassRule::UnknownTypes } else { PassRule::Nothing };
+            return EndpointConfig { has_connector: upstream.is_some(), pass_rule, ..endpoint };
         };
         let client = ServiceBus::new(assembly::client_over(network, &self.setup)).expect("the settings are valid");
         let transport = Arc::new(client);

@@ -21,7 +21,8 @@ pub(super) const BROKERS: Group = Group {
             name: "MessageSizeExceeded",
             meaning: "The message is larger than the `max_message_size` of its source or forwarding target. A Kafka \
                       record is measured after decoding, and its dead letter keeps a value of up to 100 MiB.",
-            advice: "Raise the limit, or have the producer send a smaller message.",
+            advice: "Raise the limit, or have the producer send a smaller message. If the event `ID:placeholder` blocks \
+                     its session, resubmit that with the message's `--body`, or skip it.",
         },
         Kind {
             name: "HeaderSizeExceeded",

@@ -20,9 +20,11 @@ pub(super) const SDKS: Group = Group {
         },
         Kind {
             name: "bad-body",
-            meaning: "A message's body is not valid JSON, or does not fit the type that reads it. The message usually \
-                      becomes a dead letter.",
-            advice: "Fix the producer, and resubmit the event with a corrected `--body`.",
+            meaning: "A message's body is not valid JSON or does not fit the type that reads it, its envelope is \
+                      malformed, or a connector could not read or store it. It blocks its session without retries. \
+                      A call, a workflow's signal and a message without a session become dead letters instead.",
+            advice: "Resubmit the event with a corrected `--body`, deploy a handler that reads it and resubmit it, or \
+                     skip it.",
         },
         Kind {
             name: "json",
@@ -42,7 +44,8 @@ pub(super) const SDKS: Group = Group {
         },
         Kind {
             name: "publish-not-allowed",
-            meaning: "The destination does not exist, or the endpoint may not publish to it.",
+            meaning: "The destination does not exist, the endpoint may not publish to it, or the message has passed \
+                      through too many handlers. Catching that error does not save the run.",
             advice: "Create the entity, or add it to the endpoint's `publish` list.",
         },
         Kind {
