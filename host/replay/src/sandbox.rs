@@ -79,6 +79,10 @@ impl Sandbox {
         }
         // A stand-in for a connection string names another database than the store's.
         config.sql_addresses.has_stand_ins = !substituted.is_empty();
+        if substituted.contains("env.TZ") {
+            // A stand-in names no zone, and the real value has been checked for the deployed version.
+            config.ignore_refusals.push("time-zone".into());
+        }
         let handler = deployed.runtime().load_async(bytes, config, |_| {}).await?;
         let is_new_version = handler.info().event_types.iter().any(|name| deployed.info().event_types.contains(name));
         Ok(Self {

@@ -78,7 +78,7 @@ impl context::Host for RunState {
     }
 
     fn refuse(&mut self, name: String, text: String) -> wasmtime::Result<()> {
-        self.refuse_effect(&name, &text)
+        self.report_refusal(&name, &text)
     }
 
     fn classify(&mut self, error: context::RequestError) -> wasmtime::Result<context::ErrorClass> {

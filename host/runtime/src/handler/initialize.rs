@@ -23,7 +23,7 @@ use crate::{
     convert::{Parts, properties, to_guest},
     ends::{self, Came},
     environment::Environment,
-    initialization::{EVENT_TYPE, Mark, mark_in},
+    initialization::{EVENT_TYPE, Mark, is_utc, mark_in},
     input::{RunInput, nothing},
     recording::{HttpError, HttpRequest, HttpResponse},
     run_clock::RunClock,
@@ -38,6 +38,8 @@ use crate::{
 const TIME: Duration = Duration::from_secs(600);
 const MAX_ATTEMPTS: usize = 4;
 const NANOSECONDS_PER_READING: u64 = 1_000_000;
+const NOT_UTC: &str = "TZ is not UTC, but the local time of a JavaScript or Python handler always is. Remove TZ, and name \
+                       the zone in the code, with the option timeZone or with zoneinfo";
 
 /// A marked component's memory as it was built, which has no variables.
 pub(super) struct Uninitialized {
@@ -122,6 +124,9 @@ impl Handler {
                 ..nothing()
             });
             let mut store = self.store(Arc::clone(&input), RunClock::start(TIME))?;
+            if built.mark.requires_utc && self.config().env.get("TZ").is_some_and(|zone| !is_utc(zone)) {
+                store.data().report_refusal("time-zone", NOT_UTC)?;
+            }
             let came = match tokio::time::timeout(TIME, self.call_initializer(&mut store, &input)).await {
                 Ok(Ok(Err(wit::Failure::Transient(failure)))) => {
                     retry = Some(failure.text);

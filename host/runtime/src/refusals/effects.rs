@@ -10,19 +10,23 @@ use wasmtime_wasi::p2::bindings::sockets::{
 };
 
 use super::{Refusal, StoppedAfterRefusal};
-use crate::run_state::RunState;
+use crate::{initialization::EVENT_TYPE, run_state::RunState};
 
 impl RunState {
     /// Records an effect that the component or WASI cannot perform.
     pub(crate) fn refuse_effect(&self, name: &str, text: &str) -> wasmtime::Result<()> {
         // Top-level code probes for features, and has no run to fail.
-        if self.input.attempt > 0 || self.workflow.is_some() {
-            self.refusals.add(Refusal {
-                kind: kind::REFUSED,
-                name: clip(name),
-                text: clip(text.trim_end_matches('.')),
-            });
-        }
+        if self.input.attempt > 0 || self.workflow.is_some() { self.add_refusal(name, text) } else { Ok(()) }
+    }
+
+    /// Like [`Self::refuse_effect`], but it also fails an initialisation, in which an interpreter reports no probes.
+    pub(crate) fn report_refusal(&self, name: &str, text: &str) -> wasmtime::Result<()> {
+        let is_initializing = self.input.event_type.as_str() == EVENT_TYPE;
+        if is_initializing { self.add_refusal(name, text) } else { self.refuse_effect(name, text) }
+    }
+
+    fn add_refusal(&self, name: &str, text: &str) -> wasmtime::Result<()> {
+        self.refusals.add(Refusal { kind: kind::REFUSED, name: clip(name), text: clip(text.trim_end_matches('.')) });
         // A workflow's function has no result that the refusal could replace.
         if self.function().is_some() { self.require_no_refusal() } else { Ok(()) }
     }

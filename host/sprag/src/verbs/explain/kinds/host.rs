@@ -32,8 +32,9 @@ pub(super) const RUNS: Group = Group {
         },
         Kind {
             name: "refused",
-            meaning: "The handler tried to do I/O through an API that the sandbox lacks, such as a socket, or called \
-                      into an unavailable package. Catching that error does not save the run.",
+            meaning: "The handler tried to do I/O through an API that the sandbox lacks, such as a socket, called \
+                      into an unavailable package, left a timer behind that would have had an effect, or formatted a \
+                      date in a locale that it does not include. Catching an error does not save the run.",
             advice: "Use the alternative that the error names. If the handler can do without the effect, list its \
                      name in `ignore_refusals`.",
         },
