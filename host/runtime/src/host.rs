@@ -161,6 +161,11 @@ impl outgoing::Host for RunState {
         if content.event_type.trim().is_empty() {
             return Ok(Err(PublishError::Invalid("a timer needs an event type".into())));
         }
+        // The name alone would be shared by unrelated messages, which would replace each other's timers.
+        if self.input.session.as_ref().is_none_or(|session| session.as_str().is_empty()) {
+            let text = "a timer needs a session, but this message has no session id; send it with one, or use `schedule`";
+            return Ok(Err(PublishError::Invalid(text.into())));
+        }
         let message = addressed_to(&self.input.source_entity, content);
         Ok(check_text("a timer name", &name, MAX_SHORT)
             .and_then(|()| self.hold_back(message, Route::Timer { name: &name, delay }))

@@ -143,7 +143,7 @@ function recovery(event, reload) {
   const skip = async () => {
     const answer = await ask({
       title: "Skip the tracking record?", verb: "Skip the record", danger: true, fields: [REASON],
-      about: h("p", {}, "The host searches for the message again, then changes only the tracking record. Messages and sessions are not affected."),
+      about: h("p", {}, "The host searches for the message again, then marks the event as skipped. If the message reappears, it does not run."),
       run: ({ reason }) => post(`${path}/skip-record`, { endpoint: event.endpoint, reason }),
     });
     if (answer === undefined) return;
