@@ -107,7 +107,7 @@ fn crates_know_only_what_the_architecture_says() {
         ("build", "core files platform runtime"),
         (
             "config",
-            "api applications core embedded gateway hooks kafka postgres rabbitmq runtime schedules server \
+            "api applications core embedded files gateway hooks kafka postgres rabbitmq runtime schedules server \
              servicebus telemetry worker",
         ),
         ("assembly", "*"),

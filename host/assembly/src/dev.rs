@@ -164,5 +164,5 @@ pub(crate) fn report_rejected(failure: &Failure) {
 }
 
 fn version(file: &Path) -> FileVersion {
-    Some((fs::metadata(file).ok()?.modified().ok()?, config::read_bytes(file).ok()?))
+    Some((fs::metadata(file).ok()?.modified().ok()?, sprag_files::read_configuration(file).ok()?))
 }

@@ -56,8 +56,11 @@ impl Project {
 /// Searches a directory tree. An invalid project is returned with its error, so that the others can still be built.
 pub fn discover(path: &Path) -> Result<Discovery, Error> {
     let root = fs::canonicalize(path).doing(|| format!("looking for a handler in {}", path.display()))?;
+    let file = root.join("sprag.toml");
+    let configuration = file.is_file().then(|| sprag_files::read_configuration(&file)).transpose();
+    let configuration = configuration.doing(|| format!("reading {}", file.display()))?;
     let mut search = Search {
-        configuration: fs::read_to_string(root.join("sprag.toml")).ok(),
+        configuration: configuration.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()),
         root: root.clone(),
         visited: BTreeSet::new(),
         found: Discovery::default(),

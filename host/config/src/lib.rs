@@ -40,7 +40,7 @@ pub use file::json_schema;
 pub use load::ReloadError;
 pub use reply_queues::check_reply_queue;
 pub use sample::sample;
-pub use secrets::{SecretError, SecretFile, read_bytes, read_reference};
+pub use secrets::{SecretError, SecretFile, read_reference};
 pub use sections::{entities::default_queue, sql_addresses::override_variables};
 pub use settings::{
     endpoint::{Concurrency, Endpoint, Mode},

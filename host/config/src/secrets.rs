@@ -2,8 +2,7 @@
 
 use std::{
     env::{self, VarError},
-    fs::File,
-    io::{self, Read as _},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -11,9 +10,6 @@ use sprag_core::input::text::decode;
 
 /// The Microsoft Entra ID credentials that can replace a key or password.
 pub(crate) const CREDENTIALS: &[&str] = &["environment", "workload-identity", "managed-identity"];
-
-/// The largest configuration file, `env_file` or target of a reference.
-const MAX_FILE_MEBIBYTES: u64 = 64;
 
 /// Why the target of a reference cannot be read. It never holds a secret's value.
 #[derive(Debug, thiserror::Error)]
@@ -68,20 +64,5 @@ fn read_variable(name: &str) -> Result<String, SecretError> {
 
 /// Reads a UTF-8 or UTF-16 file.
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
-    Ok(decode(&read_bytes(path)?).map_err(io::Error::other)?.into_owned())
-}
-
-/// Reads a file of the configuration, unless it is too large to be one.
-pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
-    let limit = MAX_FILE_MEBIBYTES << 20;
-    let check = |size: u64| {
-        let text = || format!("it is larger than the limit of {MAX_FILE_MEBIBYTES} MiB; check the path");
-        if size > limit { Err(io::Error::new(io::ErrorKind::FileTooLarge, text())) } else { Ok(()) }
-    };
-    let file = File::open(path)?;
-    check(file.metadata()?.len())?;
-    // A pipe or a device reports no size.
-    let mut bytes = Vec::new();
-    check(file.take(limit + 1).read_to_end(&mut bytes)? as u64)?;
-    Ok(bytes)
+    Ok(decode(&sprag_files::read_configuration(path)?).map_err(io::Error::other)?.into_owned())
 }

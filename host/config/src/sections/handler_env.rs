@@ -94,31 +94,31 @@ fn read_file(handler: &Node<'_>, file: &Path) -> Option<BTreeMap<String, String>
     let assignments = BTreeMap::from_iter(assignments);
     for (name, value) in values.iter().filter(|(name, _)| !handler.get("env").has(name)) {
         let written = assignments.get(name.as_str()).copied().unwrap_or_default();
-        if !written.starts_with('\'') && has_reference(value, &values) {
-            let fix = format!("write its whole value, set {name} in `env`, or use single quotes to keep the text");
-            let problem = "refers to another value, but Sprag expands nothing in an `env_file`";
+        if let Some(problem) = describe_ambiguity(written, value, &values) {
+            let fix = format!("write the final value in single quotes and without escapes, or set {name} in `env`");
             node.report(BAD_VALUE, format!("{name} in {} {problem}; {fix}", path.display()));
-        } else if let Some(difference) = describe_difference(written, value) {
-            node.document.warn(format!("{name} in {}: {difference}, but not by every dotenv loader", path.display()));
         }
     }
     Some(values)
 }
 
 /// Where the dotenv loaders of Node.js and Python read a value differently from each other or from this one.
-fn describe_difference(written: &str, value: &str) -> Option<&'static str> {
+fn describe_ambiguity(written: &str, value: &str, variables: &BTreeMap<String, String>) -> Option<&'static str> {
+    if !written.starts_with('\'') && has_reference(value, variables) {
+        return Some("refers to another value, which Sprag does not expand");
+    }
     let is_quoted = written.starts_with(['"', '\'']);
     let escaped = match written.chars().next()? {
-        '`' => return Some("the backticks are kept"),
+        '`' => return Some("is in backticks, which only some dotenv loaders remove"),
         '"' => "\\'\"$abftv",
         '\'' => "\\'",
         _ => "\\'\"$# \t",
     };
     let mut pairs = written.chars().zip(written.chars().skip(1));
     if pairs.any(|(first, second)| first == '\\' && escaped.contains(second)) {
-        return Some("a backslash is read as an escape");
+        return Some("has a backslash that only some dotenv loaders read as an escape");
     }
-    (!is_quoted && value.contains('#')).then_some("the `#` is kept in the value")
+    (!is_quoted && value.contains('#')).then_some("has a `#` that some dotenv loaders read as a comment")
 }
 
 /// `${NAME}`, `$(command)`, `env:NAME`, or `$NAME` for another variable or as the whole value. A password may have `$`.
@@ -197,12 +197,25 @@ mod tests {
     }
 
     #[test]
-    fn values_that_another_loader_would_change_get_a_warning_without_the_value() {
+    fn a_value_that_dotenv_loaders_read_differently_is_refused() {
+        for (file, expected) in [
+            ("KEY=hunter2#3", "has a `#`"),
+            ("NAME=hunter2's # a comment", "has a `#`"),
+            ("KEY=`hunter2`", "is in backticks"),
+            (r"SHARE=\\hunter2\a", "has a backslash"),
+            (r"SHARE='\\hunter2\a'", "has a backslash"),
+        ] {
+            let error = load("env_file = '.env'", file.as_bytes(), &[]).unwrap_err();
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{file}: {error}");
+        }
+        let config = load("env_file = '.env'", br"KEY='a#b `c` d\e'", &[]).unwrap();
+        assert_eq!(values(&config), [r"KEY=a#b `c` d\e"]);
+    }
+
+    #[test]
+    fn a_doubtful_entry_in_the_table_gets_a_warning_without_its_value() {
         for (handler, file, expected) in [
             ("env = { KEY = '$OTHER' }", "", "KEY of [handler.a] looks like a reference"),
-            ("env_file = '.env'", "KEY=hunter2#3", "the `#` is kept"),
-            ("env_file = '.env'", "NAME=hunter2's # a comment", "the `#` is kept"),
-            ("env_file = '.env'", r"SHARE=\\hunter2\a", "a backslash is read as an escape"),
             ("env = { LIMIT = 1_000 }", "", "with its underscores"),
             ("env = { KEY = 'file:.env' }", "\n", "names an empty file"),
         ] {

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use sprag_api::mask::Masks;
+use sprag_files::read_configuration;
 
 use crate::{
     document::{BAD_VALUE, MISSING, Node},
-    secrets::read_bytes,
     settings::host::{Embedded, HostOptions, Tls},
 };
 
@@ -47,7 +47,8 @@ impl HostSection {
         const BOM: &str = "\u{feff}";
         let file = node.get("control_key").text().and_then(|text| Some(base.join(text.strip_prefix("file:")?)));
         let file = file.filter(|file| !node.document.is_offline && file.is_file());
-        let has_bom = file.is_some_and(|file| read_bytes(&file).is_ok_and(|key| key.starts_with(BOM.as_bytes())));
+        let has_bom =
+            file.is_some_and(|file| read_configuration(&file).is_ok_and(|key| key.starts_with(BOM.as_bytes())));
         HostOptions {
             data: base.join(host.data),
             handlers: base.join(host.handlers),

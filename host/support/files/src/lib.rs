@@ -1,11 +1,15 @@
 //! Replaces a file so that readers, and a restart after a power failure, find either the old content or the new.
+//! Also reads configuration files, up to a limit.
 
 use std::{
     fs::{File, Permissions},
-    io::{self, Write as _},
+    io::{self, Read as _, Write as _},
     os::unix::fs::PermissionsExt as _,
     path::Path,
 };
+
+/// The largest `sprag.toml`, or file that it refers to for a value.
+const MAX_CONFIGURATION_MEBIBYTES: u64 = 64;
 
 /// Who may read the new file.
 #[derive(Debug, Clone, Copy)]
@@ -29,6 +33,21 @@ pub fn replace(path: &Path, content: &[u8], readers: Readers) -> io::Result<()> 
     file.as_file().sync_all()?;
     file.persist(path)?;
     File::open(directory)?.sync_all()
+}
+
+/// Reads a file of the configuration, unless it is too large to be one.
+pub fn read_configuration(path: &Path) -> io::Result<Vec<u8>> {
+    let limit = MAX_CONFIGURATION_MEBIBYTES << 20;
+    let check = |size: u64| {
+        let text = || format!("it is larger than the limit of {MAX_CONFIGURATION_MEBIBYTES} MiB; check the path");
+        if size > limit { Err(io::Error::new(io::ErrorKind::FileTooLarge, text())) } else { Ok(()) }
+    };
+    let file = File::open(path)?;
+    check(file.metadata()?.len())?;
+    // A pipe or a device reports no size.
+    let mut bytes = Vec::new();
+    check(file.take(limit + 1).read_to_end(&mut bytes)? as u64)?;
+    Ok(bytes)
 }
 
 #[cfg(test)]
