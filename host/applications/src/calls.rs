@@ -11,8 +11,9 @@
 //!    `routes/answer.rs` turns it into 200, 204 or 422.
 //!
 //! At the timeout or a shutdown, the route makes the message durable (`volatile`) and responds with 202. A `GET` of the
-//! response's `Location` subscribes again.
+//! response's `Location` subscribes again. A `GET` for a message that was only `sent` gets its event's outcome.
 
+mod sent;
 mod subscriber;
 mod target;
 pub(crate) mod upgrade;

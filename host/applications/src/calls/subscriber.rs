@@ -18,11 +18,13 @@ use sprag_store::Question;
 use sprag_transport::{Awaited, CallSupport, Part, Priority, Subscription};
 use sprag_worker::EndpointConfig;
 
-use super::volatile::VolatileSend;
+use super::{sent, volatile::VolatileSend};
 
 /// Commits wake the caller. These reads only cover a notification that is lost: its host crashed after the commit, or
 /// a pooler does not pass it on.
 const RECHECK: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
+/// No commit of a sent message wakes the request that waits for it.
+const POLL: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 const PENDING: CallState = CallState::Waiting(CallStatus::Pending);
 const NOT_A_CALL: &str = "a message that was not a call, or by a call whose answer is past the inbox's retention";
 
@@ -44,6 +46,8 @@ pub(super) struct Subscriber {
     subscription: Subscription,
     priority: Option<Priority>,
     recheck: Backoff,
+    /// Replaces `recheck` while the id may be that of a sent message.
+    poll: Option<Backoff>,
 }
 
 impl Subscriber {
@@ -64,6 +68,7 @@ impl Subscriber {
             volatile: None,
             priority: None,
             recheck: RECHECK,
+            poll: None,
         })
     }
 
@@ -131,13 +136,34 @@ impl Subscriber {
     /// Reads the state for a request that only waits.
     pub(super) async fn prefetch(&mut self) -> Result<()> {
         self.only_waits = true;
-        let state = self.state().await?;
+        self.poll = self.request.is_none().then_some(POLL);
+        let mut state = self.state().await?;
         // An accepted call may still run, whatever else has used its id. Only its record can refuse it.
-        if state == PENDING && self.endpoint.call_records().read_acceptance(self.id.as_str()).await?.is_none() {
-            self.read_unless_used().await?;
+        if state == PENDING
+            && self.endpoint.call_records().read_acceptance(self.id.as_str()).await?.is_none()
+            && let Err(error) = self.read_unless_used().await
+        {
+            // A sent message may have ended between the reads.
+            state = self.state().await?;
+            if state == PENDING {
+                return Err(error);
+            }
         }
         self.initial = Some(state);
         Ok(())
+    }
+
+    /// The state of an id without a record, for a request that does not name a call's request.
+    async fn state_of_sent(&self) -> Result<CallState> {
+        let Some(event) = sent::find_event(&self.endpoint, &self.id).await? else { return Ok(PENDING) };
+        let records = self.endpoint.call_records();
+        // A call that is still queued, or has committed since the last read, gets its answer from its record.
+        if records.read_acceptance(self.id.as_str()).await?.is_some()
+            || records.read(self.id.as_str()).await?.record.is_some()
+        {
+            return Ok(PENDING);
+        }
+        sent::state(&self.endpoint, &self.id, &event).await
     }
 
     /// Needs no query if this host has committed the answer to this request's own message. Any other offered record may
@@ -242,6 +268,7 @@ impl Subscriber {
 
     fn state_of(&mut self, record: Record) -> CallState {
         self.may_collide = false;
+        self.poll = None;
         self.awaits_first_answer &= record.is_waiting();
         self.volatile = None;
         self.repeat = self.request.as_ref().and_then(|request| request.repeat_of(&record));
@@ -280,7 +307,7 @@ impl OpenCall for Subscriber {
         let Some(record) = self.read_record().await? else {
             // The answer is late, or the database has been unreachable.
             self.secure_send().await?;
-            return Ok(PENDING);
+            return if self.poll.is_some() { self.state_of_sent().await } else { Ok(PENDING) };
         };
         self.check_owner(&record).await?;
         self.prioritize_workflow(&record).await?;
@@ -296,10 +323,11 @@ impl OpenCall for Subscriber {
     }
 
     async fn changed(&mut self) {
+        let delay = self.poll.as_mut().unwrap_or(&mut self.recheck).next_delay();
         tokio::select! {
             biased;
             () = self.subscription.changed() => {}
-            () = tokio::time::sleep(self.recheck.next_delay()) => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }
