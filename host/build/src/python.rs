@@ -40,7 +40,7 @@ import zoneinfo
 zoneinfo.reset_tzpath(["/3/tzdata/zoneinfo"])
 from _sprag_main import WitWorld
 "#;
-const BUNDLER: [embedded::File; 23] = [
+const BUNDLER: [embedded::File; 24] = [
     ("_sprag_start.py", START),
     ("_sprag_bundle.py", include_str!("../tools/python/_sprag_bundle.py")),
     ("_sprag_bytecode.py", include_str!("../tools/python/_sprag_bytecode.py")),
@@ -64,6 +64,7 @@ const BUNDLER: [embedded::File; 23] = [
     ("_sprag_survey.py", include_str!("../tools/python/_sprag_survey.py")),
     ("_sprag_top_level.py", include_str!("../tools/python/_sprag_top_level.py")),
     ("_sprag_unavailable.py", include_str!("../tools/python/_sprag_unavailable.py")),
+    ("_sprag_workflows.py", include_str!("../tools/python/_sprag_workflows.py")),
 ];
 
 pub(crate) struct Componentizer(Package);

@@ -12,6 +12,12 @@ def is_enforced() -> bool:
     return bool(refusals and refusals.is_enforced())
 
 
+def find_place() -> str | None:
+    """The line of the handler, or else of a package, that has led to this call."""
+    refusals = sys.modules.get("sprag._refusals")
+    return refusals.find_place() if refusals else None
+
+
 def report(name: str, text: str) -> str:
     """Returns the text for the error. A handler without the SDK does not report refusals."""
     refusals = sys.modules.get("sprag._refusals")

@@ -46,6 +46,11 @@ _swap_task = asyncio.tasks._swap_current_task  # type: ignore[attr-defined]
 process_id = os.getpid()
 
 
+def renew_process_id() -> None:
+    global process_id
+    process_id = int.from_bytes(os.urandom(4)) // 4 + 2
+
+
 def _refusal(name: str, error: Callable[[str], Exception], api: str, alternative: str) -> Callable[..., NoReturn]:
     def refuse(*_: object, **__: object) -> NoReturn:
         raise error(report(name, explain(api, alternative)))
