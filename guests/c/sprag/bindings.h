@@ -1123,6 +1123,15 @@ extern void sprag_handler_workflow_get_task(sprag_handler_workflow_task_t *ret);
 extern void sprag_handler_workflow_submit(sprag_handler_workflow_list_request_t *requests);
 // Sets the result of a step's try. The function gets it only from a later `resume`.
 extern void sprag_handler_workflow_set_step_result(sprag_handler_workflow_document_t *maybe_value);
+// Every step starts from the function's memory, so a generator that the function has seeded would give them all the
+// same values. After this call, the function fails as `needs-step` if it uses `wasi:random/random`. Steps still can.
+extern void sprag_handler_workflow_restrict_random_bytes(void);
+// The same check for one draw, in place of that restriction. It is for an interpreter, which also takes harmless
+// values such as UUIDs from that interface. `origin` names the API and the caller's place.
+extern void sprag_handler_workflow_check_random_bytes(bindings_string_t *origin);
+// Reports that the function has read this environment variable, or without a name all of them. The host sees reads
+// through WASI and `config` by itself.
+extern void sprag_handler_workflow_note_variable_read(bindings_string_t *maybe_name);
 
 // Exported Functions from `bindings`
 void exports_bindings_describe(bindings_handler_info_t *ret);

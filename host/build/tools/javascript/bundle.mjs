@@ -32,6 +32,7 @@ const GENERATED = /^sprag-[\w-]+:/;
 const SDK_FILE = String.raw`${SDK_DIRECTORY}/((pg|workflow)/)?[\w-]+\.js$`;
 const LIBRARY_FILE = new RegExp(`(^|/)(node_modules/|${SDK_FILE})`);
 const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?${SDK_DIRECTORY}/\w+\.js"`);
+const WORKFLOW_POLYFILLS = ["./workflow-scheduler.mjs", "./workflow-entropy.mjs"];
 
 /**
  * An addition to the engine. A directory with a package.json and a lock file gets its own node_modules.
@@ -44,7 +45,7 @@ const MISSING_SDK_EXPORT = new RegExp(String.raw`^No matching export in "(.*/)?$
 /** @type {Extension[]} */
 const EXTENSIONS = [
   // Polyfills are evaluated in this order. The scheduler needs the engine's own timers, which `node` may replace.
-  { polyfills: (code) => (code.includes('"sprag:handler/workflow@') ? ["./workflow-scheduler.mjs"] : []) },
+  { polyfills: (code) => (code.includes('"sprag:handler/workflow@') ? WORKFLOW_POLYFILLS : []) },
   { plugins: [promisePlugin, jsxPlugin(keepNodeEnv), prismaPlugin, zodPlugin] },
   intl,
   node,

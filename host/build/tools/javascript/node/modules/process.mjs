@@ -52,9 +52,17 @@ const logStream = (fd, level) =>
 
 const host = Reflect.get(globalThis, Symbol.for("sprag.host"));
 
-/** @type {(variables: object, name: string | symbol) => object} Notes a read whose result the build cannot know. */
+/** @type {(name?: string) => void} The host watches these variables for changes. Without a name, it watches all. */
+function noteWorkflowRead(name) {
+  if (host.isInWorkflowFunction) host.imports["sprag:handler/workflow"].noteVariableRead?.(name);
+}
+
+/** @type {(variables: object, name: string | symbol) => object} */
 function observe(variables, name) {
-  if (typeof name === "string" && !(name in variables)) host.noteEnvironmentRead();
+  if (typeof name !== "string") return variables;
+  // The build cannot know the result of this read.
+  if (!(name in variables)) host.noteEnvironmentRead();
+  noteWorkflowRead(name);
   return variables;
 }
 
@@ -65,6 +73,7 @@ const traps = {
   getOwnPropertyDescriptor: (variables, name) => Reflect.getOwnPropertyDescriptor(observe(variables, name), name),
   ownKeys(variables) {
     host.noteEnvironmentRead();
+    noteWorkflowRead();
     return Reflect.ownKeys(variables);
   },
   deleteProperty(variables, name) {
