@@ -120,6 +120,10 @@ impl Outside {
         self.imports("http") || self.imports.iter().any(|name| name.starts_with("wasi:http/"))
     }
 
+    pub(crate) fn imports_hash_seed(&self) -> bool {
+        self.imports.iter().any(|name| name.starts_with("wasi:random/insecure-seed@"))
+    }
+
     /// For each interface that needs a grant or a setting, whether the component imports it.
     pub(crate) fn gated_imports(&self) -> [bool; 4] {
         [self.imports("state"), self.imports("sql"), self.imports("config"), self.imports_http()]

@@ -189,7 +189,8 @@ impl HandlerConfig {
     }
 
     pub(crate) fn settings(&self) -> sprag_core::workflow::Settings {
-        sprag_core::workflow::Settings::new(&self.env, &self.secret_variables)
+        let config = self.config.clone().unwrap_or_default();
+        sprag_core::workflow::Settings::new(&self.env, &self.secret_variables, &config)
     }
 
     /// The secrets in `config` by their keys, and those in `env` as `env.NAME`.

@@ -18,6 +18,8 @@ use crate::{
 const MIN_PATCH: u32 = 6;
 /// From this version on, the contract has only one set of rules, so a component needs no mark.
 const UNAMBIGUOUS_PATCH: u32 = 7;
+/// The first version with `note-variable-read`.
+const VARIABLE_READS_PATCH: u32 = 7;
 
 /// The mark's text, and the result of `context.edition`.
 pub(crate) const EDITION: u32 = 2027;
@@ -73,6 +75,10 @@ pub(crate) fn has_current_rules(outside: &Outside, component: &[u8]) -> Result<b
     }
     let mark = find_nested(component, |id, section| custom_section(MARK_SECTION, id, section));
     Ok(mark.map_err(|error| LoadError::Invalid(error.to_string()))? == Some(EDITION.to_string().as_bytes()))
+}
+
+pub(crate) fn reports_variable_reads(outside: &Outside) -> bool {
+    outside.contract_versions().filter_map(patch).all(|patch| patch >= VARIABLE_READS_PATCH)
 }
 
 /// `None` unless the version is 0.1.x. Below 1.0, a change of the minor number is incompatible.

@@ -183,6 +183,8 @@ impl Runtime {
             mask: SecretMask::for_handler(&config),
             settings: config.settings(),
             is_initialized: mark.is_some(),
+            hides_variable_reads: mark.is_some() && !contract::reports_variable_reads(&outside),
+            imports_hash_seed: outside.imports_hash_seed(),
             // Only a timeout's text needs it, so a component with another layout still loads.
             python_runtime: find_address(&whole, crate::python_stack::RUNTIME_SYMBOL).ok().flatten(),
             source_lines: crate::javascript_stack::find_source_lines(&whole).map_err(|error| invalid(&error))?,

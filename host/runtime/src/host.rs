@@ -101,6 +101,7 @@ impl log::Host for RunState {
 
 impl config::Host for RunState {
     fn get(&mut self, key: String) -> wasmtime::Result<Option<String>> {
+        self.note_read(|| sprag_core::workflow::Setting::Config(key.clone()));
         let value = self.shared.config.config.as_ref().and_then(|config| config.get(&key));
         if let (Some(environment), Some(_)) = (&self.input.environment, value) {
             environment.config_read(&key);
@@ -109,6 +110,7 @@ impl config::Host for RunState {
     }
 
     fn all(&mut self) -> wasmtime::Result<Vec<(String, String)>> {
+        self.note_read(|| sprag_core::workflow::Setting::AllConfig);
         let config = self.shared.config.config.iter().flatten();
         if let Some(environment) = &self.input.environment {
             config.clone().for_each(|(key, _)| environment.config_read(key));

@@ -24,6 +24,10 @@ pub(crate) struct Shared {
     pub(crate) settings: sprag_core::workflow::Settings,
     /// The component gets its variables when it is loaded, and not through WASI.
     pub(crate) is_initialized: bool,
+    /// It is an interpreter whose contract cannot report which variables a workflow's function reads.
+    pub(crate) hides_variable_reads: bool,
+    /// It imports `wasi:random/insecure-seed`.
+    pub(crate) imports_hash_seed: bool,
     /// The address of CPython's state, in a Python component.
     pub(crate) python_runtime: Option<usize>,
     /// In a JavaScript component, the table from the lines of its bundle to those of its sources.

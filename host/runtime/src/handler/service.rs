@@ -44,6 +44,8 @@ impl Runtime {
             mask: None,
             settings: config.settings(),
             is_initialized: false,
+            hides_variable_reads: false,
+            imports_hash_seed: false,
             python_runtime: None,
             source_lines: None,
             config,
