@@ -4,8 +4,7 @@
 
 use std::{fs, time::Duration};
 
-use serde_json::{Value, from_value, json};
-use sprag_api::view::Time;
+use serde_json::{Value, json};
 use sprag_testkit::databases::migrated_database;
 use sprag_tests::{
     flow,
@@ -18,6 +17,7 @@ const POSTGRES: &str = "host.engine = 'db'\nstore.db = { kind = 'postgres', url 
 /// The policy would retry any ordinary failure.
 const ENDPOINT: &str = "endpoint = [{ name = 'work', retry = { attempts = 5 } }]\n";
 const CONFORMANCE: &str = "handler.work = { limits.time = '1h', config = {}, grant = ['state', 'http:127.0.0.1:1'] }\n";
+const DAY: Duration = Duration::from_secs(86_400);
 
 fn conformance(language: &str, settings: &str) -> Place {
     Place::new(&format!("{HOST}{CONFORMANCE}{settings}"), &[(&format!("conformance-{language}"), "work")])
@@ -277,6 +277,7 @@ fn a_caught_refusal_to_publish_is_not_retried() {
 #[test]
 fn a_retry_after_is_limited_to_a_day_and_a_resubmission_ends_it() {
     on_both_engines(|place, host| {
+        let sent_at = sprag_clock::now();
         let end = json!({ "as": "transient", "text": "busy", "retry_after": 1_800_000_000_000_u64 });
         host.send("work", &[message("slow", "s", "Conformance", json!({ "end": end })), valid("next", "s")]);
         host.outcome("next", "deferred");
@@ -284,9 +285,8 @@ fn a_retry_after_is_limited_to_a_day_and_a_resubmission_ends_it() {
         let reason = event["reason"].as_str().unwrap();
         assert!(reason.contains("a retry-after of 1800000000 s was limited to 24 h: busy"), "{reason}");
         let due = reason.split_once("next attempt at ").unwrap().1.split_once(": ").unwrap().0;
-        let (due, now): (Time, Time) =
-            (from_value(json!(due)).unwrap(), from_value(event["updated_at"].clone()).unwrap());
-        assert_eq!(due.0.since(now.0), Duration::from_secs(86_400));
+        let [earliest, latest] = [sent_at, sprag_clock::now()].map(|time| time.after(DAY).to_string());
+        assert!((earliest.as_str()..=latest.as_str()).contains(&due), "{reason}");
 
         let edited = sprag(place, "resubmit slow --body {}");
         assert!(edited.code == Some(1) && edited.stderr.contains("resubmit it unchanged"), "{edited:?}");

@@ -16,7 +16,7 @@ mod websocket;
 mod write;
 pub mod xml;
 
-pub use read::{read, read_sent};
+pub use read::{read, read_opaque, read_sent};
 pub use values::from_wire;
 pub use websocket::WebSocketIo;
 pub use write::{sent_annotations, sent_delivery_annotations, write_bare, write_bare_with_lifetime};

@@ -8,7 +8,7 @@ use sprag_amqp::{
     value::{Map, Symbol, Value as Wire},
 };
 use sprag_core::{
-    message::{Body, IdKind, Message, Rare},
+    message::{Body, IdKind, Message, Rare, Value, property},
     time::Timestamp,
 };
 
@@ -40,6 +40,17 @@ pub fn read_sent(payload: Bytes) -> Result<Message, Unreadable> {
         }
     }
     read_sections(&sections, properties)
+}
+
+/// Represents a message that [`read`] has rejected, so that it can fail in its session's order. Its body is the whole
+/// encoded message. `None` if it has no readable session id.
+pub fn read_opaque(payload: Bytes, problem: &Unreadable) -> Option<Message> {
+    let properties = Sections::find(payload.clone()).ok()?.properties().ok()??;
+    let mut message = Message { body: Body::Data(payload), ..Message::default() };
+    read_properties(properties, &mut message, &mut Rare::default());
+    let text = format!("UndecodableMessage: {problem}");
+    message.set_property(property::UNREADABLE, Value::string(text.as_str()));
+    message.session_id.is_some().then_some(message)
 }
 
 fn read_sections(sections: &Sections, properties: Properties) -> Result<Message, Unreadable> {

@@ -361,7 +361,7 @@ async fn serve(
                 unsettled += 1;
                 buffer.push(arrival);
             }
-            // No receiver could process it, so it would block its session permanently.
+            // Not even its session id can be read, so it cannot fail as an event.
             Err((info, problem)) => {
                 warn!(problem, "dead-lettering a message that cannot be decoded");
                 let reason = "UndecodableMessage".to_owned();

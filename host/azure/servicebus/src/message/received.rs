@@ -9,7 +9,7 @@ use sprag_core::{
     message::{Delivery, LockToken, Message, Origin, property},
     time::Timestamp,
 };
-use sprag_messages::{Unreadable, annotations, read};
+use sprag_messages::{Unreadable, annotations, read, read_opaque};
 
 use super::alias;
 
@@ -44,7 +44,7 @@ impl Received {
             Some(2) => State::Scheduled,
             _ => State::Active,
         };
-        let mut message = read(payload)?;
+        let mut message = read(payload.clone()).or_else(|problem| read_opaque(payload, &problem).ok_or(problem))?;
         alias::restore(&mut message);
         if let Some(source) = map.get(annotations::DEAD_LETTER_SOURCE.as_str()).and_then(|value| value.as_str()) {
             message.rare_mut().dead_letter_source = Some(source.into());
@@ -84,5 +84,32 @@ impl Received {
     pub(crate) fn parked_as(&self) -> Option<u32> {
         let number = self.message.property(property::DEFERRAL_SEQUENCE)?.as_i64()?;
         u32::try_from(number).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sprag_amqp::{
+        message::{Properties, write_value},
+        value::Value,
+    };
+    use sprag_core::message::Body;
+
+    use super::*;
+
+    fn nested_too_deeply(session: Option<&str>) -> Bytes {
+        let mut payload = Vec::new();
+        Properties { group_id: session.map(str::to_owned), ..Properties::default() }.write(&mut payload);
+        write_value(&mut payload, &(0..40).fold(Value::Null, |inner, _| Value::List(vec![inner])));
+        payload.into()
+    }
+
+    #[test]
+    fn an_undecodable_message_stays_in_its_session() {
+        let payload = nested_too_deeply(Some("s"));
+        let message = Received::read(payload.clone()).expect("its session is known").message;
+        assert!(message.text_property(property::UNREADABLE).is_some_and(|it| it.starts_with("UndecodableMessage: ")));
+        assert_eq!((message.session_id, message.body), (Some("s".into()), Body::Data(payload)));
+        assert!(Received::read(nested_too_deeply(None)).is_err());
     }
 }

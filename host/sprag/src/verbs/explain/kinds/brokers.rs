@@ -101,8 +101,8 @@ pub(super) const CONNECTORS: Group = Group {
         },
         Kind {
             name: "UndecodableMessage",
-            meaning: "A message from Azure Service Bus cannot be decoded, and would have blocked its session \
-                      permanently.",
+            meaning: "A message from Azure Service Bus cannot be decoded. If its session id is readable, it fails as \
+                      `bad-body` instead, with its encoded form as the body.",
             advice: "The description has the cause. Correct the producer, and send the message again.",
         },
         Kind {

@@ -59,10 +59,8 @@ pub(super) const RUNS: Group = Group {
         },
         Kind {
             name: "component-error",
-            meaning: "The handler failed without naming a kind, or published a message that cannot be sent. That \
-                      includes a forbidden destination, and a message that has passed through too many handlers.",
-            advice: "The error names the cause. Check the endpoint's `publish` list, and look for handlers that \
-                     publish in a loop.",
+            meaning: "The handler failed without naming a kind, or its effects were rejected at the commit.",
+            advice: "Fix the cause that the error names, then resubmit the event.",
         },
         Kind {
             name: "host-capability",
@@ -90,8 +88,8 @@ pub(super) const DELIVERY: Group = Group {
     kinds: &[
         Kind {
             name: "no-handler",
-            meaning: "No handler accepts the message's type. A workflow's signal also fails this way on an endpoint \
-                      without sessions.",
+            meaning: "No handler accepts the message's type. On a queue that only senders and handlers feed, this \
+                      blocks the session. A workflow's signal also fails this way on an endpoint without sessions.",
             advice: "Deploy a handler that claims the type and resubmit the event, or skip it. Send signals to an \
                      endpoint with sessions.",
         },
@@ -160,8 +158,7 @@ pub(super) const DELIVERY: Group = Group {
         },
         Kind {
             name: "discarded",
-            meaning: "A call has no result, because the handler discarded its message. A second start of a running \
-                      workflow is discarded too.",
+            meaning: "A call has no result, because the handler discarded its message.",
             advice: "Handle this kind in the caller. The error has the reason.",
         },
         Kind {
