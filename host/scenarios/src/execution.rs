@@ -23,6 +23,7 @@ use crate::{
     postgres::Postgres,
     recurring::Recurring,
     schedule::Schedule,
+    serials::Serials,
     simulator::Simulator,
 };
 
@@ -44,7 +45,8 @@ pub(crate) fn execute(
     // With a runtime of its own, no task outlives the execution.
     let runtime = clock.runtime().build().map_err(Problem::error)?;
     let postgres = runtime.block_on(project.postgres()).map_err(Problem::error)?.map(Postgres::new);
-    let probe = Arc::new(Probe { schedule, journal: journal.into(), crashed: Default::default(), postgres });
+    let serials = Some(Serials::new(&broker));
+    let probe = Arc::new(Probe { schedule, journal: journal.into(), crashed: Default::default(), postgres, serials });
     let result = runtime.block_on(async {
         let host_tables = effects::tables(&broker).await?;
         project.prepare(&broker).await.map_err(Problem::error)?;

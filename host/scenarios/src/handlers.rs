@@ -179,6 +179,9 @@ impl ProbedRun {
             Arc::new(ProbedSql { inner, probe: Arc::clone(probe) }) as _
         });
         let stubs = probe.journal.lock().http.stubs.clone();
+        if let Some(serials) = probe.serials.as_ref().filter(|_| environment.crash_after.is_some()) {
+            serials.save().await;
+        }
         let sequences = match postgres {
             Some(postgres) => postgres.begin_run(environment.crash_after.is_some()).await,
             None => None,

@@ -15,7 +15,7 @@ use sprag_core::{
 };
 use tokio::sync::Notify;
 
-use crate::{effects, file::Fault, http::FakeServer, postgres::Postgres, schedule::Schedule};
+use crate::{effects, file::Fault, http::FakeServer, postgres::Postgres, schedule::Schedule, serials::Serials};
 
 /// Probable mistakes in a handler that do not fail a test.
 pub type Warnings = BTreeSet<String>;
@@ -94,6 +94,8 @@ pub(crate) struct Probe {
     pub journal: Mutex<Journal>,
     pub crashed: Notify,
     pub postgres: Option<Arc<Postgres>>,
+    /// `None` if no crash is simulated.
+    pub serials: Option<Serials>,
 }
 
 impl Probe {

@@ -22,6 +22,7 @@ mod project;
 mod queries;
 mod recurring;
 mod schedule;
+mod serials;
 mod simulator;
 pub mod test_host;
 

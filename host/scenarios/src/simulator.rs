@@ -91,6 +91,9 @@ impl<'a> Simulator<'a> {
     /// Aborts the worker wherever it is, and starts another on the same engine and flight recorder.
     async fn restart(&mut self) -> Result<(), Problem> {
         self.worker.shutdown().await;
+        if let Some(serials) = &self.probe.serials {
+            serials.restore().await?;
+        }
         // Limits carry on, so that a crash does not change when later messages run.
         let limiters: Vec<_> = self.endpoints.drain(..).map(|endpoint| endpoint.config.limiter).collect();
         let mut limiters = limiters.into_iter();

@@ -87,7 +87,13 @@ impl<'a> Host<'a> {
             let engine = Engine::open(options).map_err(Problem::error)?;
             self.project.prepare(&engine).await.map_err(Problem::error)?;
             let journal = Journal::default().into();
-            let probe = Probe { schedule: Schedule::Baseline, journal, crashed: Default::default(), postgres: None };
+            let probe = Probe {
+                schedule: Schedule::Baseline,
+                journal,
+                crashed: Default::default(),
+                postgres: None,
+                serials: None,
+            };
             let relay = Arc::clone(&self.messenger.relay);
             Simulator::start(self.project, relay, engine, Arc::new(probe), self.clock.clone()).await
         })?;

@@ -40,6 +40,7 @@ mod purge;
 mod read_only;
 mod receiver;
 mod schema;
+mod serials;
 mod session_index;
 mod session_messages;
 #[cfg(test)]
@@ -72,6 +73,7 @@ pub use meter::{Meter, Operation, OperationCount, Throttled};
 pub use options::{OpenError, Options};
 pub use read_only::StateReader;
 pub use schema::VERSION as SCHEMA_VERSION;
+pub use serials::SerialCounters;
 pub use sprag_entities::{
     Correlation, DEAD_LETTER_SUFFIX, DEFAULT_RULE, DUPLICATE_WINDOWS, DeclareError, EntityKind, EntitySpec,
     EntityStatus, FilterError, FilterSpec, FilterValue, Literal, MAX_HOPS, MAX_MESSAGE_ID, MAX_MESSAGE_SIZE,

@@ -351,6 +351,11 @@ const V12: &str = "
 -- Tells a duplicate from a different message under the same id.
 ALTER TABLE event ADD COLUMN payload_digest INTEGER;
 
+-- The highest number that each serial column of handlers' tables has given out. The upgrade fills it.
+CREATE TABLE sprag_serial (
+  table_name TEXT NOT NULL, column_name TEXT NOT NULL, value INTEGER NOT NULL, PRIMARY KEY (table_name, column_name)
+) WITHOUT ROWID;
+
 DROP TRIGGER sprag_workflow_record_deleted;
 DROP TABLE sprag_workflow_stale;
 DELETE FROM counter WHERE name = 'workflow_index';

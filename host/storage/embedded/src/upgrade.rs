@@ -9,7 +9,7 @@ use crate::{
     engine::{Engine, FILE, lock::FolderLock, open},
     failures,
     options::{OpenError, Options},
-    schema, session_index, workflows,
+    schema, serials, session_index, workflows,
 };
 
 /// A locked data directory, whose file may have an older schema.
@@ -38,6 +38,9 @@ impl Upgrade {
             schema::migrate(&connection)?;
             session_index::catch_up(&mut connection)?;
             failures::fold::catch_up(&mut connection)?;
+            let transaction = connection.transaction()?;
+            serials::catch_up(&transaction)?;
+            transaction.commit()?;
             Ok(connection)
         };
         let connection = migrate().map_err(|error| OpenError::bad_file(&file, &error))?;

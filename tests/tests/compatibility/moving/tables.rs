@@ -94,7 +94,7 @@ fn moving_converts_tables_and_names_what_does_not_fit() {
         r#"7|30.30|f|2026-01-31 09:30:00|2026-01-31|{"a": [1]}|a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11|\x00ff|["a\\b",null,"c\td"]|paid|60.60"#
     );
     postgres.execute("INSERT INTO customer (name) VALUES ('new'); INSERT INTO orders DEFAULT VALUES");
-    assert_eq!(postgres.value(customers), "1 line\n\\N 7 0, 2 unnumbered 0, 4 new 1");
+    assert_eq!(postgres.value(customers), "1 line\n\\N 7 0, 3 unnumbered 0, 4 new 1");
     assert_eq!(postgres.value("SELECT max(id) FROM orders"), "10");
     let keys = "SELECT count(*) FROM pg_constraint WHERE contype = 'f' AND convalidated";
     assert_eq!([postgres.value(keys), postgres.value("SELECT count(*) FROM more")], ["2", "1"]);

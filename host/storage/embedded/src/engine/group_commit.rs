@@ -155,6 +155,7 @@ impl Writer {
         let used_bytes = self.measure()?;
         let syncing = real::instant();
         self.shared.wal.commit(&self.connection, self.is_provisional)?;
+        self.local.serials.clear();
         self.shared.used_bytes.store(used_bytes, Relaxed);
         let ended = real::instant();
         self.shared.state.lock().update(self.local.state_writes.drain(..));

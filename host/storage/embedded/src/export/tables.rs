@@ -4,7 +4,7 @@ use rusqlite::{Connection, Result};
 use sprag_core::outcome::clip;
 use sprag_entities::transfer::Table;
 
-use crate::schema;
+use crate::{schema, serials::SerialColumn};
 
 fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
@@ -40,14 +40,9 @@ pub(super) fn describe_row(connection: &Connection, table: &Table, number: u64) 
     Ok(if key.is_empty() { format!("row {number}") } else { format!("row {number} ({})", conditions.join(", ")) })
 }
 
-/// `AUTOINCREMENT` promises that the ids of deleted rows are not used again.
+/// The number after which the target's sequence continues, so that the ids of deleted rows are not used again.
 pub(super) fn highest(connection: &Connection, table: &Table, column: &str) -> Result<i64> {
-    let sql = format!(
-        "SELECT max(coalesce((SELECT max(CAST({} AS INTEGER)) FROM {}), 0), \
-         coalesce((SELECT seq FROM sqlite_sequence WHERE name = ?1 \
-         AND EXISTS (SELECT 1 FROM pragma_table_info(?1) c WHERE c.pk = 1 AND c.name = ?2)), 0))",
-        quoted(column),
-        quoted(&table.name)
-    );
-    connection.query_row(&sql, [table.name.as_str(), column], |row| row.get(0))
+    let sql = format!("SELECT coalesce(max(CAST({} AS INTEGER)), 0) FROM {}", quoted(column), quoted(&table.name));
+    let highest: i64 = connection.query_row(&sql, [], |row| row.get(0))?;
+    Ok(highest.max(SerialColumn::new(&table.name, column).last_value(connection)?))
 }

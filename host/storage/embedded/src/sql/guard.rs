@@ -60,6 +60,14 @@ impl Guard {
         self.watches.store(false, Relaxed);
         result
     }
+
+    /// Lets the host read its own tables in the middle of a handler's statement.
+    pub(crate) fn as_host<T>(&self, work: impl FnOnce() -> T) -> T {
+        let was_watching = self.watches.swap(false, Relaxed);
+        let result = work();
+        self.watches.store(was_watching, Relaxed);
+        result
+    }
 }
 
 fn of_host(table: &str) -> Option<String> {

@@ -12,7 +12,7 @@ use sprag_migrations::{History, Migration, MigrationError, pending};
 use sprag_store::Sql;
 
 use super::{guard::why_not, migration_hint::migration_hint};
-use crate::{Engine, FILE, schema, shared::Shared};
+use crate::{Engine, FILE, schema, serials, shared::Shared};
 
 const HISTORY: &str = "CREATE TABLE IF NOT EXISTS sprag_migration \
     (name TEXT PRIMARY KEY, checksum TEXT NOT NULL, applied_at INTEGER NOT NULL)";
@@ -24,6 +24,7 @@ const FOREIGN_KEY_PRAGMAS: [&str; 3] = ["foreign_keys", "defer_foreign_keys", "f
 struct Authorizer {
     is_active: bool,
     alters_table: bool,
+    may_rename: bool,
     refusal: Option<String>,
 }
 
@@ -37,7 +38,8 @@ impl Authorizer {
             return Authorization::Ignore;
         }
         self.alters_table |= matches!(action, AuthAction::AlterTable { .. } | AuthAction::DropTable { .. });
-        // SQLite implements those two statements with these.
+        self.may_rename |= matches!(action, AuthAction::AlterTable { .. });
+        // SQLite implements ALTER TABLE and DROP TABLE with these.
         let is_internal = matches!(
             action,
             AuthAction::Pragma { pragma_name: "quick_check", .. }
@@ -131,6 +133,7 @@ fn apply(shared: &Shared, migrations: &[Migration]) -> Result<Vec<usize>, Migrat
     if let Some(table) = orphan.map_err(|error| migration.failed(None, error))? {
         return Err(migration.failed(None, format!("a row of {table} violates a foreign key")));
     }
+    serials::catch_up(&transaction).map_err(unavailable)?;
     let row = (&migration.name, migration.checksum(), sprag_clock::now().0);
     transaction.execute(RECORD, row).map_err(unavailable)?;
     transaction.commit().map_err(unavailable)?;
@@ -161,9 +164,21 @@ fn execute(connection: &Connection, sql: &str, authorizer: &Mutex<Authorizer>) -
     loop {
         *authorizer.lock() = Authorizer { is_active: true, ..Authorizer::default() };
         let Some(mut statement) = statements.next()? else { return Ok(()) };
+        let may_rename = authorizer.lock().may_rename;
+        let before = may_rename.then(|| as_host(authorizer, || serials::columns(connection))).transpose()?;
         let mut rows = statement.query([])?;
         while rows.next()?.is_some() {}
+        if let Some(before) = before {
+            as_host(authorizer, || serials::follow_rename(connection, &before))?;
+        }
     }
+}
+
+fn as_host<T>(authorizer: &Mutex<Authorizer>, work: impl FnOnce() -> T) -> T {
+    authorizer.lock().is_active = false;
+    let result = work();
+    authorizer.lock().is_active = true;
+    result
 }
 
 fn describe(migration: &Migration, script: &str, error: Error) -> MigrationError {

@@ -8,6 +8,7 @@ mod migration_hint;
 mod migrations;
 mod read_set;
 mod results;
+mod serial_snapshots;
 pub(crate) mod snapshot;
 mod statement;
 mod timeout;

@@ -10,10 +10,11 @@ use rusqlite::{
 use sprag_core::sql::{Mode, Rows, Statement, StatementError, Value};
 
 use super::{
+    guard::Guard,
     results::{collect, failed},
-    typed,
+    typed::{self, Draws},
 };
-use crate::writer::Tx;
+use crate::{serials::SerialColumn, writer::Tx};
 
 type Answer = Result<Rows, StatementError>;
 
@@ -30,7 +31,7 @@ pub(super) fn read(connection: &Connection, statement: &Statement, now: Duration
 }
 
 /// Carries out any statement, on the writer's connection.
-pub(super) fn write(tx: &Tx<'_>, statement: &Statement) -> Answer {
+pub(super) fn write(tx: &mut Tx<'_>, guard: &Guard, statement: &Statement) -> Answer {
     if let Some(max) = tx.shared.options.max_size
         && tx.shared.used_bytes() >= max
     {
@@ -38,7 +39,7 @@ pub(super) fn write(tx: &Tx<'_>, statement: &Statement) -> Answer {
         return Err(StatementError::Unavailable(text));
     }
     if statement.mode != Mode::Untyped {
-        return typed::write(tx.connection, statement);
+        return write_typed(tx, guard, statement);
     }
     let before = tx.connection.total_changes();
     let prepared = tx.connection.prepare(&statement.text).map_err(failed)?;
@@ -46,6 +47,19 @@ pub(super) fn write(tx: &Tx<'_>, statement: &Statement) -> Answer {
     let rows = run(prepared, statement)?;
     let affected = if reads { rows.affected } else { tx.connection.total_changes() - before };
     Ok(Rows { affected, is_write: !reads, ..rows })
+}
+
+fn write_typed(tx: &mut Tx<'_>, guard: &Guard, statement: &Statement) -> Answer {
+    let (connection, unsaved) = (tx.connection, &tx.local.serials);
+    let last_value = |column: &SerialColumn| {
+        guard.as_host(|| column.last_value(connection)).map(|saved| saved.max(unsaved.get(column)))
+    };
+    let draws = Draws::new(&last_value);
+    let result = typed::write(connection, statement, &draws);
+    for (column, highest) in draws.finish() {
+        tx.local.serials.raise(column, highest);
+    }
+    result
 }
 
 fn run(mut prepared: rusqlite::Statement<'_>, statement: &Statement) -> Answer {

@@ -402,7 +402,7 @@ impl Turn {
 
     fn execute(
         &self,
-        tx: &Tx<'_>,
+        tx: &mut Tx<'_>,
         statement: &Statement,
         reply: oneshot::Sender<Result<Rows, StatementError>>,
         remaining: Duration,
@@ -414,7 +414,7 @@ impl Turn {
         let deadline = real::instant() + remaining;
         let result = timeout::of(statement)
             .and_then(|_| timeout::read(&self.guard, tx.connection, statement, sprag_clock::since_epoch(), remaining))
-            .unwrap_or_else(|| self.guard.during(deadline, || statement::write(tx, statement)));
+            .unwrap_or_else(|| self.guard.during(deadline, || statement::write(tx, &self.guard, statement)));
         // SQLite rolls the whole group back to stop a statement that takes too long, or when the disk is full.
         let is_rolled_back = tx.connection.is_autocommit();
         if statement.mode != Mode::Untyped && !is_rolled_back {

@@ -6,7 +6,7 @@ use rusqlite::{Connection, OptionalExtension as _};
 use sprag_core::ids::{Digest, EndpointName, HandlerName};
 
 use super::between::BetweenGroups;
-use crate::error::Stop;
+use crate::{error::Stop, serials::SerialCounters};
 
 /// How far ahead of use a counter is written down: one row for so many numbers. What was left of a block is skipped at the next start.
 const BLOCK: i64 = 10_000;
@@ -60,6 +60,8 @@ pub(crate) struct Local {
     pub(crate) settled: Option<usize>,
     /// For the state cache, once the open transaction commits.
     pub(crate) state_writes: Vec<(i64, String, Option<sprag_store::Versioned>)>,
+    /// The numbers that handlers' statements have drawn since the last commit. They outlast a rollback.
+    pub(crate) serials: SerialCounters,
     /// Runs after the open transaction has ended, whether or not it commits.
     pub(crate) between_groups: Vec<BetweenGroups>,
 }
@@ -75,6 +77,7 @@ impl Local {
             decisions_used: None,
             settled: None,
             state_writes: Vec::new(),
+            serials: SerialCounters::default(),
             between_groups: Vec::new(),
         })
     }
@@ -96,6 +99,7 @@ impl Local {
 
     /// Before a commit: numbers given since the last one are covered by the file.
     pub(crate) fn save(&mut self, connection: &Connection) -> rusqlite::Result<()> {
+        self.serials.save(connection)?;
         self.sequence.save(connection)?;
         self.state_version.save(connection)
     }

@@ -11,7 +11,7 @@ use rusqlite::{
 use sprag_core::sql::Value;
 
 use super::{
-    convert, decimal,
+    convert, decimal, draws,
     error::{Result, failure, refusal, to_sqlite, unsupported},
     json, time,
     types::{Kind, Type},
@@ -27,6 +27,7 @@ pub(in crate::sql) fn register(connection: &Connection) -> rusqlite::Result<()> 
     connection.create_window_function("sprag_sum_numeric", 1, flags, Sum(Kind::Numeric))?;
     connection.create_window_function("sprag_sum_real", 1, flags, Sum(Kind::Real))?;
     connection.create_window_function("sprag_sum_double", 1, flags, Sum(Kind::Double))?;
+    draws::register(connection)?;
     connection.create_scalar_function("sprag_call", -1, flags, |context| call(context).map_err(to_sqlite))
 }
 
@@ -97,6 +98,18 @@ fn evaluate(name: &str, ty: Type, values: &[Value], types: &[Type]) -> Result<Va
         }
         ("null_key", [Text(column)]) => {
             return Err(failure("23502", format_args!("null value in column {column:?} violates not-null constraint")));
+        }
+        ("serial", [Integer(number), Text(sequence)]) => {
+            let max = match ty.kind {
+                Kind::SmallInt => i16::MAX.into(),
+                Kind::Integer => i32::MAX.into(),
+                _ => i64::MAX,
+            };
+            if *number > max {
+                let text = format!("nextval: reached maximum value of sequence \"{sequence}\" ({max})");
+                return Err(failure("2200H", text));
+            }
+            Integer(*number)
         }
         ("limit", [Integer(..0)]) => return Err(failure("2201W", "LIMIT must not be negative")),
         ("offset", [Integer(..0)]) => return Err(failure("2201X", "OFFSET must not be negative")),

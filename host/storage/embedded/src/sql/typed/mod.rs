@@ -12,6 +12,7 @@ mod constraints;
 mod convert;
 mod decimal;
 mod defaults;
+mod draws;
 mod error;
 mod expression;
 mod functions;
@@ -39,11 +40,11 @@ use sqlparser::{
     tokenizer::{Token, TokenWithSpan, Tokenizer},
 };
 
-pub(super) use self::functions::register;
 pub(crate) use self::{
     changes::stored_text,
     literal::{ConvertError, Converter},
 };
+pub(super) use self::{draws::Draws, functions::register};
 use self::{
     error::{Result, failure, from_sqlite, refusal, unsupported},
     translator::Translator,
@@ -61,13 +62,13 @@ const STACK: usize = 8 << 20;
 pub(super) fn read(connection: &Connection, statement: &Statement, now: Duration) -> Option<Result<Rows>> {
     with_tree(statement, |tree| match write::is_write(tree) {
         true => Ok(None),
-        false => execute(connection, statement, tree, now).map(Some),
+        false => execute(connection, statement, tree, now, None).map(Some),
     })
     .transpose()
 }
 
-pub(super) fn write(connection: &Connection, statement: &Statement) -> Result<Rows> {
-    with_tree(statement, |tree| execute(connection, statement, tree, sprag_clock::since_epoch()))
+pub(super) fn write(connection: &Connection, statement: &Statement, draws: &Draws<'_>) -> Result<Rows> {
+    with_tree(statement, |tree| execute(connection, statement, tree, sprag_clock::since_epoch(), Some(draws)))
 }
 
 fn with_tree<T>(statement: &Statement, work: impl FnOnce(&ast::Statement) -> Result<T>) -> Result<T> {
@@ -136,8 +137,15 @@ fn split_negative_indexes(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
-fn execute(connection: &Connection, statement: &Statement, tree: &ast::Statement, now: Duration) -> Result<Rows> {
+fn execute(
+    connection: &Connection,
+    statement: &Statement,
+    tree: &ast::Statement,
+    now: Duration,
+    draws: Option<&Draws<'_>>,
+) -> Result<Rows> {
     let mut translator = Translator::new(connection, &statement.parameters);
+    translator.draws = draws;
     translator.now = i64::try_from(now.as_micros()).unwrap_or(i64::MAX);
     if let Mode::Text { parameter_types } = &statement.mode {
         translator.declare_parameters(parameter_types)?;
@@ -157,7 +165,12 @@ fn execute(connection: &Connection, statement: &Statement, tree: &ast::Statement
     let names = translated.columns.iter().map(|column| column.name.clone()).collect();
     let to_value = if statement.mode.is_text() { convert::to_text_result } else { convert::to_result };
     let convert = |index: usize, stored: rusqlite::types::ValueRef<'_>| to_value(stored, translated.columns[index].ty);
-    let mut rows = match (results::collect(&mut prepared, statement, names, convert, from_sqlite), &attempt) {
+    let collect = || results::collect(&mut prepared, statement, names, convert, from_sqlite);
+    let collected = match draws {
+        Some(draws) => draws.record(collect),
+        None => collect(),
+    };
+    let mut rows = match (collected, &attempt) {
         (Err(error), Some(attempt)) => return Err(Diagnosis { connection, attempt, bound: &bound }.explain(error)),
         (result, _) => result?,
     };

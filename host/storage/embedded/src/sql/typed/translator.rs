@@ -6,6 +6,7 @@ use sqlparser::ast::Ident;
 
 use super::{
     convert,
+    draws::Draws,
     error::{Result, failure, refusal, unsupported},
     scope::{Relation, Scope},
     types::{Kind, Type},
@@ -21,6 +22,8 @@ const MAX_STEPS: usize = 1_000_000;
 
 pub(super) struct Translator<'a> {
     pub(super) connection: &'a Connection,
+    /// `None` for a statement that only reads.
+    pub(super) draws: Option<&'a Draws<'a>>,
     parameters: &'a [Value],
     /// As in PostgreSQL, a parameter keeps the type of its first use.
     parameter_types: Vec<Option<Type>>,
@@ -107,6 +110,7 @@ impl<'a> Translator<'a> {
     pub(super) fn new(connection: &'a Connection, parameters: &'a [Value]) -> Self {
         Self {
             connection,
+            draws: None,
             parameters,
             parameter_types: vec![None; parameters.len()],
             highest_parameter: 0,

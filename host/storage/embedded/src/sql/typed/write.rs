@@ -17,6 +17,7 @@ use super::{
     translator::{Operand, Translator, fold, join, quote},
     types::Kind,
 };
+use crate::serials::SerialColumn;
 
 /// The statement that a `WITH` clause precedes, if it is not a query.
 fn inner_write(query: &ast::Query) -> Option<&Statement> {
@@ -80,6 +81,24 @@ impl Target {
         let name = simple_name(name)?;
         let missing = || failure("42703", format_args!("column {name:?} of relation {:?} does not exist", self.name));
         self.relation.column(&name).ok_or_else(missing)
+    }
+}
+
+/// Numbers one column of the inserted rows.
+struct Sequence {
+    /// As PostgreSQL would name it.
+    name: String,
+    kind: Kind,
+    slot: usize,
+    last: i64,
+}
+
+impl Sequence {
+    /// The SQL for the statement's `count`-th number.
+    fn number(&self, count: impl Display) -> String {
+        let number = Operand::new(format!("({} + {count})", self.last), Kind::BigInt);
+        let checked = Operand::call("serial", self.kind, [&number, &Operand::text(&self.name)]);
+        format!("sprag_serial({}, {})", self.slot, checked.sql)
     }
 }
 
@@ -303,18 +322,16 @@ impl Translator<'_> {
                         continue;
                     }
                     written.push(&column.name);
-                    let mut serial = None;
+                    let sequence =
+                        if cells().any(is_default) { self.sequence(target, &defaults, column)? } else { None };
+                    let mut count = 0;
                     for (row, cell) in rows.iter_mut().zip(cells()) {
                         row.push(if !is_default(cell) {
                             let value = self.expression(cell)?;
                             self.store(target, column, value)?
-                        } else if column.is_serial() {
-                            let (highest, count) = match serial {
-                                Some(serial) => serial,
-                                None => (self.highest_serial(target, column)?, 0),
-                            };
-                            serial = Some((highest, count + 1));
-                            format!("{highest} + {}", count + 1)
+                        } else if let Some(sequence) = &sequence {
+                            count += 1;
+                            sequence.number(count)
                         } else {
                             self.store_default(target, &defaults, column)?
                         });
@@ -337,13 +354,12 @@ impl Translator<'_> {
             if written.contains(&&column.name) {
                 continue;
             }
-            if column.is_serial() {
-                // SQLite accepts SERIAL as a type, but would leave the column null.
-                let highest = self.highest_serial(target, column)?;
+            if let Some(sequence) = self.sequence(target, &defaults, column)? {
                 for (index, row) in rows.iter_mut().enumerate() {
-                    let number =
-                        if from.is_some() { "row_number() OVER ()".to_owned() } else { (index + 1).to_string() };
-                    row.push(format!("{highest} + {number}"));
+                    row.push(match from {
+                        Some(_) => sequence.number("row_number() OVER ()"),
+                        None => sequence.number(index + 1),
+                    });
                 }
             } else if defaults.has(column) || !column.is_integer_key_type() && self.is_nullable_key(target, column)? {
                 // A default in SQLite's own SQL, from a `.sqlite.sql` migration, is left to SQLite.
@@ -377,9 +393,29 @@ impl Translator<'_> {
         Ok(format!("({names}) {rows}"))
     }
 
-    fn highest_serial(&self, target: &Target, column: &Column) -> Result<i64> {
-        let sql = format!("SELECT coalesce(max({}), 0) FROM main.{}", quote(&column.name), quote(&target.name));
-        Ok(self.connection.query_row(&sql, [], |row| row.get::<_, i64>(0)).map_err(from_sqlite)?.max(0))
+    /// `None` if an insert does not number the column. SQLite itself would leave a `SERIAL` null, and would give an
+    /// `INTEGER PRIMARY KEY` the id of a deleted row.
+    fn sequence(&self, target: &Target, defaults: &Defaults, column: &Column) -> Result<Option<Sequence>> {
+        let is_numbered = column.is_serial() || !defaults.has(column) && self.is_row_id(target, column)?;
+        let Some(draws) = self.draws.filter(|_| is_numbered) else { return Ok(None) };
+        let (slot, last) = draws.begin(SerialColumn::new(&target.name, &column.name)).map_err(from_sqlite)?;
+        let kind = if column.is_serial() { column.known_type()?.kind } else { Kind::BigInt };
+        Ok(Some(Sequence { name: format!("{}_{}_seq", target.name, column.name), kind, slot, last }))
+    }
+
+    fn is_row_id(&self, target: &Target, column: &Column) -> Result<bool> {
+        if !column.is_integer_key_type() {
+            return Ok(false);
+        }
+        let table = target.name.as_str();
+        for other in &target.relation.columns {
+            let metadata = self.connection.column_metadata(Some("main"), table, other.name.as_str());
+            let (_, _, _, is_key, _) = metadata.map_err(from_sqlite)?;
+            if is_key != (other.name == column.name) {
+                return Ok(false);
+            }
+        }
+        self.connection.column_exists(Some("main"), table, "_rowid_").map_err(from_sqlite)
     }
 
     fn on_conflict(&mut self, target: &Target, conflict: &ast::OnConflict) -> Result<String> {

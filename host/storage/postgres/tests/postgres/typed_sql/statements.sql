@@ -269,3 +269,17 @@ SELECT count(*) FROM generate_series(1, 100001) -- embedded refuses at most 1000
 SELECT 1 INTERSECT ALL SELECT 1 -- embedded refuses INTERSECT ALL
 SELECT to_char(now(), 'YYYY') -- embedded refuses to_char
 SELECT tags FROM customers ORDER BY tags -- embedded refuses the order of text[]
+
+-- A serial never goes back
+INSERT INTO tickets (code) VALUES ('a'), ('b') RETURNING *
+DELETE FROM tickets WHERE code = 'b'
+INSERT INTO tickets (code) VALUES ('b') RETURNING *
+INSERT INTO tickets (code) VALUES ('a') -- fails 23505
+INSERT INTO tickets (code) VALUES ('a') ON CONFLICT DO NOTHING RETURNING *
+INSERT INTO tickets (code) VALUES ('a') ON CONFLICT (code) DO UPDATE SET code = 'a' RETURNING *
+INSERT INTO tickets (code) SELECT code FROM tickets ON CONFLICT DO NOTHING RETURNING *
+INSERT INTO tickets (code) SELECT code FROM tickets WHERE false RETURNING *
+INSERT INTO tickets (id, position, code) VALUES (DEFAULT, 2, 'c'), (2, DEFAULT, 'd'), (DEFAULT, DEFAULT, 'e') RETURNING *
+DELETE FROM tickets
+INSERT INTO tickets DEFAULT VALUES RETURNING *
+INSERT INTO tickets (code) SELECT NULL FROM generate_series(1, 32767) -- fails 2200H

@@ -105,3 +105,5 @@ CREATE TABLE members (
     CONSTRAINT has_mentor FOREIGN KEY (mentor) REFERENCES members (id)
 );
 CREATE UNIQUE INDEX one_address ON members (lower(email));
+
+CREATE TABLE tickets (id BIGSERIAL PRIMARY KEY, position SMALLSERIAL, code TEXT UNIQUE);
