@@ -142,6 +142,13 @@ async fn survey_postgres(
     Ok(postgres::Options { pool_size: pools::fit(config, name, database, limit, warn), ..options })
 }
 
+/// Fails if handlers would silently skip rows of their tables. Call it after migrations, which can change that.
+pub(crate) async fn check_row_security(config: &Config, name: &str) -> Result<(), Failure> {
+    let Some(database) = config.stores.get(name).filter(|it| it.kind == StoreKind::Postgres) else { return Ok(()) };
+    let checked = PostgresStore::check_row_security(&postgres_options(config, name, database)).await;
+    checked.map_err(|error| not_opened(name, &error.into()))
+}
+
 fn start_failure(name: &str, database: &Database, problem: &Problem) -> Failure {
     let failure = not_opened(name, problem);
     match problem {
@@ -238,6 +245,7 @@ pub async fn inspect(
     let database = &Database { auto_create_table: false, ..database.clone() };
     let store: Arc<dyn Store> = if database.kind == StoreKind::Postgres {
         let options = survey_postgres(config, name, database, warn).await?;
+        PostgresStore::check_row_security(&options).await?;
         Arc::new(PostgresStore::inspect(options).await?)
     } else {
         let Opened::Store(store) = connect(config, name, database, warn).await? else { return Ok(None) };

@@ -163,6 +163,9 @@ impl EndpointStores {
         if plan.show.is_some() {
             migrations::apply_and_watch(config, foundation.engine.embedded()).await?;
         }
+        for name in config.stores.keys() {
+            databases::check_row_security(config, name).await?;
+        }
         let migrations = migrations::MigrationHealth::watch(config, stop).await;
         let endpoints: Vec<_> = config.endpoints.iter().map(|endpoint| resources.endpoint(endpoint, config)).collect();
         let modes = SourceModes::check(config, &resources, &endpoints).await?;

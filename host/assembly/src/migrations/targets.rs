@@ -9,7 +9,7 @@ use sprag_postgres::PostgresStore;
 use sprag_sqlserver::SqlServerStore;
 
 use crate::{
-    databases::{not_opened, postgres_options, sqlserver_options},
+    databases::{check_row_security, not_opened, postgres_options, sqlserver_options},
     failure::{Exit, Failure},
     terminal::{self, GOOD, WAITING},
 };
@@ -127,7 +127,10 @@ impl Target {
         loop {
             match self.apply_next(config, engine).await? {
                 Ok(pending) => {
-                    let Some(&index) = pending.first() else { return Ok(count) };
+                    let Some(&index) = pending.first() else {
+                        // Hosts that are running would not notice a new policy.
+                        return check_row_security(config, self.store.name()).await.map(|()| count);
+                    };
                     self.print(&format!("{GOOD}applied{GOOD:#}"), &self.migrations[index]);
                     count += 1;
                     first_attempt = sprag_clock::real::instant();

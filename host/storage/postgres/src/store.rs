@@ -84,8 +84,8 @@ impl PostgresStore {
             .with_workflows(workflows))
     }
 
-    /// Names the other roles that have access to Sprag's tables, the privileges that the store's user lacks, and the
-    /// tables whose rows are hidden from handlers. Works with any version of the schema, and changes nothing.
+    /// Names the other roles that have access to Sprag's tables, and the privileges that the store's user lacks. Works
+    /// with any version of the schema, and changes nothing.
     pub async fn access_warnings(options: &Options) -> Result<Vec<String>, OpenError> {
         Ok(Self::survey(options).await?.0)
     }
@@ -93,20 +93,24 @@ impl PostgresStore {
     /// The [access warnings](Self::access_warnings), and how many connections the server allows the store's user.
     pub async fn survey(options: &Options) -> Result<(Vec<String>, Option<usize>), OpenError> {
         let connections = Connections::new(options)?;
-        let role = options.sql_role.clone();
         let warnings = connections.open(|connection| {
             Box::pin(async move {
                 let objects = schema::objects();
                 let mut warnings = Vec::from_iter(objects.check_own_access(connection).await?);
                 warnings.extend(objects.exposure(connection).await?);
-                if let Some(role) = &role {
-                    warnings.extend(row_security::warning(connection, role).await?);
-                }
                 let limit = connection.row(CONNECTION_LIMIT, &[]).await?;
                 Ok((warnings, limit.and_then(|row| usize::try_from(row.get::<_, i32>(0)).ok())))
             })
         });
         warnings.await
+    }
+
+    /// Fails if row-level security hides rows from the handlers' role, unless a policy names that role. Opening a store
+    /// does not check this, so that a migration can still add the policy.
+    pub async fn check_row_security(options: &Options) -> Result<(), OpenError> {
+        let Some(role) = options.sql_role.clone() else { return Ok(()) };
+        let connections = Connections::new(options)?;
+        connections.open(|connection| Box::pin(async move { row_security::check(connection, &role).await })).await
     }
 
     /// The SQL that an administrator has to run. Changes nothing.

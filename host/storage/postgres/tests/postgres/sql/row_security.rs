@@ -1,4 +1,4 @@
-//! The warning about row-level security.
+//! The check of row-level security.
 
 use sprag_postgres::{Options, PostgresStore};
 use sprag_testkit::databases::migrated_database;
@@ -13,7 +13,7 @@ async fn tables_are_named_if_policies_hide_rows_unintentionally() {
     let options = Options { sql_role: Some(role.clone()), ..options(database.url()) };
     let table = "CREATE TABLE item AS SELECT 1 AS id; ALTER TABLE item ENABLE ROW LEVEL SECURITY";
     client.batch_execute(table).await.unwrap();
-    assert_eq!(PostgresStore::access_warnings(&options).await.unwrap(), [""; 0], "the role cannot use the table");
+    PostgresStore::check_row_security(&options).await.expect("the role cannot use the table");
     for (change, is_intended) in [
         ("GRANT ALL ON item TO @", false),
         ("CREATE POLICY a ON item USING (id = 2)", false),
@@ -28,8 +28,10 @@ async fn tables_are_named_if_policies_hide_rows_unintentionally() {
     ] {
         client.batch_execute(&format!("RESET ROLE; {change}; SET ROLE @").replace('@', &role)).await.unwrap();
         let is_hidden = client.execute("UPDATE item SET id = id", &[]).await.unwrap() == 0;
-        let warnings = PostgresStore::access_warnings(&options).await.unwrap();
-        let is_named = warnings.iter().any(|warning| warning.contains("can hide rows of item from"));
-        assert_eq!(is_named, is_hidden && !is_intended, "{change}: {warnings:?}");
+        let refusal = PostgresStore::check_row_security(&options).await.err().map(|error| error.to_string());
+        assert_eq!(refusal.is_some(), is_hidden && !is_intended, "{change}: {refusal:?}");
+        let remedy = if change.contains("RESTRICTIVE") { "restrictive policy \"e\" on item" } else { "BYPASSRLS" };
+        let is_named = |text: &String| text.contains("can hide rows of item from") && text.contains(remedy);
+        assert!(refusal.iter().all(is_named), "{change}: {refusal:?}");
     }
 }
