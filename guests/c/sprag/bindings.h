@@ -1091,7 +1091,7 @@ extern bool sprag_handler_outgoing_publish_request(sprag_handler_outgoing_outgoi
 // A missing or forbidden address is `invalid`, which the handler can ignore.
 extern bool sprag_handler_outgoing_reply(sprag_handler_outgoing_content_t *content, bindings_string_t *ret, sprag_handler_outgoing_publish_error_t *err);
 // Delivers a message to this endpoint and session after `delay` milliseconds (at most 3,650 days). Replaces the
-// session's timer of the same name, which has 1 to 128 characters. Messages without a session share their timers.
+// session's timer of the same name, which has 1 to 128 characters. Invalid in a message without a session.
 extern bool sprag_handler_outgoing_set_timer(bindings_string_t *name, uint64_t delay, sprag_handler_outgoing_content_t *content, sprag_handler_outgoing_publish_error_t *err);
 // Cancels the session's timer of this name, if there is one. After the commit it cannot fire, even if it was due.
 extern bool sprag_handler_outgoing_cancel_timer(bindings_string_t *name, sprag_handler_outgoing_publish_error_t *err);

@@ -20,6 +20,8 @@ pub(super) struct Keys {
     /// The source's `[servicebus.NAME]`.
     pub namespace: Option<String>,
     pub store: String,
+    /// It reads Kafka, and its offsets are stored under its name.
+    pub has_offsets: bool,
     pub handlers: BTreeSet<String>,
     /// An inbox that is turned off keeps its last keys.
     pub inbox: Option<InboxKeys>,
@@ -58,6 +60,7 @@ pub(super) fn of_all(config: &Config, known: &AllKeys) -> Result<AllKeys, Failur
             source: remote.map_or(&endpoint.source, |(entity, _)| entity).clone(),
             namespace: remote.map(|(_, remote)| remote.transport.clone()),
             store: endpoint.store.place().to_owned(),
+            has_offsets: endpoint.kafka.is_some(),
             handlers: if listed.is_empty() { all_handlers.clone() } else { listed },
             inbox: inbox_keys(config, endpoint).or_else(|| known.get(&endpoint.name)?.inbox.clone()),
         }

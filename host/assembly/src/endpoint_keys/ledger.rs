@@ -60,7 +60,14 @@ impl Ledger {
             let (store, inbox) = (config.host.default_store().place().to_owned(), Some(InboxKeys::default()));
             add(
                 name.clone(),
-                Keys { source: source.clone(), namespace: None, store, handlers: BTreeSet::new(), inbox },
+                Keys {
+                    source: source.clone(),
+                    namespace: None,
+                    store,
+                    has_offsets: false,
+                    handlers: BTreeSet::new(),
+                    inbox,
+                },
             );
         }
         in_engine.extend(sources.keys().cloned());

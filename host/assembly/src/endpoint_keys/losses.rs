@@ -51,7 +51,7 @@ impl Comparison<'_> {
         let mut losses = Vec::new();
         for (other, keys) in self.ledger.known.iter().filter(|(other, _)| *other != name) {
             let Some(link) = self.link(now, before, other, keys).await? else { continue };
-            if !self.stores.has_data(other, keys).await? {
+            if !keys.has_offsets && !self.stores.has_data(other, keys).await? {
                 continue;
             }
             let source = if now.has_source_of(keys) { "" } else { " (`source` can name another queue)" };
