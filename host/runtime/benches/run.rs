@@ -294,6 +294,15 @@ mod bare {
         fn set_step_result(&mut self, _: Option<workflow::Document>) {
             panic!("the bare benchmark host runs no workflows")
         }
+        fn restrict_random_bytes(&mut self) {
+            panic!("the bare benchmark host runs no workflows")
+        }
+        fn check_random_bytes(&mut self, _: String) {
+            panic!("the bare benchmark host runs no workflows")
+        }
+        fn note_variable_read(&mut self, _: Option<String>) {
+            panic!("the bare benchmark host runs no workflows")
+        }
     }
     impl config::Host for State {
         fn get(&mut self, _: String) -> Option<String> {
