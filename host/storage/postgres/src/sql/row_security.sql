@@ -1,5 +1,5 @@
--- The tables on which policies restrict a command that the role $1 may use, each with a restrictive policy that does so,
--- if there is one. A policy is accepted if it names that role, or hides nothing.
+-- The tables on which policies restrict a command that the role $1 may use, each with a restrictive policy that does
+-- so, if there is one. A policy is accepted if it names that role, or hides nothing.
 SELECT c.oid::regclass::text, min(restricting)
 FROM pg_roles AS handlers, pg_class AS c,
   (VALUES ('r', 'SELECT'), ('w', 'UPDATE'), ('d', 'DELETE')) AS command(code, privilege),
