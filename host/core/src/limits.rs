@@ -12,9 +12,6 @@ use crate::{
 /// `max_message_size` is, because headers take many times their size in memory.
 pub const MAX_METADATA_BYTES: usize = 1 << 20;
 
-/// The largest component file.
-pub const MAX_COMPONENT_BYTES: usize = 256 << 20;
-
 /// The longest message id or session id, in UTF-16 units.
 pub const MAX_ID: usize = 128;
 /// The largest message on the Standard tier.

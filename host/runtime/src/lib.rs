@@ -63,7 +63,7 @@ pub use self::{
     budget::{MemoryBalance, MemorySize, RequestMemory, memory_size, set_memory_size},
     cache::default_cache_dir,
     component::LoadError,
-    component_file::read_component,
+    component_file::{read_component, read_component_within},
     config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig, ServiceConfig, ServiceTarget},
     contract::{UNMARKED_NOTICE, check_contract, is_unmarked, mark_rules},
     convert::body_bytes,

@@ -31,7 +31,7 @@ pub use self::{
 };
 use crate::{
     component::LoadError,
-    component_file,
+    component_file::{MAX_FILE, read_component_within},
     config::HandlerConfig,
     engine::Runtime,
     handler::{Compile, Handler},
@@ -660,7 +660,7 @@ impl Load {
     /// The content, if it is the one that was seen and stayed so while it was read.
     fn read(&self) -> io::Result<Option<Vec<u8>>> {
         let file = fs::File::open(&self.path)?;
-        let bytes = component_file::read_open(&file)?;
+        let bytes = read_component_within(&file, MAX_FILE)?;
         Ok((Stamp::of(&file.metadata()?) == self.stamp).then_some(bytes))
     }
 }

@@ -119,7 +119,7 @@ pub(crate) fn build(args: &BuildArgs) -> Outcome {
         );
         if one.bytes > sprag_console::MAX_COMPONENT as u64 {
             terminal::warn(&format!(
-                "{} exceeds the {} MiB that a host accepts; import fewer packages, or split the handler",
+                "{} exceeds the {} MiB that `sprag deploy` accepts; import fewer packages, or split the handler",
                 one.name,
                 sprag_console::MAX_COMPONENT >> 20
             ));

@@ -20,6 +20,7 @@ use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
     terminal::{self, BAD, FAINT, GOOD, PLAIN, WAITING},
 };
+use sprag_console::MAX_COMPONENT;
 use sprag_core::{ids::SessionId, input::text};
 use sprag_replay::stub::Stubs;
 
@@ -141,8 +142,9 @@ fn print_rehearsal(rehearsal: &Rehearsal, args: &ReplayArgs) -> Outcome {
 
 pub(super) fn read_component(path: &Path) -> Result<Vec<u8>, Failure> {
     let name = path.display();
-    let bytes =
-        sprag_runtime::read_component(path).map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
+    let bytes = File::open(path)
+        .and_then(|file| sprag_runtime::read_component_within(&file, MAX_COMPONENT))
+        .map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
     if !bytes.starts_with(b"\0asm") {
         return Err(Failure::usage(format!("{name} is not a WebAssembly component"))
             .help("build one without deploying it: `sprag build --out new`"));
