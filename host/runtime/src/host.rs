@@ -165,7 +165,8 @@ impl outgoing::Host for RunState {
         }
         // The name alone would be shared by unrelated messages, which would replace each other's timers.
         if self.input.session.as_ref().is_none_or(|session| session.as_str().is_empty()) {
-            let text = "a timer needs a session, but this message has no session id; send it with one, or use `schedule`";
+            let text =
+                "a timer needs a session, but this message has no session id; send it with one, or use `schedule`";
             return Ok(Err(PublishError::Invalid(text.into())));
         }
         let message = addressed_to(&self.input.source_entity, content);
@@ -337,7 +338,7 @@ impl RunState {
         } else if message.properties.len() > MAX_PROPERTIES {
             format!("{} properties on one message, where at most {MAX_PROPERTIES} are sent", message.properties.len())
         } else if self.work.bytes.saturating_add(bytes) > outgoing_bytes {
-            format!("outgoing messages and state writes of more than {} (limits.outgoing)", size(outgoing_bytes))
+            format!("outgoing messages and state writes of more than {} (limits.outgoing_bytes)", size(outgoing_bytes))
         } else {
             return Ok(bytes);
         };
