@@ -228,7 +228,7 @@ fn waits_for_running_handlers(backend: Backend) {
     fixture.host().send("work", &[waiting]);
 
     let (_, place) = fixture.hosts.last().expect("a host");
-    let arguments = Vec::from_iter(["forget"].into_iter().chain(ERASE.split(' ')));
+    let arguments = Vec::from_iter(["forget", "--all-endpoints"].into_iter().chain(ERASE.split(' ')));
     thread::scope(|scope| {
         let command = scope.spawn(|| place.sprag(&arguments));
         // The embedded engine counts a fetched message as active until its holder releases it.
@@ -258,7 +258,8 @@ fn an_erasure_finishes_after_its_host_is_killed() {
     let held = json!([{ "op": "http", "method": "GET", "url": fixture.gate.held_url() }]);
     host.send("work", &[message("ada", "held", held, done())]);
     fixture.gate.wait_for_requests(1);
-    let arguments = ["forget", "--session", "ada", "--state-prefix", SECRET, "--reason", "requested", "--yes"];
+    let prefix = format!("{SECRET}/");
+    let arguments = ["forget", "--session", "ada", "--state-prefix", &prefix, "--reason", "requested", "--yes"];
     let job = thread::scope(|scope| {
         let command = scope.spawn(|| place.sprag(&arguments));
         let job = until("the job is stored", PATIENCE, || host.items("/api/jobs").pop());
@@ -325,6 +326,9 @@ fn bad_requests_and_other_roles_are_refused() {
         ("--session ada --state-prefix= --reason r --yes", "every key"),
         ("--session ada --state-prefix $ --reason r --yes", "timers"),
         ("--session ada --state-prefix $sprag/timer/bob/", "timers"),
+        ("--session ada --state-key $sprag/timer/bob/a", "timers"),
+        ("--session ada --state-key=", "cannot be empty"),
+        ("--session ada --endpoint work --all-endpoints", "cannot be used with"),
     ] {
         let ended = fixture.forget(arguments);
         assert!(ended.code == Some(2) && ended.stderr.contains(text), "{arguments}: {ended:?}");

@@ -173,7 +173,7 @@ fn the_history_counts_the_runs_and_failures_of_each_version() {
     deploy(&place, "round-up", "");
     host.send("orders", &[json!({ "id": "invalid", "session": "c", "type": "Order", "body": {} })]);
     host.outcome("invalid", "failed");
-    run(&place, "resubmit invalid --reason test").done();
+    assert_eq!(run(&place, "resubmit invalid --reason test").code, Some(1));
     wait_for(&host, "/api/events/invalid", |event| event["attempts"] == 2 && event["outcome"] == "failed");
     process(&host, "d");
     process(&host, "e");

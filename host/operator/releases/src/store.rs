@@ -236,7 +236,7 @@ mod tests {
         assert!(matches!(late, Err(sprag_store::Error::StateConflict)));
 
         let add = |record: &mut ReleaseRecord| {
-            record.entry(name.clone()).or_default().add_file(version.clone(), None);
+            record.entry(name.clone()).or_default().add_file(version.clone(), None, crate::record::FilePolicy::Decline);
             Ok(())
         };
         store.update(&[Component { name: name.clone(), bytes: bytes.clone() }], add).await.unwrap();

@@ -225,7 +225,7 @@ fn sessions(selection: &Selection) -> Value<'static> {
 /// The ids of the entities that keep the sessions' messages.
 fn spared(queues: &Queues, selection: &Selection) -> Value<'static> {
     let catalog = queues.catalog();
-    Box::new(Vec::from_iter(catalog.all().filter(|it| !selection.covers(&it.spec.name)).map(|it| it.id)))
+    Box::new(Vec::from_iter(catalog.all().iter().filter(|it| !selection.covers(&it.spec.name)).map(|it| it.id)))
 }
 
 fn keys(messages: &[&Found]) -> Vec<Value<'static>> {
