@@ -187,7 +187,7 @@ async fn check_fallbacks(handler: &Arc<Handler>) {
         let (text, logs) = deliver(handler, "AnyLocale", &json!(tag)).await;
         let language = tag.split('-').next().unwrap();
         let name = tag.split("-u-").next().unwrap();
-        assert_eq!(text, format!("1/1/1970|AΉ\u{e000}\u{20bb7}|one|a and b|in 1 day|{name}|{language}"));
+        assert_eq!(text, format!("1|AΉ\u{e000}\u{20bb7}|one|a and b|in 1 day|{name}|{language}"));
         assert!(logs.iter().any(|line| line.contains("by code point")), "{logs:?}");
     }
 }

@@ -37,7 +37,7 @@ export const { describe, handle } = handler({
     const tag = message.json();
     const words = ["\u{20bb7}", "\ue000", "ή", "a"].sort(new Intl.Collator(tag).compare);
     const results = [
-      new Date(0).toLocaleDateString(tag, { numberingSystem: "latn" }),
+      (1).toLocaleString(tag, { numberingSystem: "latn" }),
       words.join("").toLocaleUpperCase(tag),
       new Intl.PluralRules(tag).select(1),
       new Intl.ListFormat(tag).format(["a", "b"]),

@@ -13,13 +13,15 @@ import * as keys from "./keys.mjs";
 import {
   checkNumberingSystem,
   choice,
+  findTable,
+  howToInclude,
   integer,
   joinParts,
   localizeDigits,
-  tableFor,
   toOptions,
   withoutUndefined,
 } from "./options.mjs";
+import { refuseDate } from "./refuse-date.mjs";
 import { refuse, warn } from "./refuse.mjs";
 import { CYCLE, findZone, stateAt } from "./time-zones.mjs";
 
@@ -108,18 +110,27 @@ function formatOffset(table, style, offset) {
 class Formatter {
   pattern = "";
   settings = "";
+  /** @type {Parameters<typeof refuseDate> | undefined} Creating a formatter can be a test, so only its use fails. */
+  refusal;
 
   /** @param {unknown} locales @param {any} given @param {Required} required @param {object} defaults */
   constructor(locales, given, required, defaults) {
     const options = toOptions(given);
     const isIso = options.calendar === "iso8601" && isoTables.size > 0;
-    const table = (this.table = tableFor(API, isIso ? isoTables : tables, locales));
+    const { table, missing } = findTable(API, isIso ? isoTables : tables, locales);
+    this.table = table;
+    if (missing) {
+      this.refusal = [missing, `a date's locale ${missing} is not included in this handler`, howToInclude(missing)];
+    }
     if (options.calendar !== undefined && !keys.CALENDARS.includes(String(options.calendar))) {
       refuse(`${API}: the ${options.calendar} calendar is not supported`, 'use the calendar "gregory"');
     }
     const calendar = String(options.calendar ?? table.localCalendar ?? table.calendar);
     if (calendar !== table.calendar) {
-      warn(`${API} uses the ${table.calendar} calendar for ${table.locale}, not ${calendar}`);
+      const problem = `${API} has only the ${table.calendar} calendar for ${table.locale}, not ${calendar}`;
+      // These two have the same days and years.
+      if (keys.CALENDARS.includes(calendar)) warn(problem);
+      else this.refusal ??= [table.locale, problem, 'Pass the option calendar: "gregory"'];
     }
     checkNumberingSystem(API, options, table);
     this.locales = locales;
@@ -139,8 +150,8 @@ class Formatter {
     }
     const problem = `${API}: the options ${JSON.stringify(this.fields)} are not supported`;
     if (locales === undefined) refuse(problem, "use fewer fields in one call");
-    Object.assign(this, new Formatter(undefined, given, required, defaults));
-    warn(`${problem} in ${table.locale}, so it uses en-US`);
+    const refusal = this.refusal ?? [table.locale, `${problem} in ${table.locale}`, "Use fewer fields in one call"];
+    Object.assign(this, new Formatter(undefined, given, required, defaults), { refusal });
   }
 
   /** @type {(style: string, state: number, year: number) => string} */
@@ -148,7 +159,7 @@ class Formatter {
     const { index, offsets } = this.zone;
     if (index !== undefined && !style.endsWith("Offset")) {
       if (year > 9999) refuse(`${API}: zone names after the year 9999 are not supported`, 'use "longOffset"');
-      const { names, states } = tableFor(API, zoneNames, this.locales);
+      const { names, states } = findTable(API, zoneNames, this.locales).table;
       const name = names[states[index][state]][style === "long" ? 1 : 0];
       if (name) return name;
     }
@@ -197,6 +208,7 @@ class Formatter {
   parts(date = Date.now()) {
     const time = new Date(Number(date)).getTime();
     if (Number.isNaN(time)) throw new RangeError("Invalid time value");
+    if (this.refusal) refuseDate(...this.refusal);
     const state = stateAt(this.zone, time);
     // The local time may lie just outside the range of Date.
     const cycles = Math.trunc(time / CYCLE);

@@ -43,22 +43,32 @@ function matchLocale(tables, tag) {
 const tableAt = (tables, key) => (key === "en" ? renamed(tables.get(key), "en") : tables.get(key));
 
 /**
- * The table of the first locale that has a match, or of the default locale. Warns unless that is the first locale
- * itself, which Node would have used.
- * @type {(api: string, tables: Map<string, any>, locales: unknown) => any}
+ * The table of the first locale that has a match, or of the default locale. If that is not the first locale itself,
+ * which Node would have used, it also returns the names of both.
+ * @type {(api: string, tables: Map<string, any>, locales: unknown) => { table: any, missing?: string, match?: string }}
  */
-export function tableFor(api, tables, locales) {
+export function findTable(api, tables, locales) {
   const tags = locales === undefined ? [] : localeList(locales).filter(isLanguage);
   const key = tags[0]?.toLowerCase() ?? "en-us";
   const exact = tables.has(key) ? tableAt(tables, key) : withDefaultKeywords(api, tables, key);
-  if (exact) return exact;
+  if (exact) return { table: exact };
   const match = tags.map((tag) => matchLocale(tables, tag)).find(Boolean) ?? "en-us";
-  const missing = canonicalCase(key);
-  warn(
-    `the locale ${missing} is not included in this handler, so Intl uses ${canonicalCase(match)}. ` +
-      `To include it, add it to package.json: "sprag": { "locales": ["${missing}"] }`,
-  );
-  return tableAt(tables, match);
+  return { table: tableAt(tables, match), missing: canonicalCase(key), match: canonicalCase(match) };
+}
+
+/** @type {(tag: string) => string} */
+export const howToInclude = (tag) => `To include it, add it to package.json: "sprag": { "locales": ["${tag}"] }`;
+
+/**
+ * Like `findTable`, and warns of a missing locale.
+ * @type {(api: string, tables: Map<string, any>, locales: unknown) => any}
+ */
+export function tableFor(api, tables, locales) {
+  const { table, missing, match } = findTable(api, tables, locales);
+  if (missing) {
+    warn(`the locale ${missing} is not included in this handler, so Intl uses ${match}. ${howToInclude(missing)}`);
+  }
+  return table;
 }
 
 /** @type {(table: any, locale: string) => any} */
