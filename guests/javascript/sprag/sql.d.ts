@@ -18,7 +18,7 @@ export type Parameter = null | undefined | boolean | number | bigint | string | 
 
 /** `R` is your description of a row; it is not checked. A statement that fails throws an error with its `code`. */
 export interface Database {
-  /** All rows. Of several columns with the same name, a row has the last, and a warning is logged. */
+  /** All rows. If several columns have the same name, reading that name fails as `sql-column`. */
   query<R = Row>(statement: string, parameters?: readonly Parameter[]): R[];
   /** The first row, if there is one. */
   one<R = Row>(statement: string, parameters?: readonly Parameter[]): R | undefined;

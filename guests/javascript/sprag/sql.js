@@ -10,22 +10,23 @@ import * as sql from 'sprag:handler/sql@0.1.7';
 
 import * as check from './arguments.js';
 import { JsonNumber } from './exact-json.js';
-import { answered, log } from './index.js';
+import { answered, failed } from './index.js';
 import { currentSqlScope } from './sql-scope.js';
 import { Json, fromTyped, toTyped } from './sql-values.js';
 
 // The granted store of this name. Its values are the same on the embedded engine and on PostgreSQL.
-export function database(name) {
-  const run = (statement, parameters) => {
-    const { columns, rows, affected } = runTyped(name, statement, parameters);
+export function database(name, ...extra) {
+  check.noMoreArguments('sql.database(name)', extra);
+  const run = (...call) => {
+    const { columns, rows, affected } = runTyped(name, ...call);
     return { columns, rows: toObjects(columns, rows, fromTyped), affected: Number(affected) };
   };
   return {
     run,
-    query: (statement, parameters) => run(statement, parameters).rows,
-    one: (statement, parameters) => run(statement, parameters).rows[0],
-    arrays: (statement, parameters) => runTyped(name, statement, parameters).rows.map((row) => row.map(fromTyped)),
-    execute: (statement, parameters) => Number(runTyped(name, statement, parameters).affected),
+    query: (...call) => run(...call).rows,
+    one: (...call) => run(...call).rows[0],
+    arrays: (...call) => runTyped(name, ...call).rows.map((row) => row.map(fromTyped)),
+    execute: (...call) => Number(runTyped(name, ...call).affected),
   };
 }
 
@@ -45,13 +46,31 @@ function callHost(hostFunction, call) {
 function toObjects(columns, rows, convert) {
   const objects = rows.map((row) => Object.fromEntries(row.map((value, i) => [columns[i], convert(value)])));
   if (objects.length > 0 && Object.keys(objects[0]).length < columns.length) {
-    const names = [...new Set(columns.filter((name, i) => columns.indexOf(name) < i))].join(', ');
-    log.warn(`a row keeps only the last of several columns named ${names}; rename them with AS, or use db.arrays`);
+    for (const name of new Set(columns.filter((name, i) => columns.indexOf(name) < i))) {
+      const property = ambiguousProperty(name);
+      for (const object of objects) Object.defineProperty(object, name, property);
+    }
   }
   return objects;
 }
 
-function runTyped(name, statement, parameters = []) {
+/**
+ * Stays enumerable, so that a copy of the row fails too, and does not lose the column.
+ * @type {(name: string) => PropertyDescriptor}
+ */
+function ambiguousProperty(name) {
+  return {
+    get() {
+      throw failed('sql-column', `several columns are named ${name}; rename them with AS, or use db.arrays`);
+    },
+    set(value) {
+      Object.defineProperty(this, name, { value, writable: true });
+    },
+  };
+}
+
+function runTyped(name, statement, parameters = [], ...extra) {
+  check.noMoreArguments('a query (statement, parameters)', extra);
   if (!Array.isArray(parameters)) throw check.wrongType('parameters', 'an array', parameters);
   const values = Array.from(parameters, (value, index) => toTyped(`parameters[${index}]`, value));
   const call = [check.toText('database', name), check.toText('statement', statement), values];
@@ -64,13 +83,15 @@ function runTyped(name, statement, parameters = []) {
 }
 
 // An array with an object for each row.
-export function query(database, statement, parameters = []) {
+export function query(database, statement, parameters = [], ...extra) {
+  check.noMoreArguments('sql.query(database, statement, parameters)', extra);
   const { columns, rows } = callHost(sql.query, toArguments(database, statement, parameters));
   return toObjects(columns, rows, fromValue);
 }
 
 // Returns the number of affected rows.
-export function execute(database, statement, parameters = []) {
+export function execute(database, statement, parameters = [], ...extra) {
+  check.noMoreArguments('sql.execute(database, statement, parameters)', extra);
   return Number(callHost(sql.execute, toArguments(database, statement, parameters)));
 }
 

@@ -19,9 +19,10 @@ from uuid import UUID
 from componentize_py_types import Err
 from wit_world.imports import sql
 
-from . import Failure, JsonNumber, failed, log, transient
+from . import Failure, JsonNumber, _trial, failed, transient
 from . import _arguments as _check
 from ._net import traffic
+from ._sql_rows import to_dictionaries as _to_dictionaries
 from ._sql_values import Json as Json
 from ._sql_values import from_typed, to_typed
 
@@ -51,6 +52,7 @@ class SqlFailed(Failure):
 
 
 def _call(function: Callable[..., Any], database: str, statement: str, values: list[Any]) -> Any:
+    _trial.check("run SQL")
     # The drivers must know every statement that shares their transaction.
     drivers = sys.modules.get("sprag._db.transactions")
     try:
@@ -67,14 +69,6 @@ def _unwrap_text(value: Any) -> str:
     return _unwrap_text(value.value) if hasattr(value, "value") else str(value)
 
 
-def _to_dictionaries(result: Any, convert: Callable[[Any], Any]) -> list[dict[str, Any]]:
-    rows = [dict(zip(result.columns, map(convert, row))) for row in result.rows]
-    if rows and len(rows[0]) < len(result.columns):
-        names = ", ".join(name for name in rows[0] if result.columns.count(name) > 1)
-        log.warn(f"several columns are named {names}, and each row keeps only the last; use AS, or Database.tuples")
-    return rows
-
-
 class Database:
     """A granted store. A list or a tuple is sent as a SQL array, and a dict as JSON.
 
@@ -84,7 +78,7 @@ class Database:
         self.name = name
 
     def query(self, statement: str, parameters: Iterable[Any] = ()) -> list[dict[str, Any]]:
-        """Returns a dictionary for each row. Of columns with the same name it keeps the last, and logs a warning."""
+        """Returns a dictionary for each row. Reading a name that several columns have fails as `sql-column`."""
         return _to_dictionaries(self._run(statement, parameters), from_typed)
 
     def tuples(self, statement: str, parameters: Iterable[Any] = ()) -> list[tuple[Any, ...]]:

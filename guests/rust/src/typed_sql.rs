@@ -9,12 +9,12 @@
 //! }
 //! ```
 
-use std::{cell::Cell, rc::Rc};
+use std::rc::Rc;
 
 use serde_json::value::RawValue;
 
 pub use crate::bindings::sprag::handler::sql::{Scalar, TypedRows as Rows, TypedValue as Value};
-use crate::{Failure, imports::sql, log, sql::SqlError};
+use crate::{Failure, imports::sql, sql::SqlError};
 
 /// The store that `sprag.toml` grants with `grant = ["sql:NAME"]`. Parameters are written `$1`, `$2`.
 #[derive(Debug, Clone, Copy)]
@@ -37,8 +37,7 @@ impl Database<'_> {
     pub fn query(&self, statement: &str, parameters: &[Value]) -> Result<Vec<Row>, SqlError> {
         let result = self.run(statement, parameters)?;
         let columns: Rc<[String]> = result.columns.into();
-        let has_warned = Rc::new(Cell::new(false));
-        let row = |values| Row { columns: Rc::clone(&columns), values, has_warned: Rc::clone(&has_warned) };
+        let row = |values| Row { columns: Rc::clone(&columns), values };
         Ok(result.rows.into_iter().map(row).collect())
     }
 
@@ -58,21 +57,18 @@ impl Database<'_> {
 pub struct Row {
     columns: Rc<[String]>,
     values: Vec<Value>,
-    /// Shared by the rows of a result.
-    has_warned: Rc<Cell<bool>>,
 }
 
 impl Row {
     /// Fails with kind `sql-column` if the column is missing or has another type. Use `Option` if it can be null.
     ///
-    /// If several columns have this name, it returns the first, and logs one warning for the result. Read such
-    /// columns with [`Row::get_at`].
+    /// It also fails if several columns have this name. Read such columns with [`Row::get_at`].
     pub fn get<T: FromValue>(&self, column: &str) -> Result<T, Failure> {
         let failed = |problem: String| Failure::failed("sql-column", format!("column {column:?} {problem}"));
         let mut found = self.columns.iter().zip(&self.values).filter(|(name, _)| *name == column);
         let (_, value) = found.next().ok_or_else(|| failed(format!("is not one of {:?}", self.columns)))?;
-        if found.next().is_some() && !self.has_warned.replace(true) {
-            log::warn(format_args!("several columns are named {column:?}; give them aliases, or use Row::get_at"));
+        if found.next().is_some() {
+            return Err(failed("is the name of several columns; give them aliases, or use Row::get_at".to_owned()));
         }
         T::from_value(value).ok_or_else(|| failed(format!("cannot be read as {}", std::any::type_name::<T>())))
     }

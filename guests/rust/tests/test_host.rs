@@ -101,8 +101,10 @@ fn typed_sql_passes_arrays_and_checks_column_types() {
         fn handle(_: Message) -> Result<Success, Failure> {
             let rows = sql::database("db").query("SELECT", &[[Some(1), None][..].into(), "30.30".into(), 7.into()])?;
             assert_eq!(rows[0].get::<Vec<Option<i64>>>("ids")?, [Some(1), None]);
-            assert_eq!(rows[0].get::<String>("total")?, "30.30");
-            assert!(rows[0].get::<f64>("total").is_err() && rows[0].get::<bool>("missing").is_err());
+            let ambiguous = format!("{:?}", rows[0].get::<String>("total").unwrap_err());
+            assert!(ambiguous.contains("sql-column") && ambiguous.contains("several columns"), "{ambiguous}");
+            assert_eq!(rows[0].get_at::<String>(1)?, "30.30");
+            assert!(rows[0].get_at::<f64>(1).is_err() && rows[0].get::<bool>("missing").is_err());
             assert_eq!(rows[0].get_at::<i64>(2)?, 7);
             assert!(rows[0].get_at::<i64>(3).is_err());
             Ok(Success::Done)
@@ -116,7 +118,7 @@ fn typed_sql_passes_arrays_and_checks_column_types() {
     });
     let result = host.deliver(Message::new("Load", ""));
     assert_eq!(result.statements.len(), 1);
-    assert!(matches!(&result.logs[..], [line] if line.text.starts_with("several columns are named \"total\"")));
+    assert!(result.logs.is_empty());
 }
 
 #[test]

@@ -1,11 +1,13 @@
 """The rules that only Sprag's connections have, on the test host with a real database."""
 
 import asyncio
+import json
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from operator import itemgetter, methodcaller
 from typing import Any
 from urllib.parse import quote, urlsplit
 
@@ -277,13 +279,25 @@ def test_a_driver_names_the_missing_database() -> None:
 
 
 def test_columns_with_the_same_name() -> None:
-    join = "SELECT a.id, b.id FROM counters a JOIN counters b ON b.id = a.id + 2"
+    join = "SELECT a.id, b.id, 1 AS own FROM counters a JOIN counters b ON b.id = a.id + 2"
 
     def code() -> None:
-        assert db.tuples(join) == [(0, 2)]
-        assert db.query(join) == sql.query("embedded", join) == [{"id": 2}]
+        assert db.tuples(join) == [(0, 2, 1)]
+        for [row] in (db.query(join), sql.query("embedded", join)):
+            assert row["own"] == 1
+            for read in (itemgetter("id"), methodcaller("get", "id"), methodcaller("pop", "id"), dict, json.dumps):
+                with pytest.raises(sprag.Failure, match="several columns are named id"):
+                    read(row)
+            del row["id"]
+            assert dict(row) == {"own": 1}
 
-    assert ["several columns are named id" in line.text for line in succeed(code).logs] == [True, True]
+    assert succeed(code).logs == []
+    assert deliver(lambda: db.query(join)[0]["id"]).kind == "sql-column"
+
+
+def test_an_unknown_connection_option_is_an_error() -> None:
+    with pytest.raises(psycopg.ProgrammingError, match='invalid connection option "autocomit"'):
+        dbapi.connect(autocomit=True)
 
 
 def test_the_sdks_values_and_errors() -> None:

@@ -110,14 +110,16 @@ pub(super) const SQL: Group = Group {
         },
         Kind {
             name: "sql-overlap",
-            meaning: "A statement waited for another connection's transaction, which could not end.",
-            advice: "Run the statements on the transaction's connection, or after it has ended. Check for a missing \
-                     `await`.",
+            meaning: "A statement waited for another connection's transaction, which could not end, or a rollback \
+                      dropped the messages of a concurrent task.",
+            advice: "Run the statements on the transaction's connection, or after it has ended. Publish after all \
+                     transactions have ended. Check for a missing `await`.",
         },
         Kind {
             name: "sql-column",
-            meaning: "In Rust, a row lacks the requested column, or its value does not fit the requested type.",
-            advice: "Correct the column's name, index or type.",
+            meaning: "Several columns of a row have the requested name. In Rust, also: a row lacks the requested \
+                      column, or its value does not fit the requested type.",
+            advice: "Give the columns aliases, or correct the column's name, index or type.",
         },
     ],
 };
