@@ -10,6 +10,11 @@ const findOwner = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.findRun 
 
 export const currentSqlScope = () => findOwner().sqlScope;
 
+/** Precedes each message, change of a timer and write to state, which a transaction's rollback can drop. */
+export function announceEffect() {
+  findOwner().sqlScope?.driver?.noteEffect();
+}
+
 export function beginSqlScope() {
   findOwner().sqlScope = {};
 }

@@ -90,6 +90,32 @@ for (const isConcurrent of [false, true]) {
   });
 }
 
+test("a rollback that drops another task's message fails the run", async () => {
+  const sleep = (delay) => new Promise((resolve) => setTimeout(resolve, delay));
+  /** The other task publishes while the transaction waits. */
+  const overlap = (begin, end) => async () => {
+    let isOpen = false;
+    const other = async () => {
+      while (!isOpen) await sleep(2);
+      announce("other");
+    };
+    const published = other();
+    await begin(async (tx) => {
+      isOpen = true;
+      await published;
+      end(tx);
+    }).catch(() => {});
+  };
+  const begin = (use) => db.transaction(use);
+  const nested = (use) => db.transaction((tx) => tx.transaction(use).catch(() => {}));
+  for (const start of [begin, nested]) {
+    assert.equal((await deliver(overlap(start, (tx) => tx.rollback()))).kind, "sql-overlap");
+  }
+  assert.deepEqual(listPublished(await succeed(overlap(begin, () => {}))), ["other"]);
+  const own = (tx) => sleep(2).then(() => [announce("own"), tx.rollback()]);
+  assert.deepEqual(listPublished(await succeed(() => ignoreRollback(db.transaction(own)))), []);
+});
+
 test("savepoints, aborted commits and disconnections drop messages", async () => {
   const run = await succeed(async () => {
     await db.transaction(async (tx) => {
@@ -125,7 +151,9 @@ test("a transaction that a dropped timer cuts off before its first write publish
     await note("lost", tx);
   };
   const run = await deliver(() => void db.transaction(transaction));
-  assert.deepEqual([run.kind, run.published], ["sql-aborted", []]);
+  assert.deepEqual([run.kind, run.published], ["refused", []]);
+  const ignoring = await deliver(() => void db.transaction(transaction), { ignoreRefusals: ["timer"] });
+  assert.deepEqual([ignoring.result, ignoring.published], ["failed", []]);
 });
 
 test("a transaction that only reads keeps its messages if it commits", async () => {
@@ -155,8 +183,10 @@ test("an unsafe request after a write is not sent", async () => {
 test("a join loses no column silently", async () => {
   const join = "SELECT i.id, a.id FROM invoices i JOIN accounts a ON a.id = account_id WHERE i.id = 1";
   assert.deepEqual((await succeed(() => assert.deepEqual(store.arrays(join), [[1, 2]]))).logs, []);
-  const run = await succeed(() => assert.deepEqual(store.query(join), [{ id: 2 }]));
-  assert.match(run.logs[0].text, /several columns named id/);
+  for (const read of [(row) => row.id, (row) => ({ ...row }), JSON.stringify]) {
+    assert.equal((await deliver(() => void read(store.one(join)))).kind, "sql-column");
+  }
+  await succeed(() => assert.equal(store.one("SELECT 1 AS id, 2 AS id, 3 AS own").own, 3));
 });
 
 test("the SDK's sql keeps its values and errors", () =>

@@ -16,7 +16,36 @@ async function increment(client, pause) {
   await client.query("UPDATE accounts SET balance = $1 WHERE id = 1", [rows[0].balance + 1]);
 }
 
+/** Rolls back after `use`. */
+const attempt = (use) =>
+  withClient(async (client) => {
+    await client.query("BEGIN");
+    await use(client);
+    await client.query("ROLLBACK");
+  });
+const announce = () => globalThis.announce?.();
+
 export const overlapCases = {
+  async rollbackBesideTask() {
+    let isOpen = false;
+    const other = async () => {
+      while (!isOpen) await sleep(2);
+      announce();
+    };
+    const announced = other();
+    await attempt(() => ((isOpen = true), announced));
+  },
+
+  /** The other task's timers fire during the transaction, but it has no effects then. */
+  async rollbackOfOwnEffects() {
+    let isOver = false;
+    const other = async () => {
+      while (!isOver) await sleep(2);
+      announce();
+    };
+    await Promise.all([other(), attempt(() => sleep(10).then(announce)).then(() => (isOver = true))]);
+  },
+
   /** The sum starts during the transfer, and must not see half of it. */
   async sumBesideTransfer() {
     let sum;
@@ -84,6 +113,15 @@ export const slowOverlapCases = {
       sleep(100).then(() => transact(add)),
       sleep(200).then(() => pool.query("UPDATE accounts SET balance = balance + 1000 WHERE id = 1")),
     ]);
+  },
+
+  async rollbackBesideResponse() {
+    const announced = fetch(process.env.SLOW_URL).then(announce);
+    await attempt(() => announced);
+  },
+
+  async rollbackAfterOwnResponse() {
+    await Promise.all([fetch(process.env.SLOW_URL), attempt(() => fetch(process.env.SLOW_URL).then(announce))]);
   },
 
   /** The case returns at the first error, and the other two transactions must still commit. */

@@ -1,7 +1,10 @@
-import { failed, handler, reply } from "./sprag/index.js";
+import { cancelTimer, failed, handler, reply } from "./sprag/index.js";
 import * as sql from "./sprag/sql.js";
 import { workflow } from "./sprag/workflow.js";
 import { cases } from "./suite.mjs";
+
+// An effect that a rollback drops. The cases cannot import the SDK, because they also run with the real driver.
+globalThis.announce = () => cancelTimer("none");
 
 async function run(request) {
   let result;

@@ -4,7 +4,8 @@ import { failed } from "../index.js";
 import { currentSqlScope } from "../sql-scope.js";
 import { findAssignments } from "./assignments.js";
 import { toSchema } from "./catalog.js";
-import { connect, errorFields, marks, queryText } from "./host.js";
+import { EffectScope } from "./effect-scope.js";
+import { connect, errorFields, queryText } from "./host.js";
 import { SavepointStack } from "./savepoint-stack.js";
 import { NO_SETTINGS } from "./settings.js";
 import { Statement } from "./statement.js";
@@ -21,6 +22,9 @@ import { Transaction } from "./transaction.js";
 const READ_ONLY = "\n--sprag:read-only";
 const STILL_OPEN =
   "a transaction was still open at the end of the run or step; commit it or roll it back, and check for a missing await";
+const FOREIGN_EFFECTS =
+  "a rollback has also dropped the messages or state writes of a concurrent task, or of code that awaited a timer or " +
+  "a request from before the transaction; publish them after all transactions have ended";
 
 export class Driver {
   /** @type {{ forgetBorrowers(): void }[]} The pools that the run has used. */
@@ -33,6 +37,7 @@ export class Driver {
   #open;
   /** @type {Error | undefined} Fails the run, even if the handler catches it. */
   #failure;
+  #hasDroppedForeignEffects = false;
 
   /** Undefined outside a run or a step. */
   static find() {
@@ -82,10 +87,15 @@ export class Driver {
 
   /** @param {Defaults} defaults */
   begin({ settings, isReadOnly }) {
-    const transaction = new Transaction(settings, isReadOnly, marks.add());
+    const transaction = new Transaction(settings, isReadOnly, new EffectScope());
     this.#open = transaction;
     this.lock.begin(transaction);
     return transaction;
+  }
+
+  noteEffect() {
+    if (!this.#open) return;
+    for (const { effects } of [this.#open, ...this.#open.savepoints]) effects.noteEffect();
   }
 
   /**
@@ -104,7 +114,7 @@ export class Driver {
 
   /** @type {(transaction: Transaction, dropsMessages?: boolean) => void} */
   rollBack(transaction, dropsMessages = true) {
-    if (dropsMessages) marks.rollBack(transaction.mark);
+    if (dropsMessages) this.#dropEffects(transaction.effects);
     this.#close(transaction);
     this.#guard(() => {
       this.#stack.rollBack(0);
@@ -127,19 +137,19 @@ export class Driver {
   /** @type {(transaction: Transaction, name: string) => void} */
   addSavepoint(transaction, name) {
     const { settings, isReadOnly } = transaction;
-    transaction.savepoints.push({ name, mark: marks.add(), settings, isReadOnly });
+    transaction.savepoints.push({ name, effects: new EffectScope(), settings, isReadOnly });
   }
 
   /** @type {(transaction: Transaction, index: number) => void} */
   releaseSavepoint(transaction, index) {
-    for (const { mark } of transaction.savepoints.splice(index)) marks.release(mark);
+    for (const { effects } of transaction.savepoints.splice(index)) effects.release();
     this.#guard(() => this.#stack.compact());
   }
 
   /** @type {(transaction: Transaction, index: number) => void} */
   rollBackToSavepoint(transaction, index) {
-    const { mark, settings, isReadOnly } = transaction.savepoints[index];
-    marks.rollBack(mark);
+    const { effects, settings, isReadOnly } = transaction.savepoints[index];
+    this.#dropEffects(effects);
     this.#guard(() => this.#stack.rollBack(index + 1));
     this.releaseSavepoint(transaction, index + 1);
     Object.assign(transaction, { settings, isReadOnly, isFailed: false });
@@ -188,14 +198,21 @@ export class Driver {
       if (!hasFailed) this.#failure ??= failed("sql-aborted", STILL_OPEN);
       this.abandon(this.#open, false);
     }
+    if (this.#hasDroppedForeignEffects && !hasFailed) this.#failure ??= failed("sql-overlap", FOREIGN_EFFECTS);
     return this.#failure;
+  }
+
+  /** @param {EffectScope} effects */
+  #dropEffects(effects) {
+    effects.rollBack();
+    this.#hasDroppedForeignEffects ||= effects.hasForeignEffects;
   }
 
   /** @param {Transaction} transaction */
   #close(transaction) {
     transaction.isOpen = false;
-    for (const { mark } of transaction.savepoints) marks.release(mark);
-    marks.release(transaction.mark);
+    for (const { effects } of transaction.savepoints) effects.release();
+    transaction.effects.release();
     this.#open = undefined;
     this.lock.release();
   }

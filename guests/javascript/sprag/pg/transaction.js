@@ -1,11 +1,12 @@
 // A connection's transaction, which is a part of the run's.
 
+/** @import { EffectScope } from "./effect-scope.js" */
 /** @import { Scope } from "./settings.js" */
 
 /**
  * @typedef {object} Savepoint
  * @property {string} name
- * @property {number} mark
+ * @property {EffectScope} effects
  * @property {Scope} settings
  * @property {boolean} isReadOnly
  */
@@ -19,11 +20,11 @@ export class Transaction {
   /**
    * @param {Scope} settings
    * @param {boolean} isReadOnly
-   * @param {number} mark
+   * @param {EffectScope} effects
    */
-  constructor(settings, isReadOnly, mark) {
+  constructor(settings, isReadOnly, effects) {
     this.settings = settings;
     this.isReadOnly = isReadOnly;
-    this.mark = mark;
+    this.effects = effects;
   }
 }

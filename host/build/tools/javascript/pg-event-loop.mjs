@@ -1,6 +1,6 @@
-// Shows the SDK's `pg` driver whether a run has stalled. The SDK's pg/event-loop.js documents these functions.
+// Shows the run's event loop to the SDK's `pg` driver. The SDK's pg/event-loop.js documents these functions.
 
-import { queueTask } from "./event-loop.mjs";
+import { queueTask, turn } from "./event-loop.mjs";
 import { hasOtherTasks } from "./pending-work.mjs";
 import { startAwaitedTimer } from "./timers.mjs";
 
@@ -8,6 +8,7 @@ const runtime = Reflect.get(globalThis, Symbol.for("sprag.runtime"));
 
 runtime.eventLoop = {
   afterJobs: queueTask,
+  getTurn: () => turn,
   setTimeout: (/** @type {() => void} */ callback, /** @type {number} */ delay) => startAwaitedTimer(callback, delay),
   hasTimers: hasOtherTasks,
   awaitsResponse: () => runtime.awaitsResponse?.() ?? false,

@@ -2,7 +2,7 @@
 //
 // A request starts with the handler's next host call. Usually the handler awaits it first, and one call does both.
 
-import { cancelTask, hasTasks, queueTask } from "../event-loop.mjs";
+import { cancelTask, hasTasks, queueTask, turn } from "../event-loop.mjs";
 
 /** @import { Exchange, Outgoing } from "./client.mjs" */
 
@@ -29,7 +29,7 @@ const PIECE_BYTES = 1 << 20;
 /** The error's `cause.code` is `HTTP-request-invalid` for these, as with `wasi:http`. */
 const MALFORMED_REQUEST_CODES = ["HTTP-request-method-invalid", "HTTP-request-header-invalid"];
 
-/** @type {Map<number, (part: Part) => void>} The requests whose next part is awaited. */
+/** @type {Map<number, { origin: number, resume(part: Part): void }>} The requests whose next part is awaited. */
 const waiters = new Map();
 /** @type {{ id: number, request: Outgoing } | undefined} The latest request, until the host has it. */
 let postponed;
@@ -80,7 +80,9 @@ function startPostponed(timeout) {
     const isMalformed = MALFORMED_REQUEST_CODES.includes(payload.code);
     part = failedPart(id, isMalformed ? { code: "HTTP-request-invalid", detail } : payload);
   }
-  if (part) deliver(part);
+  if (!part) return;
+  if (timeout === undefined) deliver(part);
+  else deliverInTurn(part);
 }
 
 /**
@@ -114,14 +116,28 @@ function waitForParts() {
   const ids = isLatestOnly ? latestId : new Uint32Array([...waiters.keys()]);
   /** @type {Part[]} */
   const parts = wait(ids, hasTasks() ? BigInt(TURN_MILLISECONDS) : undefined);
-  for (let index = 0; index < parts.length; index++) deliver(parts[index]);
+  for (let index = 0; index < parts.length; index++) {
+    const part = parts[index];
+    if (index === 0 || originOf(part) === turn.origin) deliverInTurn(part);
+    // The promise jobs of one turn all have the same origin.
+    else queueTask(() => deliverInTurn(part));
+  }
+}
+
+/** @param {Part} part */
+const originOf = (part) => waiters.get(part.id)?.origin ?? turn.origin;
+
+/** @param {Part} part */
+function deliverInTurn(part) {
+  turn.origin = originOf(part);
+  deliver(part);
 }
 
 /** @param {Part} part */
 function deliver(part) {
   const waiter = waiters.get(part.id);
   waiters.delete(part.id);
-  waiter?.(part);
+  waiter?.resume(part);
 }
 
 /** Forgets the requests that an earlier run or a workflow's step left open, without resuming its code. */
@@ -222,7 +238,7 @@ export class HostExchange {
 
   /** @param {(part: Part) => void} callback */
   #await(callback) {
-    waiters.set(this.#id, (part) => callback((this.#part = part)));
+    waiters.set(this.#id, { origin: turn.origin, resume: (part) => callback((this.#part = part)) });
     queueTurn();
   }
 }
