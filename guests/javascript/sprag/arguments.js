@@ -8,6 +8,7 @@ export { toJson };
 // March 1973. A smaller number is a duration or a count of seconds, and would mean "at once" without any warning.
 const EARLIEST_TIME = 1e11;
 const encoder = new TextEncoder();
+const { toString } = Object.prototype;
 
 /** @type {(name: string, expected: string, value: unknown) => TypeError} */
 export function wrongType(name, expected, value) {
@@ -87,12 +88,30 @@ export function toEntries(name, value) {
   return entries.map(([key, item]) => [toText(`a name in ${name}`, key), item]);
 }
 
+/** @param {object} value */
+const isRecord = (value) => !(Symbol.iterator in value) && /^\[object (Object|Module)\]$/.test(toString.call(value));
+
+/**
+ * Rejects the arguments after a function's last parameter, such as options that belong elsewhere.
+ * @type {(signature: string, extra: unknown[]) => void}
+ */
+export function noMoreArguments(signature, extra) {
+  if (extra.length === 0 || extra.every((value) => value === undefined)) return;
+  // `messages.forEach(publish)` also passes a key and the collection.
+  const collection = extra.length === 2 ? extra[1] : undefined;
+  if (Array.isArray(collection) || collection instanceof Set || collection instanceof Map) return;
+  throw new TypeError(`${signature} takes no further argument`);
+}
+
 /**
  * Rejects unknown keys: a misspelt one would drop its value.
  * @type {(name: string, value: unknown, keys: string[]) => Record<string, any>}
  */
 export function toOptions(name, value, keys) {
-  if (typeof value !== "object" || value === null || value instanceof Date) throw wrongType(name, "an object", value);
+  // A Map, Headers or an Error has no keys, so its contents would be dropped too.
+  if (typeof value !== "object" || value === null || (value.constructor !== Object && !isRecord(value))) {
+    throw wrongType(name, `an object with the keys ${keys.join(", ")}`, value);
+  }
   // In a handler's engine, a callback or an iterator costs several times as much as this loop.
   const names = Object.keys(value);
   for (let index = 0; index < names.length; index++) {

@@ -78,7 +78,8 @@ export class Answer {
   }
 
   // The body in the charset of its `Content-Type`, by default UTF-8.
-  text() {
+  text(...extra) {
+    check.noMoreArguments('answer.text()', extra);
     const charset = charsetOf(this.header('content-type')) || undefined;
     try {
       return decodeText(this.body, charset);
@@ -87,7 +88,8 @@ export class Answer {
     }
   }
 
-  json() {
+  json(...extra) {
+    check.noMoreArguments('answer.json()', extra);
     try {
       return parseJson(this.body);
     } catch (error) {
@@ -97,7 +99,8 @@ export class Answer {
 
   // Returns the response if its status is 2xx. The host decides whether another is transient, as 429 and 5xx are, so
   // that the message is redelivered, or fails as `http-status`.
-  success() {
+  success(...extra) {
+    check.noMoreArguments('answer.success()', extra);
     if (this.status >= 200 && this.status <= 299) return this;
     const text = `${this.host} answered ${this.status}`;
     const start = new TextDecoder().decode(this.body.subarray(0, 1024));
@@ -106,11 +109,20 @@ export class Answer {
   }
 }
 
-export const get = (url, options) => request('GET', url, options);
-export const post = (url, options) => request('POST', url, options);
-export const put = (url, options) => request('PUT', url, options);
-export const patch = (url, options) => request('PATCH', url, options);
-export const remove = (url, options) => request('DELETE', url, options);
+/** @type {(name: string, method: string) => (url: string, options?: object, ...extra: unknown[]) => Answer} */
+function shorthand(name, method) {
+  const signature = `http.${name}(url, options)`;
+  return (url, options, ...extra) => {
+    check.noMoreArguments(signature, extra);
+    return request(method, url, options);
+  };
+}
+
+export const get = shorthand('get', 'GET');
+export const post = shorthand('post', 'POST');
+export const put = shorthand('put', 'PUT');
+export const patch = shorthand('patch', 'PATCH');
+export const remove = shorthand('remove', 'DELETE');
 
 // Sends a request and waits for the complete response, whatever its status. Redirects are not followed.
 //
@@ -118,7 +130,8 @@ export const remove = (url, options) => request('DELETE', url, options);
 // connecting, to the first byte and to each read. It defaults to, and is capped at, the point where a tenth of the
 // run's time is left. With `decompress: false`, no compression is requested, and a compressed body is returned as the
 // server sent it.
-export function request(method, url, options) {
+export function request(method, url, options, ...extra) {
+  check.noMoreArguments('http.request(method, url, options)', extra);
   const settings = options === undefined ? {} : check.toOptions('options', options, OPTIONS);
   const { headers, json, body, timeout, decompress = true } = settings;
   const parts = /^https?:\/\/([^/?#]*)[^#]*/.exec(url);

@@ -20,15 +20,24 @@ import * as outgoing from 'sprag:handler/outgoing@0.1.7';
 
 import * as check from './arguments.js';
 import { JsonNumber } from './exact-json.js';
-import { forgetReadNumbers, parseJson } from './json.js';
+import { forgetReadNumbers, parseJson as readJson } from './json.js';
 import { classifyNetworkError, describeError, findResponse, withCauses } from './library-errors.js';
 import { attributeError } from './message-errors.js';
 import { enterSession } from './session.js';
-import { beginSqlScope, endSqlScope } from './sql-scope.js';
+import { announceEffect, beginSqlScope, endSqlScope } from './sql-scope.js';
 
 // The SDK's JSON, for text that does not pass through it, such as the bodies of `fetch`.
-export { JsonNumber, parseJson };
-export const stringifyJson = (value) => check.toJson('value', value);
+export { JsonNumber };
+
+export function parseJson(json, ...extra) {
+  check.noMoreArguments('parseJson(json)', extra);
+  return readJson(json);
+}
+
+export function stringifyJson(value, ...extra) {
+  check.noMoreArguments('stringifyJson(value)', extra);
+  return check.toJson('value', value);
+}
 
 // `sprag build` provides Node's formatting and detects unhandled rejections. Other toolchains get the fallback.
 const runtime = globalThis[Symbol.for('sprag.runtime')] ?? { format: (...values) => values.join(' '), run: (f) => f() };
@@ -38,7 +47,8 @@ export class WorkflowDefinition {}
 
 // Builds the component's exports from one function or workflow per event type. `'*'` matches types that no other
 // handler claims.
-export function handler(functions) {
+export function handler(functions, ...extra) {
+  check.noMoreArguments('handler(functions)', extra);
   if (typeof functions !== 'object') throw check.wrongType('the argument of handler()', 'an object', functions);
   const workflows = new Map(Object.entries(functions).filter(([, value]) => value instanceof WorkflowDefinition));
   const signals = signalTypes(functions, workflows);
@@ -144,12 +154,13 @@ export class Message {
    * As a method, `reply` can be type-checked against the message's declared reply.
    * @param {import('./index.js').Content} content
    */
-  reply(content) {
-    return reply(content);
+  reply(content, ...extra) {
+    return reply(content, ...extra);
   }
 
   // The payload as text.
-  text() {
+  text(...extra) {
+    check.noMoreArguments('message.text()', extra);
     try {
       return new TextDecoder('utf-8', { fatal: true }).decode(this.payload());
     } catch (error) {
@@ -159,16 +170,18 @@ export class Message {
 
   // Parses the payload as JSON. If that fails, the message is dead-lettered as `bad-body` unless the handler catches
   // the error.
-  json() {
+  json(...extra) {
+    check.noMoreArguments('message.json()', extra);
     try {
-      return parseJson(this.payload());
+      return readJson(this.payload());
     } catch (error) {
       throw attributeError(deadLetter('bad-body', `${this.eventType}: ${error.message}`), this);
     }
   }
 
   // The application property of this name, as the nearest JavaScript value; integers past 2^53 are BigInts.
-  property(name) {
+  property(name, ...extra) {
+    check.noMoreArguments('message.property(name)', extra);
     const found = this.properties.find((property) => property.name === name);
     return found && plainValue(found.value);
   }
@@ -194,13 +207,15 @@ const ended = Symbol('ended');
 let lastPublishedId;
 
 // Skips the message with a reason. Its outcome is `skipped`, and the run's effects are dropped.
-export function discard(reason) {
+export function discard(reason, ...extra) {
+  check.noMoreArguments('discard(reason)', extra);
   return { [ended]: { tag: 'discard', val: check.toDisplay('reason', reason ?? '') } };
 }
 
 // An external system continues the work and settles it later; the session waits until then.
 // `expectedBy`, a Date or milliseconds, is when it fails as `handoff-expired`.
-export function handoff(reason, options = {}) {
+export function handoff(reason, options = {}, ...extra) {
+  check.noMoreArguments('handoff(reason, options)', extra);
   const { externalId, expectedBy } = check.toOptions('options', options, ['externalId', 'expectedBy']);
   const val = {
     reason: check.toDisplay('reason', reason),
@@ -242,12 +257,14 @@ export class Failure extends Error {
 }
 
 // A temporary failure, such as an outage: the message is redelivered after at least `retryAfter` milliseconds.
-export function transient(text, options = {}) {
+export function transient(text, options = {}, ...extra) {
+  check.noMoreArguments('transient(text, options)', extra);
   return new Failure('transient', { text: check.toDisplay('text', text), retryAfter: retryDelay(options) }, text);
 }
 
 // Fails the event and blocks its session. `kind` is a short, stable name that retry rules can match.
-export function failed(kind, text = kind, options = {}) {
+export function failed(kind, text = kind, options = {}, ...extra) {
+  check.noMoreArguments('failed(kind, text, options)', extra);
   const val = { kind: check.toText('kind', kind), text: check.toDisplay('text', text), retryAfter: retryDelay(options) };
   return new Failure('failed', val, text);
 }
@@ -257,7 +274,8 @@ function retryDelay(options) {
 }
 
 // Moves the message to the dead-letter queue without a retry.
-export function deadLetter(reason, text = reason) {
+export function deadLetter(reason, text = reason, ...extra) {
+  check.noMoreArguments('deadLetter(reason, text)', extra);
   return new Failure('dead-letter', { reason: check.toDisplay('reason', reason), text: check.toDisplay('text', text) }, text);
 }
 
@@ -300,17 +318,19 @@ export function failureOf(error, unexpected = exception) {
 //
 // `{ entity, eventType, messageId, sessionId, correlationId, contentType, replyTo, properties, json | body }`: `json` is any value, `body` a string or bytes,
 // `properties` an object, or a list of `{ name, value: { tag, val } }` where the AMQP type matters.
-export function publish(message) {
+export function publish(message, ...extra) {
+  check.noMoreArguments('publish(message)', extra);
   return send(outgoingMessage(message), replyAddress(message));
 }
 
 // Like `publish`, but delivered at a Date, or at milliseconds since 1970.
-export function schedule(message, at) {
+export function schedule(message, at, ...extra) {
+  check.noMoreArguments('schedule(message, at)', extra);
   return send(outgoingMessage(message), replyAddress(message), check.toTime('at', at));
 }
 
 function send(message, replyTo, at) {
-  lastPublishedId = answered('publish', () => {
+  lastPublishedId = callOutgoing(() => {
     if (replyTo !== undefined) return outgoing.publishRequest(message, replyTo, at);
     return at === undefined ? outgoing.publish(message) : outgoing.schedule(message, at);
   });
@@ -331,20 +351,29 @@ function replyAddress({ replyTo, bodyKind }) {
 }
 
 // Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id.
-export function reply(content) {
-  lastPublishedId = answered('publish', () => outgoing.reply(outgoingContent(content)));
+export function reply(content, ...extra) {
+  check.noMoreArguments('reply(content)', extra);
+  lastPublishedId = callOutgoing(() => outgoing.reply(outgoingContent(content)));
   return lastPublishedId;
 }
 
 // Delivers a message to this endpoint and session after `delay` milliseconds. Replaces the session's timer of that name.
-export function setTimer(name, delay, content) {
+export function setTimer(name, delay, content, ...extra) {
+  check.noMoreArguments('setTimer(name, delay, content)', extra);
   const checked = [check.toText('name', name), check.toDuration('delay', delay), outgoingContent(content)];
-  answered('publish', () => outgoing.setTimer(...checked));
+  callOutgoing(() => outgoing.setTimer(...checked));
 }
 
 // Cancels the session's timer of this name, if there is one.
-export function cancelTimer(name) {
-  answered('publish', () => outgoing.cancelTimer(check.toText('name', name)));
+export function cancelTimer(name, ...extra) {
+  check.noMoreArguments('cancelTimer(name)', extra);
+  callOutgoing(() => outgoing.cancelTimer(check.toText('name', name)));
+}
+
+/** @type {<T>(call: () => T) => T} */
+function callOutgoing(call) {
+  announceEffect();
+  return answered('publish', call);
 }
 
 const CONTENT_KEYS = ['eventType', 'json', 'body', 'properties', 'correlationId', 'contentType'];

@@ -10,51 +10,63 @@ import * as check from './arguments.js';
 import { answered, failed } from './index.js';
 import { parseJson, toStateJson } from './json.js';
 import { currentSessionId, sessionPrefix } from './session.js';
+import { announceEffect } from './sql-scope.js';
 
 const MAX_KEY_BYTES = 1024;
 
 // The value's bytes, or undefined.
-export function get(key) {
+export function get(key, ...extra) {
+  check.noMoreArguments('state.get(key)', extra);
   return answered('state', () => state.get(check.toText('key', key)));
 }
 
-export function getText(key) {
+export function getText(key, ...extra) {
+  check.noMoreArguments('state.getText(key)', extra);
   const value = get(key);
   return value === undefined ? undefined : new TextDecoder('utf-8', { fatal: true }).decode(value);
 }
 
-export function getJson(key) {
+export function getJson(key, ...extra) {
+  check.noMoreArguments('state.getJson(key)', extra);
   const value = get(key);
   return value === undefined ? undefined : parseJson(value);
 }
 
 // With `{ ttl }`, the key expires that many milliseconds after the commit. Without it, the key is permanent.
-export function set(key, value, options) {
+export function set(key, value, options, ...extra) {
+  check.noMoreArguments('state.set(key, value, options)', extra);
   const text = check.toText('key', key);
   const bytes = check.toBytes('value', value, 'setJson');
   const ttl = options === undefined ? undefined : check.toOptions('options', options, ['ttl']).ttl;
   const millis = check.optional(check.toDuration, 'ttl', ttl);
+  announceEffect();
   answered('state', () => (millis === undefined ? state.set(text, bytes) : state.setWithTtl(text, bytes, millis)));
 }
 
-export function setJson(key, value, options) {
+export function setJson(key, value, options, ...extra) {
+  check.noMoreArguments('state.setJson(key, value, options)', extra);
   set(key, toStateJson('value', value), options);
 }
 
 // Removing a missing key is not an error.
-export function remove(key) {
+export function remove(key, ...extra) {
+  check.noMoreArguments('state.remove(key)', extra);
+  announceEffect();
   answered('state', () => state.delete(check.toText('key', key)));
 }
 
 // Sets `value` if the key holds `expected`, and returns whether it did. Undefined means an absent key.
-export function compareAndSet(key, expected, value) {
+export function compareAndSet(key, expected, value, ...extra) {
+  check.noMoreArguments('state.compareAndSet(key, expected, value)', extra);
   const before = check.optional(check.toBytes, 'expected', expected);
   const after = check.optional(check.toBytes, 'value', value);
+  announceEffect();
   return answered('state', () => state.compareAndSet(check.toText('key', key), before, after));
 }
 
 // Entries `{ key, value }` whose key starts with `prefix`, in byte order of the keys, after the key `after`, at most `limit` (1 to 1,000).
-export function scan(prefix, options = {}) {
+export function scan(prefix, options = {}, ...extra) {
+  check.noMoreArguments('state.scan(prefix, options)', extra);
   const { after, limit = 1000 } = check.toOptions('options', options, ['after', 'limit']);
   const start = check.optional(check.toText, 'after', after);
   const count = Number(check.toInteger('limit', limit, 0n, 2n ** 32n - 1n));
@@ -64,14 +76,15 @@ export function scan(prefix, options = {}) {
 // The same operations on the keys of the message's session.
 /** @type {import('./state.js').SessionState} */
 export const session = {
-  get: (key) => get(storedKey(key)),
-  getText: (key) => getText(storedKey(key)),
-  getJson: (key) => getJson(storedKey(key)),
-  set: (key, value, options) => set(storedKey(key), value, options),
-  setJson: (key, value, options) => setJson(storedKey(key), value, options),
-  remove: (key) => remove(storedKey(key)),
-  compareAndSet: (key, expected, value) => compareAndSet(storedKey(key), expected, value),
-  scan(prefix, options = {}) {
+  get: (key, ...rest) => get(storedKey(key), ...rest),
+  getText: (key, ...rest) => getText(storedKey(key), ...rest),
+  getJson: (key, ...rest) => getJson(storedKey(key), ...rest),
+  set: (key, ...rest) => set(storedKey(key), ...rest),
+  setJson: (key, ...rest) => setJson(storedKey(key), ...rest),
+  remove: (key, ...rest) => remove(storedKey(key), ...rest),
+  compareAndSet: (key, ...rest) => compareAndSet(storedKey(key), ...rest),
+  scan(prefix, options = {}, ...extra) {
+    check.noMoreArguments('state.session.scan(prefix, options)', extra);
     const { after, limit } = check.toOptions('options', options, ['after', 'limit']);
     const start = check.optional(check.toText, 'after', after);
     const keyPrefix = currentPrefix();

@@ -23,6 +23,7 @@ from ._db import date_styles, deadlines, other_drivers
 from ._db.address import Address
 from ._db.backend import Backend
 from ._db.libpq import PGconn, can_suspend, psycopg, refuse
+from ._db.options import find_unknown
 
 apilevel = "2.0"
 threadsafety = 1
@@ -48,6 +49,8 @@ class _RunConnection(psycopg.BaseConnection):
         server_settings: dict[str, str] | None = None,
         **parameters: object,
     ) -> Self:
+        if unknown := find_unknown(parameters):
+            raise psycopg.ProgrammingError(f'invalid connection option "{unknown}"')
         connection = cls(PGconn(Backend(Address.from_parameters(parameters), options, server_settings or {})))
         connection._autocommit = autocommit
         connection._adapters = psycopg.adapt.AdaptersMap((context or psycopg).adapters)

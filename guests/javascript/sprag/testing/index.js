@@ -1,6 +1,6 @@
 // A fake host for unit tests. index.d.ts documents it.
 
-import { toBody, toDuration, toOptions } from "../arguments.js";
+import { noMoreArguments, toBody, toDuration, toOptions } from "../arguments.js";
 import { toInputJson } from "../json.js";
 import { closeTransaction, commitTransaction } from "./database.js";
 import { DEFAULT_LIMITS, Run } from "./run.js";
@@ -69,8 +69,9 @@ export class TestHost {
     toOptions("limits", options.limits ?? {}, Object.keys(DEFAULT_LIMITS));
   }
 
-  /** @type {(eventType: string, delivery?: Delivery) => Promise<RunResult>} */
-  deliver(eventType, delivery = {}) {
+  /** @type {(eventType: string, delivery?: Delivery, ...extra: unknown[]) => Promise<RunResult>} */
+  deliver(eventType, delivery = {}, ...extra) {
+    noMoreArguments("deliver(eventType, message)", extra);
     return this.#enqueue(() => this.#run(eventType, delivery));
   }
 
