@@ -185,7 +185,7 @@ impl Componentizer {
                 pass = Pass::Defer;
                 continue;
             }
-            sprag_runtime::mark_initialization(&mut component, pass == Pass::Defer);
+            sprag_runtime::mark_initialization(&mut component, pass == Pass::Defer || found.has_refusals);
             return Ok(Compiled { component, files_read });
         }
     }
@@ -217,6 +217,8 @@ struct ImportReport {
     unimportable: BTreeMap<String, String>,
     /// The pass was a survey, or became one, so its memory is not the component's.
     is_survey: bool,
+    /// Top-level code has done something that fails the load, unless the handler's `ignore_refusals` accepts it.
+    has_refusals: bool,
     /// One place where top-level code depends on a variable.
     environment_read: Option<String>,
 }

@@ -99,7 +99,7 @@ fn build_and_run(directory: &Path) -> Outcome {
 }
 
 fn load_and_run(component: &[u8], variables: &[(&str, &str)]) -> Result<[Vec<Json>; 2], String> {
-    let guest = load(component, variables, &["package:imaging"], Duration::from_secs(3600))?;
+    let guest = load(component, variables, &["package:imaging", "entropy:handler.py"], Duration::from_secs(3600))?;
     let tokio = runtime();
     Ok([(); 2].map(|()| tokio.block_on(guest.results(guest.input(json!({}))))))
 }
@@ -155,7 +155,7 @@ def crop():
         fs::write(directory.join("pyproject.toml"), manifest).unwrap();
         fs::write(directory.join("placeholders.py"), include_str!("cases/python_placeholders.py")).unwrap();
         let Outcome { warnings, component, runs: [first, second], .. } = build_and_run(&directory);
-        assert!(warnings.len() == 1 && warnings[0].contains("reads random data"), "{warnings:#?}");
+        assert!(warnings.len() == 1 && warnings[0].contains("draws random data"), "{warnings:#?}");
         assert_eq!(first[0], json!(["eu", "eu", "live"]));
         // An id from top-level code stays, and a generator gets a new seed.
         assert_eq!(first[..2], second[..2]);
@@ -166,7 +166,10 @@ def crop():
         let error = load_and_run(&component, &[]).unwrap_err();
         assert!(error.contains("KeyError: 'REGION'") && !error.contains("_sprag_"), "{error}");
 
-        let guest = load(&component, &[("REGION", "eu")], &[], Duration::from_secs(3600)).unwrap();
+        let load_ignoring = |names| load(&component, &[("REGION", "eu")], names, Duration::from_secs(3600));
+        let error = load_ignoring(&[]).err().unwrap();
+        assert!(error.contains("handler.py:18: top-level code draws random data"), "{error}");
+        let guest = load_ignoring(&["entropy:*"]).unwrap();
         for (code, name, part) in REFUSALS {
             let end = evaluate(&guest, &format!("catch({code:?})")).end;
             let End::Failed { failure, .. } = end else { panic!("{code}: {end:?}") };
@@ -213,7 +216,7 @@ def crop():
         }
         assert_eq!(warnings.len(), marked.count(), "{warnings:#?}");
 
-        let output = evaluate(&load(&component, &[], &[], Duration::from_secs(1)).unwrap(), "zähle()");
+        let output = evaluate(&load(&component, &[], &["entropy:*"], Duration::from_secs(1)).unwrap(), "zähle()");
         let End::Failed { failure, .. } = output.end else { panic!("{:?}", output.end) };
         let last_line = fs::read_to_string(directory.join("handler.py")).unwrap().lines().count();
         assert!(failure.text.ends_with(&format!("(at handler.py:{last_line} in zähle)")), "{failure:?}");

@@ -32,6 +32,7 @@ import _sprag_stdlib
 import _sprag_survey
 import _sprag_top_level
 import _sprag_unavailable
+import _sprag_workflows
 
 _host: Any = importlib.import_module("componentize_py_runtime")
 _types = importlib.import_module("wit_world.imports.types")
@@ -111,6 +112,7 @@ class _Program:
         self._has_hashes = request["needs_hashes"] or _sprag_bundle.imports_workflows(self._entry)
         if self._has_hashes:
             self._hashes.install()
+            _sprag_workflows.install()
 
     def run_in_build(self, is_survey: bool) -> None:
         if is_survey:
@@ -162,13 +164,22 @@ class _Program:
                 raise RuntimeError("the build did not find this handler's workflows; add `import sprag.workflow` to it")
             self._finish(module, _print_warnings)
 
+    def report_refusals(self) -> None:
+        """Only the host knows `ignore_refusals`, so what the build has found also waits for the load."""
+        for name, text in self._observer.list_refusals():
+            _context.refuse(name, text)
+
     def _lacks_hashes(self) -> bool:
         return "sprag.workflow" in sys.modules and not self._has_hashes
 
     def _write_report(self, later_warnings: Sequence[str] = ()) -> None:
         """`ImportReport` in python.rs reads this."""
         reads = _sprag_environment.reads
-        warnings = [*self._observer.warnings.values(), *later_warnings]
+        refusals = [
+            f'{text}. The handler loads only with ignore_refusals = ["{name}"]'
+            for name, text in self._observer.list_refusals()
+        ]
+        warnings = [*self._observer.warnings.values(), *refusals, *later_warnings]
         # Later errors tend to follow from the first, and one that names a variable or a validation is expected.
         for error in _sprag_survey.errors[:1]:
             if type(error).__name__ != "ValidationError" and not any(name in str(error) for name in reads):
@@ -183,6 +194,7 @@ class _Program:
             "unimportable": _sprag_listed.unimportable,
             "loaded": [module for module in _sprag_extensions.linked if module in sys.modules],
             "needs_hashes": self._lacks_hashes(),
+            "has_refusals": bool(refusals),
             "is_survey": _sprag_survey.is_started,
             "environment_read": _sprag_environment.describe_read(),
         }
@@ -241,7 +253,7 @@ class WitWorld:
             self._is_seeded = True
             for generator in program.unseeded:
                 random.Random.seed(generator, int.from_bytes(os.urandom(_SEED_BYTES)))
-            _sprag_stdlib.process_id = int.from_bytes(os.urandom(4)) // 4 + 2
+            _sprag_stdlib.renew_process_id()
         return program.handler.handle(message)
 
     def _build(self) -> None:
@@ -257,6 +269,7 @@ class WitWorld:
         try:
             _sprag_environment.fill(variables)
             self._program.run_deferred()
+            self._program.report_refusals()
         except BaseException as error:
             failure = _types.Failure_Failed(_types.Failed("exception", _format_error(error), None))
             raise _results.Err(failure) from None

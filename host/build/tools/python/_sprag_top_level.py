@@ -1,6 +1,6 @@
 """Watches the handler's top-level code, whose results the snapshot repeats for every message.
 
-It reports reads of the clock and of entropy, and finds the generators that need a new seed for each message.
+It warns of reads of the clock, refuses random data, and finds the generators that need a new seed for each message.
 `sys.monitoring` sees calls of built-in methods such as `datetime.now`, and leaves no wrapper behind in the snapshot.
 """
 
@@ -30,7 +30,8 @@ _SOURCES: dict[object, str] = {
 }
 _CLOCK_BY_DEFAULT = {time.gmtime, time.localtime, time.ctime, time.asctime}
 # These modules use the clock or entropy for log records, timeouts and scratch names, not for their callers' results.
-_HARMLESS = {"logging", "tempfile", "asyncio", "threading", "queue", "_strptime", "billiard", "celery", "opentelemetry"}
+_HARMLESS = {"logging", "tempfile", "asyncio", "threading", "queue", "_strptime"}
+_HARMLESS |= {"billiard", "celery", "opentelemetry", "sympy"}
 _LIBRARIES = (f"{_sprag_packages.DECLARED}/", f"{_sprag_packages.VENV}/")
 _TOOL = 4
 
@@ -57,7 +58,11 @@ def _is_own_package(name: str) -> bool:
 
 
 def location(path: str, line: int) -> str:
-    return f"{path.split('/', 2)[-1]}:{line}"
+    return f"{_relative(path)}:{line}"
+
+
+def _relative(path: str) -> str:
+    return path.split("/", 2)[-1]
 
 
 def _callers(frame: FrameType) -> list[FrameType]:
@@ -74,6 +79,8 @@ class Observer:
     def __init__(self, native_generators: Iterable[str]) -> None:
         """`native_generators` are the extension modules that keep a random generator in their own memory."""
         self.warnings: dict[tuple[str, int], str] = {}
+        #: The text of a refusal for each line that has drawn random data.
+        self.draws: dict[tuple[str, int], str] = {}
         self.unseeded = weakref.WeakValueDictionary({id(random._inst): random._inst})  # type: ignore[attr-defined]
         self._unseeded_states: set[int] = set()
         self._native_generators = {part for name in native_generators for part in name.split(".")}
@@ -91,6 +98,10 @@ class Observer:
             yield
         finally:
             _monitoring.free_tool_id(_TOOL)
+
+    def list_refusals(self) -> list[tuple[str, str]]:
+        """Each one's name for `ignore_refusals`, and its text."""
+        return [(f"entropy:{_relative(path)}", text) for (path, _), text in self.draws.items()]
 
     def _on_generator_method(self, code: CodeType, _offset: int, result: object) -> None:
         frame = sys._getframe(1)
@@ -112,7 +123,7 @@ class Observer:
         """`seed(time.time())` asks for values that differ between runs, so it is treated like `seed()`."""
         caller = next(caller for caller, _ in traceback.walk_stack(frame) if caller.f_globals is not vars(random))
         path, line = caller.f_code.co_filename, caller.f_lineno
-        if (path, line) not in self.warnings:
+        if not self.draws.pop((path, line), None) and (path, line) not in self.warnings:
             return False
         self.warnings[path, line] = (
             f"{location(path, line)}: top-level code seeds a generator from the clock or random data. Sprag replaces "
@@ -151,7 +162,8 @@ class Observer:
         blamed, top = own[0] if own else frames[-1], frames[-1]
         between = {frame.f_globals.get("__name__", "").partition(".")[0] for frame in frames[: frames.index(blamed)]}
         path, line = blamed.f_code.co_filename, blamed.f_lineno
-        if between & _HARMLESS or (source == _TIMER and between) or (path, line) in self.warnings:
+        found = self.draws if source == _ENTROPY else self.warnings
+        if between & _HARMLESS or (source == _TIMER and between) or (path, line) in found:
             return
         # Libraries often note the time of their import. Random data is rarer, and tends to end up in identifiers.
         if not own and (source in (_CLOCK, _TIMER) or not path.startswith(_LIBRARIES)):
@@ -159,6 +171,11 @@ class Observer:
         place = location(path, line)
         if top is not blamed and is_own(top.f_code.co_filename):
             place += f" (called from {location(top.f_code.co_filename, top.f_lineno)})"
+        if source == _ENTROPY:
+            remedy = "Move the call into the handler" if own else "Check that the package does not need a unique value"
+            problem = "draws random data. It runs only once, so every message would get the same value"
+            self.draws[path, line] = f"{place}: top-level code {problem}. {remedy}"
+            return
         if source == _NATIVE:
             problem = "calls an extension that has its own random generator. If this call seeds it during the build,"
             problem += " every message gets the same random values"
