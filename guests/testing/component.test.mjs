@@ -109,7 +109,7 @@ async function checkAsyncCases(t, file) {
     assert.match(await invoke(name), /^result +completed/, name);
   }
   for (const name of Object.keys(pending)) {
-    assert.match(await invoke(name), /(is an await missing|was dropped)[^]*result +completed/, name);
+    assert.match(await invoke(name), /is an await missing[^]*result +completed/, name);
   }
 }
 
@@ -140,12 +140,19 @@ test("a run finishes its work, or fails and names the place", async (t) => {
     (await sprag("invoke", "app", "--allow-http", "--type", type, "--body", origin, ...flags)).stdout;
   const check = async (type, pattern) => assert.match(await invoke(type), new RegExp(pattern), type);
 
-  limit("60s");
+  limit("60s", `ignore_refusals = ["timer"]`);
   const { result, published, logs } = JSON.parse(await invoke("Unawaited", "--json"));
   assert.equal(result.status, "completed", result.detail);
   assert.deepEqual(published.map((message) => message.event_type).sort(), unawaited.notes);
-  assert.equal(logs.length, 1, JSON.stringify(logs));
-  assert.match(logs[0].text, new RegExp(`a timer of 2 ms was dropped.*${place("later")}`));
+  assert.deepEqual(
+    logs.filter(({ level }) => level !== "debug"),
+    [],
+  );
+  limit("60s");
+  await check("Unawaited", `refused: a timer of 2 ms .*${place("later")}.* would publish a message`);
+  await check("Late", "refused: a timer of 50 ms .* would send a request");
+  const harmless = JSON.parse(await invoke("Harmless", "--json"));
+  assert.deepEqual([harmless.result.status, harmless.published.length, harmless.logs], ["completed", 1, []]);
   await check("Published", "first[^]*last[^]*result +completed");
   await check("Rejected", "exception: SyntaxError");
   await check("Ungranted", "failed.*http-denied");

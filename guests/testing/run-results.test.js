@@ -20,17 +20,24 @@ test("a caught refusal fails the run, unless it is ignored", async () => {
 });
 
 /** Runs a handler of test_run_cases.js. */
-function deliverCase(name) {
+function deliverCase(name, options) {
   const note = (eventType) => publish({ entity: "out", eventType });
-  return deliver(() => cases[name](note, "https://api.invalid"), { http: () => ({}) });
+  return deliver(() => cases[name](note, "https://api.invalid"), { http: () => ({}), ...options });
 }
 
 test("the commit waits for requests and due timers, and drops later timers", async () => {
-  const { published, logs } = await deliverCase("Unawaited");
+  const { published, logs } = await deliverCase("Unawaited", { ignoreRefusals: ["timer"] });
   assert.deepEqual(published.map((message) => message.eventType).sort(), unawaited.notes);
-  assert.equal(logs.length, 1);
-  assert.match(logs[0].text, /a timer of 2 ms was dropped/);
+  assert.deepEqual(logs, []);
   assert.equal((await deliverCase("Published")).published.length, 2);
+});
+
+test("a later timer fails the run only if it would have an effect", async () => {
+  assert.match((await deliverCase("Unawaited")).text, /a timer of 2 ms would publish a message/);
+  const late = await deliverCase("Late");
+  assert.deepEqual([late.kind, late.requests], ["refused", []]);
+  const harmless = await deliverCase("Harmless");
+  assert.deepEqual([harmless.result, harmless.published.length, harmless.logs], ["done", 1, []]);
 });
 
 test("an error in unawaited work fails the run", async () => {

@@ -29,6 +29,7 @@ export const clean = {
     await promise.catch(() => {});
   },
   raceLoser: () => Promise.race([Promise.resolve(), reject(5)]),
+  floatingSleep: () => void sleep(2),
   floatingJobs: () => void reject(50).catch(() => {}),
   async nativePromises() {
     const promise = new Promise((resolve) => resolve());
@@ -57,6 +58,5 @@ export const clean = {
 };
 
 export const pending = {
-  sleep: () => void sleep(3_600_000),
   never: async () => void new Promise(() => {}),
 };

@@ -78,6 +78,15 @@ export const cases = {
     void post(`${origin}/echo`).then(() => note("last"));
     return note("first");
   },
+  Late: (note, origin) => void sleep(50).then(() => post(`${origin}/echo`).catch(() => note("failed"))),
+  async Harmless(note) {
+    const timeout = new Promise((_, reject) => setTimeout(reject, 5000, new Error("timeout")));
+    await Promise.race([note("won"), timeout]);
+    setTimeout(() => console.log("late"), 50);
+    setTimeout(() => note("unreferenced"), 50).unref();
+    const poll = () => setTimeout(() => setImmediate(poll), 2);
+    poll();
+  },
   Rejected: (note, origin) => void post(`${origin}/echo`).then(() => JSON.parse("{")),
   Abandoning(note, origin) {
     setTimeout(() => post(`${origin}/echo`));

@@ -10,6 +10,7 @@ import urllib.request
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -191,28 +192,56 @@ def test_the_commit_waits_for_tasks_requests_and_due_timers() -> None:
         assert (len(result.requests), get_types(result), get_warnings(result)) == (1, ["Notified"], "")
 
 
-def test_later_timers_are_dropped_with_a_warning() -> None:
-    def remind() -> None:
-        sprag.publish("out", "Reminded")
-
-    async def poll() -> None:
-        await asyncio.sleep(0)
-        asyncio.get_running_loop().call_later(1e-9, remind)
+def test_a_later_timer_that_would_have_an_effect_fails_the_run(tmp_path: Path) -> None:
+    async def remind() -> None:
         await asyncio.sleep(1e-9)
-        sprag.publish("out", "Polled")
+        with suppress(Exception):
+            sprag.publish("out", "Reminded")
 
-    result = deliver(starting(poll))
-    assert (result.result, result.published) == ("done", [])
-    assert f":{poll.__code__.co_firstlineno + 3} in poll" in get_warnings(result)
-    assert f":{remind.__code__.co_firstlineno} in remind" in get_warnings(result)
+    async def request() -> None:
+        await asyncio.sleep(3600)
+        await notify()
+
+    async def write() -> None:
+        await asyncio.sleep(3600)
+        (tmp_path / "report").write_text("late")
+
+    assert f":{remind.__code__.co_firstlineno + 3} in remind" in deliver(starting(remind)).text
+    for work in (remind, request, write):
+        assert deliver(starting(work)).kind == try_step(starting(work))[1].error.kind == "refused"
+        result = deliver(starting(work), ignore_refusals=["timer"])
+        assert (result.result, result.published, result.requests, result.logs) == ("done", [], [], [])
+    assert list(tmp_path.iterdir()) == []
 
 
-def test_a_timer_that_expired_while_the_handler_was_busy_is_dropped() -> None:
+def test_a_later_timer_without_effects_is_harmless() -> None:
+    async def poll() -> None:
+        while True:
+            await asyncio.sleep(60)
+            sprag.log.warn("polled")
+
+    async def fail() -> None:
+        await asyncio.sleep(60)
+        raise KeyError("late")
+
+    for work in (poll, fail):
+        result = deliver(starting(work))
+        assert (result.result, result.logs) == ("done", [])
+
+
+def test_a_task_that_nothing_wakes_gives_a_warning() -> None:
+    async def consume() -> None:
+        await asyncio.Queue().get()
+
+    assert f":{consume.__code__.co_firstlineno + 1} in consume" in get_warnings(deliver(starting(consume)))
+
+
+def test_a_timer_that_expired_while_the_handler_was_busy_is_refused() -> None:
     async def block() -> None:
         asyncio.get_running_loop().call_later(0.001, sprag.publish, "out", "Expired")
         time.sleep(0.002)
 
-    assert get_types(deliver(block)) == []
+    assert deliver(block).kind == "refused"
 
 
 def test_a_cancelled_task_gives_no_warning() -> None:

@@ -3,10 +3,13 @@
 After the function has returned, the loop continues while a callback is ready, a timer is due or a task's request is in
 flight. SQL needs no waiting, because a statement blocks. A timer is due if it had no delay when it was set, so the
 machine's speed does not decide what runs, and a task that polls stops at its next sleep.
+
+The later timers then fire without waiting, in a trial that refuses their effects and drops their logs and exceptions.
 """
 
 import asyncio
 import heapq
+import time
 from collections.abc import Coroutine
 from typing import Any
 from weakref import WeakKeyDictionary, ref
@@ -15,8 +18,10 @@ from wit_world.imports import context
 
 from . import _places, log
 from ._asyncio import Loop
+from ._trial import Trial
 
-_end_sleep = asyncio.futures._set_result_unless_cancelled  # type: ignore[attr-defined]
+#: How many of the timers that the trial itself starts are followed. A task that polls would never end.
+_MAX_FURTHER_TIMERS = 100
 
 _GatheringFuture = asyncio.tasks._GatheringFuture  # type: ignore[attr-defined]
 _initialize_gathering = _GatheringFuture.__init__
@@ -58,6 +63,9 @@ class _HandlerLoop(Loop):
         self.results: WeakKeyDictionary[asyncio.Future[Any], None] = WeakKeyDictionary()
         self._drops_timers = False
         self._is_finishing = False
+        self._is_trying = False
+        #: The seconds by which the trial has moved the clock forward.
+        self._skipped = 0.0
         self._dropped_timers: list[_Timer] = []
         self._dropped_places: list[str] = []
         self.set_exception_handler(lambda _, details: self._note_error(details))
@@ -68,6 +76,9 @@ class _HandlerLoop(Loop):
             self._dropped_places.append(_places.describe_task(details["task"]))
         else:
             self.errors.append(details.get("exception") or RuntimeError(details["message"]))
+
+    def time(self) -> float:
+        return time.monotonic() + self._skipped
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         task = super().create_task(coro, **options)
@@ -107,22 +118,65 @@ class _HandlerLoop(Loop):
         return result
 
     def finish(self) -> None:
-        """Runs the remaining work, and warns of the tasks and timers that are left."""
-        if self._ready or self._scheduled or self._tasks:
-            self._run_remaining_work()
+        """Runs the remaining work, tries the later timers, and warns of the tasks that nothing can wake."""
+        try:
+            if self._ready or self._scheduled or self._tasks:
+                self._run_remaining_work()
+            self.errors += self._take_unread_errors()
+            if not self.errors and self._try_later_timers():
+                self._warn_of_stuck_tasks()
+        finally:
+            # The tasks are cancelled next, and their clean-up may sleep.
+            self._drops_timers = False
+
+    def _take_unread_errors(self) -> list[BaseException]:
         unread = [it.exception() for it in [*self._tasks, *self.results] if it._log_traceback]
         # A cancelled `gather` has this as its exception.
-        self.errors += [error for error in unread if error and not isinstance(error, asyncio.CancelledError)]
-        self._warn_of_dropped_work()
+        return [error for error in unread if error and not isinstance(error, asyncio.CancelledError)]
 
     def _run_remaining_work(self) -> None:
         self._is_finishing = True
         try:
             self.run_forever()
         finally:
-            # The tasks are cancelled next, and their clean-up may sleep.
-            self._drops_timers = False
             self._is_finishing = False
+
+    def _try_later_timers(self) -> bool:
+        """Returns whether all of them have run to their end."""
+        if not self._scheduled and not self._dropped_timers:
+            return True
+        self._is_trying = True
+        self._drop_later_timers()
+        # Timers that are due at the same time are equal, and the list keeps their ids from being used again.
+        first_timers = self._list_later_timers()
+        if not first_timers:
+            return True
+        first_ids = set(map(id, first_timers))
+        timer = first_timers[0]
+        further = 0
+        trial = Trial(lambda: timer.describe())
+        with trial.running():
+            while not trial.has_refused:
+                timers = [
+                    it for it in self._list_later_timers() if further < _MAX_FURTHER_TIMERS or id(it) in first_ids
+                ]
+                if not timers:
+                    break
+                timer = min(timers)
+                further += id(timer) not in first_ids
+                self._fire_early(timer)
+            self._take_unread_errors()
+            self.errors.clear()
+        return not trial.has_refused and not self._list_later_timers()
+
+    def _list_later_timers(self) -> list[_Timer]:
+        return [timer for timer in self._dropped_timers if not timer.cancelled()]
+
+    def _fire_early(self, timer: _Timer) -> None:
+        self._dropped_timers = [it for it in self._dropped_timers if it is not timer]
+        self._skipped += max(0.0, timer.when() - self.time())
+        self._ready.append(timer)
+        self._run_remaining_work()
 
     def _run_once(self) -> None:
         if self._drops_timers:
@@ -135,7 +189,7 @@ class _HandlerLoop(Loop):
     def _drop_later_timers(self) -> None:
         kept = []
         for timer in self._scheduled:
-            if timer.cancelled() or timer.is_due or timer.is_timeout():
+            if timer.cancelled() or timer.is_due or (timer.is_timeout() and not self._is_trying):
                 kept.append(timer)
             else:
                 timer._scheduled = False
@@ -148,15 +202,12 @@ class _HandlerLoop(Loop):
             return True
         return bool(self._ready) or any(timer.is_due and not timer.cancelled() for timer in self._scheduled)
 
-    def _warn_of_dropped_work(self) -> None:
+    def _warn_of_stuck_tasks(self) -> None:
         tasks = [task for task in self._tasks if not task.done() and not task.cancelling()]
-        # A sleep is named with its task.
-        timers = [it for it in self._dropped_timers if not it.cancelled() and it._callback is not _end_sleep]
-        places = [*self._dropped_places, *map(_places.describe_task, tasks), *(it.describe() for it in timers)]
-        if places:
+        if places := [*self._dropped_places, *map(_places.describe_task, tasks)]:
             log.warn(
-                "the handler returned before these tasks or timers ended, so they were dropped: "
-                f"{', '.join(dict.fromkeys(places))}. Await them, cancel them, or use sprag.set_timer"
+                "the handler returned while these tasks waited for something that never came: "
+                f"{', '.join(dict.fromkeys(places))}. Await them or cancel them"
             )
 
 

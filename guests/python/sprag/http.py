@@ -19,7 +19,7 @@ from typing import Any, Optional, Union
 from componentize_py_types import Err
 from wit_world.imports import http as _host
 
-from . import Failure, _http_errors, _http_fields, failed, transient
+from . import Failure, _http_errors, _http_fields, _trial, failed, transient
 from . import _arguments as _check
 
 # A host call can pass only so much of a body.
@@ -121,6 +121,7 @@ def request(
     to the first byte and to each read. It defaults to, and is capped at, the point where a tenth of the run's
     time is left; in a workflow, the step's timeout applies instead. With `decompress=False`, no compression is
     requested, and a compressed body is returned as the server sent it."""
+    _trial.check("send a request")
     parts = _URL.match(_check.to_text("url", url))
     if not parts:
         raise HttpFailed("invalid", "the URL must start with https:// or http://")

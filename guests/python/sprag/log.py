@@ -6,29 +6,35 @@ Arguments are formatted as by `logging` if they fit the placeholders, and otherw
 from wit_world.imports.log import Level, write
 
 from . import _arguments as _check
+from . import _trial
 
 
 def debug(text: object, *args: object) -> None:
     """Logs at the debug level."""
-    write(Level.DEBUG, _format(text, args))
+    _write(Level.DEBUG, text, args)
 
 
 def info(text: object, *args: object) -> None:
     """Logs at the info level."""
-    write(Level.INFO, _format(text, args))
+    _write(Level.INFO, text, args)
 
 
 def warn(text: object, *args: object) -> None:
     """Logs at the warning level."""
-    write(Level.WARN, _format(text, args))
+    _write(Level.WARN, text, args)
 
 
 def error(text: object, *args: object) -> None:
     """Logs at the error level."""
-    write(Level.ERROR, _format(text, args))
+    _write(Level.ERROR, text, args)
 
 
 warning = warn
+
+
+def _write(level: Level, text: object, args: tuple[object, ...]) -> None:
+    if not _trial.is_active():
+        write(level, _format(text, args))
 
 
 def _format(text: object, args: tuple[object, ...]) -> str:

@@ -37,7 +37,7 @@ from wit_world.imports import envelope, types
 from wit_world.imports import workflow as _host
 
 from . import _arguments as _check
-from . import _functions, _workflow_execution, _workflows, failed
+from . import _functions, _trial, _workflow_execution, _workflows, failed
 from ._workflow_errors import Cancelled, TimedOut, WorkflowMessage
 from ._workflow_execution import Scope
 from ._workflow_loop import Operation, Restart, from_document, to_document
@@ -223,7 +223,8 @@ class Workflow:
         if len(body) > _MAX_STATUS_BYTES:
             # An ordinary error would repeat the step's request without end.
             raise failed("output-limit", f"progress has {len(body)} bytes as JSON; the limit is {_MAX_STATUS_BYTES}")
-        _host.report_progress(_host.Document("application/json", body))
+        if not _trial.is_active():
+            _host.report_progress(_host.Document("application/json", body))
 
     def restart(self, json: Any = None) -> Restart:
         """Return this to start the function again, with an empty journal and with `json` as its message's body."""

@@ -78,4 +78,4 @@ def test_the_commit_waits_for_requests_within_their_timeouts(urls: dict[str, str
     run = invoke("Unawaited", urls)
     assert run["result"]["status"] == "completed", run["logs"]
     assert sorted(message["body"] for message in run["published"]) == ["abc", "timed out"]
-    assert "so they were dropped: sleep." in str(run["logs"])
+    assert "the handler returned" not in str(run["logs"])

@@ -39,20 +39,36 @@ function trace() {
   return traceparent ? { traceparent, tracestate } : undefined;
 }
 
-/**
- * The functions of an interface that a workflow can use only in a step.
- * @type {(action: string, members: Record<string, Function>) => Record<string, Function>}
- */
-function onlyInSteps(action, members) {
+/** @type {(guard: () => void, members: Record<string, Function>) => Record<string, Function>} */
+function withGuard(guard, members) {
   const guarded = Object.entries(members).map(([name, member]) => [
     name,
     (/** @type {unknown[]} */ ...values) => {
-      Run.current().refuseOutsideStep(action);
+      guard();
       return member(...values);
     },
   ]);
   return Object.fromEntries(guarded);
 }
+
+/**
+ * The functions of an interface that a workflow can use only in a step.
+ * @type {(action: string, members: Record<string, Function>) => Record<string, Function>}
+ */
+function onlyInSteps(action, members) {
+  return withGuard(() => Run.current().refuseOutsideStep(action), members);
+}
+
+/**
+ * The functions that a timer cannot call after the handler has returned.
+ * @type {(action: string, members: Record<string, Function>) => Record<string, Function>}
+ */
+function asEffects(action, members) {
+  return withGuard(() => Run.current().refuseInDroppedTimer(action), members);
+}
+
+const PUBLISH = "publish a message or change a timer";
+const { get, scan, ...stateWrites } = state;
 
 export const imports = {
   "sprag:handler/config": { all: allConfig, get: (/** @type {string} */ key) => new Map(allConfig()).get(key) },
@@ -68,14 +84,17 @@ export const imports = {
     classify,
   },
   "sprag:handler/envelope": { payload: () => undefined, getMetadata },
-  "sprag:handler/http": onlyInSteps("send an HTTP request", { send: http.send, stageBody: http.stageBody }),
+  "sprag:handler/http": onlyInSteps(
+    "send an HTTP request",
+    asEffects("send a request", { send: http.send, stageBody: http.stageBody }),
+  ),
   "sprag:handler/log": {
     /** @type {(level: import("./index.js").LogLine["level"], text: string) => unknown} */
     write: (level, text) => Run.active()?.logs.push({ level, text }) ?? console[level](text),
   },
-  "sprag:handler/outgoing": { ...onlyInSteps("publish a message or change a timer", outgoing), ...marks },
-  "sprag:handler/sql": onlyInSteps("execute SQL", sql),
-  "sprag:handler/state": onlyInSteps("use state", state),
+  "sprag:handler/outgoing": { ...onlyInSteps(PUBLISH, asEffects(PUBLISH, outgoing)), ...asEffects("run SQL", marks) },
+  "sprag:handler/sql": onlyInSteps("execute SQL", asEffects("run SQL", sql)),
+  "sprag:handler/state": onlyInSteps("use state", { get, scan, ...asEffects("write state", stateWrites) }),
   "sprag:handler/workflow": workflowImport,
   "wasi:http/outgoing-handler": onlyInSteps("send an HTTP request", { handle: wasiHttp.handle }),
   "wasi:http/types": wasiHttp.types,

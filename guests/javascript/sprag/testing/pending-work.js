@@ -1,20 +1,22 @@
-// Makes a run or a step wait for its due timers, and drops its later ones, as in a component. Stubbed requests and
-// statements need only promise jobs.
+// Makes a run or a step wait for its due timers, and tries its later ones for effects, as in a component. Stubbed
+// requests and statements need only promise jobs.
 
 import { Run } from "./run.js";
 
 /**
  * @typedef {object} Work
  * @property {Set<object>} due
- * @property {Map<any, number>} delayed With their delays.
+ * @property {Map<any, { delay: number, fire: () => void, time?: number }>} delayed
  * @property {unknown[]} errors Those of a plain handler's unhandled rejections, once it has returned.
  * @property {(() => void) | undefined} onProgress Set once the handler has returned.
  */
 
 const DUE_MILLISECONDS = 1;
+/** How many of the timers that the callbacks of dropped timers start are followed. */
+const MAX_FURTHER_TIMERS = 100;
 
 // Kept here because they are replaced below, and a test may mock them.
-const node = { setImmediate, setTimeout, clearTimeout };
+const node = { setImmediate, setTimeout, clearImmediate, clearTimeout };
 
 /** @type {WeakMap<Run, Work>} */
 const workByRun = new WeakMap();
@@ -26,31 +28,38 @@ function workOf(run) {
   return work;
 }
 
-/** @type {(start: (callback: Function) => any, callback: Function, delay?: number, isInterval?: boolean) => any} */
+/** @type {(start: (callback: () => void) => any, callback: Function, delay?: number, isInterval?: boolean) => any} */
 function track(start, callback, delay, isInterval = false) {
   const run = Run.isolated();
-  if (!run || typeof callback !== "function") return start(callback);
+  if (!run) return start(() => callback());
   const work = workOf(run);
-  const timer = start(
-    /** @this {unknown} */
-    function (/** @type {unknown[]} */ ...values) {
-      try {
-        callback.apply(this, values);
-      } catch (error) {
-        if (!work.onProgress) throw error;
-        Promise.reject(error);
-      } finally {
-        if (!isInterval) forget(work, timer);
-      }
-    },
-  );
-  if (delay === undefined) {
+  const { origin } = run.turn;
+  const fire = () => {
+    run.turn.origin = origin;
+    try {
+      callback.call(timer);
+    } catch (error) {
+      if (!work.onProgress) throw error;
+      Promise.reject(error);
+    } finally {
+      if (!isInterval) forget(work, timer);
+    }
+  };
+  const timer = start(fire);
+  if (delay === undefined && !run.trial) {
     work.due.add(timer);
   } else {
-    work.delayed.set(timer, delay);
-    if (work.onProgress) node.clearTimeout(timer);
+    work.delayed.set(timer, { delay: delay ?? 0, fire });
+    if (work.onProgress) stop(timer);
   }
   return timer;
+}
+
+/** @param {any} timer Clearing an immediate would also reset its `hasRef`. */
+function stop(timer) {
+  if (timer.close) return node.clearTimeout(timer);
+  node.clearImmediate(timer);
+  timer.hasRef = () => true;
 }
 
 /** @type {(work: Work, timer: any) => void} */
@@ -60,11 +69,10 @@ function forget(work, timer) {
 }
 
 /** @type {(callback: () => void) => void} */
-export const afterJobs = (callback) => void track((tracked) => node.setImmediate(() => tracked()), callback);
+export const afterJobs = (callback) => void track(node.setImmediate, callback);
 
 /** @type {(callback: () => void, delay: number) => unknown} The commit waits for it, whatever its delay. */
-export const startAwaitedTimer = (callback, delay) =>
-  track((tracked) => node.setTimeout(() => tracked(), delay), callback);
+export const startAwaitedTimer = (callback, delay) => track((tracked) => node.setTimeout(tracked, delay), callback);
 
 /** @type {(owner: any, name: string, call: (original: Function, values: any[]) => unknown) => void} */
 function intercept(owner, name, call) {
@@ -74,9 +82,15 @@ function intercept(owner, name, call) {
 export function installTimers() {
   for (const kind of ["Timeout", "Interval", "Immediate"]) {
     intercept(globalThis, `set${kind}`, (start, [callback, ...values]) => {
+      if (!Run.isolated() || typeof callback !== "function") return start(callback, ...values);
       const isDue = kind === "Immediate" || (kind === "Timeout" && (values[0] | 0) <= DUE_MILLISECONDS);
       const delay = isDue ? undefined : values[0] | 0;
-      return track((tracked) => start(tracked, ...values), callback, delay, kind === "Interval");
+      const parameters = kind === "Immediate" ? values : values.slice(1);
+      /** @this {unknown} */
+      function call() {
+        callback.apply(this, parameters);
+      }
+      return track((tracked) => start(tracked, ...values), call, delay, kind === "Interval");
     });
     intercept(globalThis, `clear${kind}`, (clear, [timer]) => {
       const run = Run.isolated();
@@ -93,28 +107,62 @@ export function installTimers() {
   });
 }
 
+/**
+ * Runs each dropped timer's callback once, in the order of the delays, and refuses the run if one attempts an effect.
+ * @type {(run: Run, work: Work) => Promise<void>}
+ */
+async function tryDroppedTimers(run, { delayed }) {
+  const pending = new Set(delayed.keys());
+  const logCount = run.logs.length;
+  /** @type {NonNullable<Run["trial"]>} */
+  const trial = (run.trial = {});
+  let now = 0;
+  let further = 0;
+  while (!trial.effect) {
+    for (const entry of delayed.values()) entry.time ??= now + entry.delay;
+    const [next] = [...delayed]
+      .filter(([timer]) => timer.hasRef() && (pending.has(timer) || further < MAX_FURTHER_TIMERS))
+      .sort(([, a], [, b]) => Number(a.time) - Number(b.time));
+    if (!next) break;
+    const [timer, { delay, fire, time }] = next;
+    if (!pending.has(timer)) further++;
+    now = Number(time);
+    delayed.delete(timer);
+    fire();
+    await new Promise((resolve) => node.setImmediate(resolve));
+    if (trial.effect) {
+      const text = `a timer of ${delay} ms would ${trial.effect} after the handler has returned`;
+      run.refuse("refused", "timer", `${text}; await it, or schedule a message`);
+    }
+  }
+  run.trial = undefined;
+  run.logs.length = logCount;
+}
+
 /** @type {(takeErrors: () => unknown[], callback: (errors: unknown[]) => void) => void} */
 export function finishWork(takeErrors, callback) {
   const run = Run.current();
   const work = workOf(run);
-  const warn = (/** @type {string} */ text) => run.logs.push({ level: "warn", text });
   let isCheckQueued = true;
 
   /** @param {unknown[]} errors */
-  function finish(errors) {
-    work.onProgress = undefined;
-    for (const timer of /** @type {Set<any>} */ (work.due)) timer.close ? clearTimeout(timer) : clearImmediate(timer);
-    const dropped = errors.length > 0 ? [] : [...work.delayed].filter(([timer]) => timer.hasRef());
-    for (const delay of new Set(dropped.map(([, milliseconds]) => milliseconds))) {
-      warn(`a timer of ${delay} ms was dropped, because the handler had returned; await it, or schedule a message`);
+  async function finish(errors) {
+    if (errors.length === 0 && work.delayed.size > 0) {
+      // The callbacks must cause no further check, and their errors do not count.
+      isCheckQueued = true;
+      await tryDroppedTimers(run, work);
+      takeErrors();
     }
+    work.onProgress = undefined;
+    for (const timer of work.due) stop(timer);
+    work.due.clear();
     callback(errors);
   }
 
   function check() {
     isCheckQueued = false;
     const errors = takeErrors();
-    if (errors.length > 0 || work.due.size === 0) finish(errors);
+    if (errors.length > 0 || work.due.size === 0) void finish(errors);
   }
 
   work.onProgress = () => {

@@ -30,6 +30,7 @@ Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   scheduler,
   eventLoop: {
     afterJobs,
+    getTurn: () => Run.current().turn,
     setTimeout: startAwaitedTimer,
     hasTimers: () => process.getActiveResourcesInfo().some((type) => type === "Timeout" || type === "Immediate"),
     awaitsResponse: () => false,
@@ -52,6 +53,11 @@ const nodeFetch = fetch;
 globalThis.fetch = (/** @type {Parameters<typeof fetch>} */ ...request) => {
   const run = Run.isolated();
   run?.refuseOutsideStep("send an HTTP request");
+  if (run?.trial) {
+    run.trial.effect ??= "send a request";
+    // After an error, a library would retry.
+    return new Promise(() => {});
+  }
   return run ? fetchClient(run).fetch(...request) : nodeFetch(...request);
 };
 isolateRuns();
@@ -71,7 +77,7 @@ for (const method of /** @type {const} */ (["debug", "log", "info", "warn", "err
   // The host logs standard output as info and standard error as warn.
   const level = method === "warn" || method === "error" ? "warn" : "info";
   console[method] = (...values) => {
-    if (Run.isolated()?.instance?.isReplay) return;
+    if (Run.isolated()?.instance?.isReplay || Run.isolated()?.trial) return;
     Run.active()?.logs.push({ level, text: format(...values) });
     print(...values);
   };

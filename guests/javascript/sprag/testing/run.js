@@ -53,6 +53,10 @@ export class Run {
   instance;
   /** @type {(eventType: string) => object | undefined} Looks up a workflow in the run's session. */
   getProgress = () => undefined;
+  /** As in a component's event loop. The `pg` driver sets and reads it. */
+  turn = { origin: 0 };
+  /** @type {{ effect?: string } | undefined} Set while the callbacks of the run's dropped timers are tried. */
+  trial;
   /** @type {unknown[]} */
   testErrors = [];
 
@@ -101,6 +105,13 @@ export class Run {
     const text = `a workflow cannot ${action} outside a step; ${advice}`;
     this.instance.problem ??= { kind: "needs-step", text };
     throw new Error(text);
+  }
+
+  /** @param {string} action */
+  refuseInDroppedTimer(action) {
+    if (!this.trial) return;
+    this.trial.effect ??= action;
+    throw new Error(`a timer cannot ${action} after the handler has returned`);
   }
 
   /** @type {(kind: string, name: string, text: string) => void} */

@@ -7,6 +7,8 @@ from typing import Any, Self
 
 from wit_world.imports import sql
 
+from .. import _trial
+
 _VARIABLES = {
     "host": "PGHOST",
     "hostaddr": "PGHOSTADDR",
@@ -27,11 +29,13 @@ class Address:
 
     @classmethod
     def from_parameters(cls, parameters: Mapping[str, Any]) -> Self:
-        """Takes libpq's connection parameters."""
+        """Takes libpq's connection parameters, and the other drivers' name for `dbname`."""
+        parameters = {"dbname": parameters.get("database"), **parameters}
         return cls(frozenset((name, str(parameters[name])) for name in _VARIABLES if parameters.get(name)))
 
     def connect(self) -> sql.Server:
         """Raises the host's error if the address is not the store's."""
+        _trial.check("run SQL")
         # libpq could choose any of several hosts.
         accepted = [sql.connect(sql.Address(*server), False) for server in self._resolve()]
         return accepted[0]

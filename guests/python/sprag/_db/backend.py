@@ -8,7 +8,7 @@ from functools import partial
 from componentize_py_types import Err
 from wit_world.imports import sql
 
-from .. import _refusals
+from .. import _refusals, _trial
 from .._net import traffic
 from . import deadlines, transactions
 from .address import Address
@@ -155,6 +155,7 @@ class Backend:
 
     def execute(self, text: str, parameters: list[sql.DriverParameter]) -> list[Result]:
         """Outside a transaction, the statements get one of their own. A single read needs none."""
+        _trial.check("run SQL")
         texts = [it.value.value if isinstance(it.value, sql.DriverValue_Text) else None for it in parameters]
         statements = split(text, texts)
         if any(statement.command not in _ENDING_COMMANDS for statement in statements):

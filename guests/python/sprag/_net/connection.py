@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Generator
 from urllib.parse import urlsplit
 
-from .. import _refusals
+from .. import _refusals, _trial
 from . import clients
 from .errors import not_http, unsupported_option
 from .exchange import Request, exchange
@@ -20,6 +20,7 @@ ambient_proxies: set[tuple[str | None, int]] = set()
 
 class Connection:
     def __init__(self, host: str, port: int, timeout: float | None) -> None:
+        _trial.check("send a request")
         self._set_peer(host, port)
         self._connect_timeout = timeout
         self._is_ambient_proxy = (host.lower(), port) in ambient_proxies
@@ -56,6 +57,7 @@ class Connection:
         self._is_tls, self._verifies = True, verifies
 
     def send(self, data: bytes) -> None:
+        _trial.check("send a request")
         if data.startswith(TLS_HELLO):
             options = data.removeprefix(TLS_HELLO).decode()
             return self.start_tls(options[1:], options[0] == "1")

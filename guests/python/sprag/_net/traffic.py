@@ -5,6 +5,8 @@ from contextlib import contextmanager
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
+from .. import _trial
+
 if TYPE_CHECKING:
     from .connection import Connection
 
@@ -18,6 +20,7 @@ def current() -> "Traffic | None":
 
 def announce_effect() -> None:
     """Precedes each message, change of a timer and write to state, which a transaction's rollback can drop."""
+    _trial.check("publish a message, change a timer or write state")
     if (traffic := current()) and traffic.transactions:
         traffic.transactions.prepare_for_effect()
 

@@ -4,6 +4,7 @@
 import { LAYOUT, openEngineState } from "./engine-state.mjs";
 import { installGuards } from "./top-level/guards.mjs";
 import { warmUpScript } from "./warm-up.mjs";
+import { trackSections } from "./workflow-sections.mjs";
 
 /** Starts each line that the guards print. */
 export const REPORT_MARKER = "sprag-top-level ";
@@ -195,6 +196,7 @@ const HOST = `
   const host = (${installGuards})(contentGlobal, "${REPORT_MARKER}");
   contentGlobal[Symbol.for("sprag.host")] = host;
   function defineInterface(name, members) {
+    if (name.startsWith("sprag:handler/workflow@")) (${trackSections})(host, members);
     host.imports[name.split("@")[0]] = members;
     defineBuiltinModule(name, members);
   }
@@ -204,9 +206,12 @@ const ENGINE = `
   host.engine = (${openEngineState})(contentGlobal, $memory, ${JSON.stringify(LAYOUT)});
 `;
 
+/** @type {(name: string) => string[]} The interface and the function, unless the import is one of WASI's. */
+const splitName = (name) => /^\$import_sprag_handler_([a-z]+)\w*\$(?:.*\$)?(\w+)$/.exec(name)?.slice(1) ?? [];
+
 /** @type {(name: string) => string} */
 function apiName(name) {
-  const [, area, member] = /^\$import_sprag_handler_([a-z]+)\w*\$(?:.*\$)?(\w+)$/.exec(name) ?? [];
+  const [area, member] = splitName(name);
   if (!area) return "the HTTP client";
   return area === "outgoing" ? `${member}()` : area === "log" ? "log" : `${area}.${member}()`;
 }
@@ -220,6 +225,11 @@ const refuseImports = (imports) => `
     const real = [${imports}];
     host.refuseImports = () => {
       ${imports.map((name) => `${name} = () => host.refuse("${apiName(name)}");`).join(" ")}
+    };
+    host.replaceImports = (replace) => {
+      const previous = [${imports}];
+      ${imports.map((name) => `${name} = replace("${splitName(name).join(".")}") ?? ${name};`).join(" ")}
+      return () => void ([${imports}] = previous);
     };
     host.allowImports = () => void ([${imports}] = real);
     host.warmUp = runWarmUps;

@@ -12,6 +12,18 @@ const queueJob = Promise.prototype.then.bind(Promise.resolve());
 /** @type {(() => void)[]} */
 const tasks = [];
 let isScheduled = false;
+let areTimersHeld = false;
+
+/**
+ * A turn is a timer's callback or the arrival of a response, with the promise jobs that follow. Each timer and request
+ * passes the origin of the turn that started it on to the turn that it causes. The `pg` driver sets and reads it.
+ */
+export const turn = { origin: 0 };
+
+/** @type {(isHeld: boolean) => void} While timers are held, a task does not let the due ones fire first. */
+export function holdTimers(isHeld) {
+  areTimersHeld = isHeld;
+}
 
 function schedule() {
   isScheduled = true;
@@ -21,7 +33,7 @@ function schedule() {
 function waitForJobs() {
   if (hasJobs()) schedule();
   else if (!isCalled()) dropTasks();
-  else if (hasTimers()) startTimer(runTask, 0);
+  else if (hasTimers() && !areTimersHeld) startTimer(runTask, 0);
   else runTask();
 }
 

@@ -1,6 +1,7 @@
 // Runs a handler's function, and delays its result until the work that it has started without `await` has finished:
 // promise jobs, requests, due timers, and whatever those start. Statements need nothing else.
 
+import { tryDroppedTimers } from "./dropped-timers.mjs";
 import { countTasks, engine, hasTasks, queueFirstTask, queueTask } from "./event-loop.mjs";
 import { beforeEachRun, countPromises, forgetUnhandledRejections, takeUnhandledRejections } from "./rejections.mjs";
 import {
@@ -27,18 +28,19 @@ export const hasOtherTasks = () => countTasks() > (isCheckQueued ? 1 : 0) || eng
 const isQuiet = () => !hasJobs() && rejectedPromises.size === 0;
 
 /**
- * Waits for the work of a run or a step. Passes on the unhandled rejections that fail it, and whether it has warned.
- * @type {(lastEarlierTimer: number, callback: (errors: unknown[], hasWarned: boolean) => void) => void}
+ * Waits for the work of a run or a step. Passes on the unhandled rejections that fail it, and whether timers are left.
+ * @type {(lastEarlierTimer: number, callback: (errors: unknown[], hasTimersLeft: boolean) => void) => void}
  */
 export function finishWork(lastEarlierTimer, callback) {
   /** @param {unknown[]} errors */
   function finish(errors) {
-    const dropped = dropSuspendedTimers();
-    if (errors.length > 0) return callback(errors, false);
-    const describe = (/** @type {import("./timers.mjs").DelayedTimer} */ { delay, origin }) =>
-      `a timer of ${delay} ms was dropped, because the handler had returned${getRuntime().describePlace(origin)}`;
-    for (const text of new Set(dropped.map(describe))) console.warn(`${text}; await it, or schedule a message`);
-    callback(errors, dropped.length > 0);
+    /** @param {boolean} hasFinished */
+    const end = (hasFinished) => {
+      dropSuspendedTimers();
+      callback(errors, !hasFinished);
+    };
+    if (errors.length > 0) end(false);
+    else tryDroppedTimers(end);
   }
 
   /** @param {unknown[]} errors */
@@ -64,9 +66,9 @@ export function finishWork(lastEarlierTimer, callback) {
 /** @type {(value: unknown, promisesBefore: number, lastEarlierTimer: number) => Promise<unknown>} */
 function resolveAfterWork(value, promisesBefore, lastEarlierTimer) {
   return new NativePromise((resolve, reject) => {
-    finishWork(lastEarlierTimer, (errors, hasWarned) => {
+    finishWork(lastEarlierTimer, (errors, hasTimersLeft) => {
       if (errors.length > 0) return reject(errors[0]);
-      if (!hasWarned && countPromises() > promisesBefore) {
+      if (!hasTimersLeft && countPromises() > promisesBefore) {
         console.warn("the handler returned while promises were pending; is an await missing?");
       }
       resolve(value);

@@ -7,6 +7,8 @@ import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 import { runHandler } from "./pending-work.mjs";
 import { findSource } from "./source-lines.mjs";
 
+const host = Reflect.get(globalThis, Symbol.for("sprag.host"));
+
 // These captures are most of a promise's cost. Only the stack traces of async functions use them.
 engine.disableAsyncStacks();
 
@@ -55,7 +57,9 @@ Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
 
 for (const level of /** @type {const} */ (["log", "debug", "info", "warn", "error"])) {
   const write = console[level].bind(console);
-  console[level] = (...values) => write(util.format(...values));
+  console[level] = (...values) => {
+    if (!host.isTryingTimers) write(util.format(...values));
+  };
 }
 
 // @ts-expect-error: the driver appends this function to the bundle.
@@ -94,7 +98,6 @@ function describePlace(error) {
  * @type {(name: string, text: string) => string}
  */
 function refuse(name, text) {
-  const host = Reflect.get(globalThis, Symbol.for("sprag.host"));
   const report = host.imports["sprag:handler/context"]?.refuse;
   const error = new Error();
   // These are esbuild's helpers that evaluate a module.

@@ -1,12 +1,13 @@
 // Tracks the timers that have a delay, so that none of them fires while a commit waits for unawaited work. Whether it
 // fired would otherwise depend on how long that work took.
 
-import { engine } from "./event-loop.mjs";
+import { engine, turn } from "./event-loop.mjs";
 
 /**
  * @typedef {object} DelayedTimer
  * @property {number} delay
- * @property {Error} [origin] For its stack. The timer of an `AbortSignal` has none, and is never suspended.
+ * @property {() => void} [fire] The timer of an `AbortSignal` has none, and is never suspended.
+ * @property {Error} [trace] For the stack at its start.
  * @property {boolean} isReferenced
  */
 
@@ -51,15 +52,18 @@ function startTimer(isInterval, callback, delay, values) {
   const start = isInterval ? native.setInterval : native.setTimeout;
   if (host.isLoading || typeof callback !== "function") return start(callback, delay, ...values);
   const milliseconds = delay | 0;
-  const id = start(() => {
+  const { origin } = turn;
+  const fire = () => {
     if (!isInterval) forgetTimer(id);
+    turn.origin = origin;
     runCallback(callback, values);
-  }, milliseconds);
+  };
+  const id = start(fire, milliseconds);
   lastId = id;
   if (!host.isRepeatingTopLevel) ofRun.add(id);
-  if (!isInterval && milliseconds <= DUE_MILLISECONDS) return id;
+  if (!isInterval && milliseconds <= DUE_MILLISECONDS && !host.isTryingTimers) return id;
   if (suspended) native.clearTimeout(id);
-  (suspended ?? running).set(id, { delay: milliseconds, origin: new Error(), isReferenced: true });
+  (suspended ?? running).set(id, { delay: milliseconds, fire, trace: new Error(), isReferenced: true });
   return id;
 }
 
@@ -85,8 +89,10 @@ export function clearTimersOfLastRun() {
 function createTimeoutSignal(delay) {
   if (host.isLoading || !(delay >= 0)) return native.signalTimeout(delay);
   const controller = new AbortController();
+  const { origin } = turn;
   const abort = () => {
     forgetTimer(id);
+    turn.origin = origin;
     controller.abort(new DOMException("The operation was aborted due to timeout", "TimeoutError"));
   };
   const id = native.setTimeout(abort, Math.min(delay, MAX_DELAY));
@@ -120,16 +126,16 @@ export function setReferenced(id, isReferenced) {
 export function suspendTimers(lastKeptId) {
   suspended = new Map();
   for (const [id, timer] of running) {
-    if (id <= lastKeptId || !timer.origin) continue;
+    if (id <= lastKeptId || !timer.fire) continue;
     native.clearTimeout(id);
     running.delete(id);
     suspended.set(id, timer);
   }
 }
 
-/** Ends the suspension, and returns the timers that would have kept Node.js running. */
+/** The suspended timers that would keep Node.js running. */
+export const listSuspendedTimers = () => [...(suspended?.values() ?? [])].filter((timer) => timer.isReferenced);
+
 export function dropSuspendedTimers() {
-  const timers = [...(suspended?.values() ?? [])];
   suspended = undefined;
-  return timers.filter((timer) => timer.isReferenced);
 }

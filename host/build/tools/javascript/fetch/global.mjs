@@ -1,5 +1,6 @@
 // Replaces the engine's `fetch`.
 
+import { noteEffect } from "../dropped-timers.mjs";
 import { beforeEachRun } from "../rejections.mjs";
 import { FetchClient } from "./client.mjs";
 import { createLazyResponse } from "./lazy-response.mjs";
@@ -21,6 +22,11 @@ function open(request) {
 
 globalThis.fetch = function fetch(/** @type {RequestInfo | URL} */ input, /** @type {RequestInit=} */ init) {
   if (host.isLoading) return refuseAtTopLevel(input);
+  if (host.isTryingTimers) {
+    noteEffect("send a request");
+    // After an error, a library would retry.
+    return new globalThis.Promise(() => {});
+  }
   client ??= new FetchClient(open, createLazyResponse);
   return client.fetch(input, init);
 };

@@ -104,7 +104,6 @@ function installInitializer(global, rules, newTracker, lastLine, deferred) {
       // An assignment during the build comes later in the program's order.
       if (!Object.hasOwn(host.variables, name)) host.variables[name] = value;
     }
-    if (!/^(Etc\/)?UTC$/.test(variables.TZ ?? "UTC")) console.warn("TZ has no effect: handlers run in UTC");
     /** @type {Plan} */
     const plan = retry ? JSON.parse(retry) : { warnings: [] };
     for (const warning of plan.warnings) console.warn(warning);

@@ -1,5 +1,5 @@
 // Makes `setTimeout` and `setInterval` return Node's Timeout objects. No delayed timer keeps a run alive, so `unref`
-// only turns off the warning that it was dropped.
+// only keeps its callback from being tried at the run's end.
 
 import { setReferenced } from "../../timers.mjs";
 

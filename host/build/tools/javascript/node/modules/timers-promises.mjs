@@ -1,9 +1,10 @@
+import { setReferenced } from "../../timers.mjs";
 import { abortError } from "../errors.mjs";
 
-/** @typedef {{ signal?: AbortSignal }} Options */
+/** @typedef {{ signal?: AbortSignal, ref?: boolean }} Options */
 
 /** @type {(delay?: number, value?: unknown, options?: Options) => Promise<unknown>} */
-function wait(delay, value, { signal } = {}) {
+function wait(delay, value, { signal, ref = true } = {}) {
   return new Promise((resolve, reject) => {
     if (signal?.aborted) throw abortError(signal);
     const abort = () => {
@@ -14,6 +15,7 @@ function wait(delay, value, { signal } = {}) {
       signal?.removeEventListener("abort", abort);
       resolve(value);
     }, delay ?? 0);
+    setReferenced(Number(timer), ref);
     signal?.addEventListener("abort", abort);
   });
 }
