@@ -9,6 +9,7 @@ import * as http from "./sprag/http.js";
 import { handler, publish, transient } from "./sprag/index.js";
 import * as state from "./sprag/state.js";
 import { TestHost } from "./sprag/testing/index.js";
+import { workflow } from "./sprag/workflow.js";
 import { cases, unawaited } from "./test_run_cases.js";
 
 const deliver = (run, options) => new TestHost(handler({ Run: run }), options).deliver("Run");
@@ -38,6 +39,17 @@ test("a later timer fails the run only if it would have an effect", async () => 
   assert.deepEqual([late.kind, late.requests], ["refused", []]);
   const harmless = await deliverCase("Harmless");
   assert.deepEqual([harmless.result, harmless.published.length, harmless.logs], ["done", 1, []]);
+});
+
+test("a later timer does not change the result of a step", async () => {
+  const step = () => {
+    const result = ["returned"];
+    setTimeout(() => result.push("late"), 50);
+    return result;
+  };
+  const host = new TestHost(handler({ Run: workflow({}, (w) => w.step("a", step)) }));
+  await host.deliver("Run", { sessionId: "s" });
+  assert.deepEqual(host.workflow("Run", "s").output, ["returned"]);
 });
 
 test("an error in unawaited work fails the run", async () => {

@@ -229,6 +229,15 @@ def test_a_later_timer_without_effects_is_harmless() -> None:
         assert (result.result, result.logs) == ("done", [])
 
 
+def test_a_later_timer_does_not_change_the_result_of_a_step() -> None:
+    async def step() -> list[str]:
+        result = ["returned"]
+        asyncio.get_running_loop().call_later(60, result.append, "late")
+        return result
+
+    assert try_step(step)[1].output == ["returned"]
+
+
 def test_a_task_that_nothing_wakes_gives_a_warning() -> None:
     async def consume() -> None:
         await asyncio.Queue().get()

@@ -10,7 +10,7 @@ The later timers then fire without waiting, in a trial that refuses their effect
 import asyncio
 import heapq
 import time
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any
 from weakref import WeakKeyDictionary, ref
 
@@ -117,14 +117,18 @@ class _HandlerLoop(Loop):
         self._drops_timers = True
         return result
 
-    def finish(self) -> None:
+    def finish(self, take_result: Callable[[], Any]) -> Any:
         """Runs the remaining work, tries the later timers, and warns of the tasks that nothing can wake."""
         try:
             if self._ready or self._scheduled or self._tasks:
                 self._run_remaining_work()
             self.errors += self._take_unread_errors()
-            if not self.errors and self._try_later_timers():
+            if self.errors:
+                return None
+            result = take_result()
+            if self._try_later_timers():
                 self._warn_of_stuck_tasks()
+            return result
         finally:
             # The tasks are cancelled next, and their clean-up may sleep.
             self._drops_timers = False
@@ -223,14 +227,16 @@ def _start_gathering(future: asyncio.Future[Any], children: object, *, loop: obj
 _GatheringFuture.__init__ = _start_gathering
 
 
-def run(coroutine: Coroutine[Any, Any, Any]) -> Any:
-    """Raises the first exception of a task or a callback that no code has retrieved."""
+def run(coroutine: Coroutine[Any, Any, Any], convert: Callable[[Any], Any] = lambda value: value) -> Any:
+    """Raises the first exception of a task or a callback that no code has retrieved.
+
+    `convert` gets the coroutine's value before the trial, which could change it."""
     loop = _HandlerLoop()
     asyncio.set_event_loop(loop)
     try:
         with asyncio.Runner(loop_factory=lambda: loop) as runner:
-            result = runner.run(loop.call(coroutine))
-            loop.finish()
+            value = runner.run(loop.call(coroutine))
+            result = loop.finish(lambda: convert(value))
     finally:
         asyncio.set_event_loop(None)
     if loop.errors:

@@ -40,11 +40,11 @@ class StepRunner:
             random.Random.seed(generator, int.from_bytes(os.urandom(_SEED_BYTES)))
         try:
             with Traffic():
-                value = context.copy().run(_call, code, key)
+                result = context.copy().run(_call, code, key)
             # The step's own code may have caught this error.
             if self._nested_use:
                 raise self._nested_use
-            return to_result(value)
+            return result
         except KeyboardInterrupt:
             raise
         except BaseException as error:
@@ -56,13 +56,18 @@ class StepRunner:
         raise failure
 
 
-def _call(code: StepCode, key: str) -> object:
+def _call(code: StepCode, key: str) -> host.Document | None:
     value = code.call(key)
-    if inspect.isawaitable(value):
-        value = _unawaited.run(await_value(value))
+    if not inspect.isawaitable(value):
+        return _to_step_result(value)
+    result: host.Document | None = _unawaited.run(await_value(value), _to_step_result)
+    return result
+
+
+def _to_step_result(value: object) -> host.Document | None:
     if isinstance(value, Exception):
         raise value
-    return value
+    return to_result(value)
 
 
 def _to_failure(error: BaseException) -> Failure:

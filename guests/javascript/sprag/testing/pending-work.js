@@ -139,8 +139,8 @@ async function tryDroppedTimers(run, { delayed }) {
   run.logs.length = logCount;
 }
 
-/** @type {(takeErrors: () => unknown[], callback: (errors: unknown[]) => void) => void} */
-export function finishWork(takeErrors, callback) {
+/** @type {(takeErrors: () => unknown[], callback: (errors: unknown[]) => void, keepResult?: () => void) => void} */
+export function finishWork(takeErrors, callback, keepResult) {
   const run = Run.current();
   const work = workOf(run);
   let isCheckQueued = true;
@@ -150,6 +150,7 @@ export function finishWork(takeErrors, callback) {
     if (errors.length === 0 && work.delayed.size > 0) {
       // The callbacks must cause no further check, and their errors do not count.
       isCheckQueued = true;
+      keepResult?.();
       await tryDroppedTimers(run, work);
       takeErrors();
     }

@@ -8,8 +8,9 @@
  * @property {(callback: (errors: unknown[]) => void) => void} collectRejections After `whenBlocked`: passes on the
  *   errors of the rejections that have no handler by now, and forgets them.
  * @property {(callback: () => void) => void} afterJobs Waits until no promise job is left.
- * @property {(callback: (errors: unknown[]) => void) => void} afterWork Also waits for a step's requests and due
- *   timers. Passes on the errors of the unhandled rejections that fail the step.
+ * @property {(callback: (errors: unknown[]) => void, keepResult: () => void) => void} afterWork Also waits for a step's
+ *   requests and due timers, calls `keepResult`, and then tries the later timers. Passes on the errors of the unhandled
+ *   rejections that fail the step.
  * @property {() => unknown[]} takeUnhandledRejections Returns their errors, and forgets them.
  * @property {() => void} [clearLastRun] Drops the timers that an earlier run of a reused instance has left behind.
  * @property {() => void} clearStep Drops the timers and HTTP requests that a step has left behind.

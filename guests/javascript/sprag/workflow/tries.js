@@ -12,9 +12,17 @@ import { scheduler } from "./scheduler.js";
 
 /** @import { Completion, Variant } from "./results.js" */
 
+/** @type {WeakMap<Completion, Variant>} */
+const keptResults = new WeakMap();
+
 export function beginTry() {
   beginSqlScope();
   trackStepNumbers();
+}
+
+/** @param {Completion} completion Its value is written now, because the callback of a dropped timer can change it. */
+export function keepResult(completion) {
+  keptResults.set(completion, stepResultOf(completion));
 }
 
 /**
@@ -25,7 +33,7 @@ export function finishTry(completion, misuseOfContext) {
   const misuse = endSqlScope("error" in completion) ?? misuseOfContext;
   if ("error" in completion) completion = { error: classifyResponse(completion.error) };
   // Classifying an HTTP error needs the step's requests, so they are dropped afterwards.
-  const result = stepResultOf(misuse ? { error: misuse } : completion);
+  const result = misuse ? stepResultOf({ error: misuse }) : (keptResults.get(completion) ?? stepResultOf(completion));
   if (!misuse && "error" in completion && result.val.tag !== "transient") describeError(completion.error);
   scheduler.clearStep();
   forgetStepNumbers();

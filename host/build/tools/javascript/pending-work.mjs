@@ -29,9 +29,11 @@ const isQuiet = () => !hasJobs() && rejectedPromises.size === 0;
 
 /**
  * Waits for the work of a run or a step. Passes on the unhandled rejections that fail it, and whether timers are left.
- * @type {(lastEarlierTimer: number, callback: (errors: unknown[], hasTimersLeft: boolean) => void) => void}
+ * @param {number} lastEarlierTimer
+ * @param {(errors: unknown[], hasTimersLeft: boolean) => void} callback
+ * @param {() => void} [keepResult] Precedes the callbacks of dropped timers, which can change the returned value.
  */
-export function finishWork(lastEarlierTimer, callback) {
+export function finishWork(lastEarlierTimer, callback, keepResult) {
   /** @param {unknown[]} errors */
   function finish(errors) {
     /** @param {boolean} hasFinished */
@@ -39,8 +41,9 @@ export function finishWork(lastEarlierTimer, callback) {
       dropSuspendedTimers();
       callback(errors, !hasFinished);
     };
-    if (errors.length > 0) end(false);
-    else tryDroppedTimers(end);
+    if (errors.length > 0) return end(false);
+    keepResult?.();
+    tryDroppedTimers(end);
   }
 
   /** @param {unknown[]} errors */

@@ -62,9 +62,9 @@ Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
     );
   },
 
-  /** @param {(errors: unknown[]) => void} callback */
-  afterWork(callback) {
-    finishWork(lastTimer, callback);
+  /** @type {(callback: (errors: unknown[]) => void, keepResult?: () => void) => void} */
+  afterWork(callback, keepResult) {
+    finishWork(lastTimer, callback, keepResult);
   },
 
   clearLastRun: clearTimersOfLastRun,
