@@ -168,8 +168,7 @@ export class Message {
     }
   }
 
-  // Parses the payload as JSON. If that fails, the message is dead-lettered as `bad-body` unless the handler catches
-  // the error.
+  // Parses the payload as JSON. Invalid JSON fails the message as `bad-body`, unless the handler catches the error.
   json(...extra) {
     check.noMoreArguments('message.json()', extra);
     try {

@@ -160,7 +160,12 @@ export class TestHost {
     };
     if (isForWorkflow) return this.#workflows.deliver(message, raw);
     const run = this.#createRun(message);
-    const result = await run.execute(() => this.#handler.handle(raw));
+    let result = await run.execute(() => this.#handler.handle(raw));
+    // As in the host, an unreadable body fails a message that has a session, unless it is a call.
+    const isOrdered = message.sessionId !== undefined && message.replyTo !== "$caller";
+    if (isOrdered && result.tag === "dead-letter" && result.val.reason === "bad-body") {
+      result = { tag: "failed", val: { kind: "bad-body", text: result.val.text } };
+    }
     if (result.tag === "done" || result.tag === "handoff") this.#commit(run);
     return Run.summarize(result, [run]);
   }

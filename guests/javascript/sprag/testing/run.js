@@ -175,8 +175,8 @@ export class Run {
     if (this.testErrors.length > 0) throw this.testErrors[0];
     if (this.exceededLimit) return { tag: "failed", val: { kind: "output-limit", text: this.exceededLimit } };
     if (this.refusal) return { tag: "failed", val: { ...this.refusal } };
-    if (this.deniedDestination && ["done", "discard", "handoff"].includes(result.tag)) {
-      return { tag: "failed", val: { kind: "component-error", text: this.deniedDestination } };
+    if (this.deniedDestination && result.tag !== "dead-letter") {
+      return { tag: "failed", val: { kind: "publish-not-allowed", text: this.deniedDestination } };
     }
     if (result.tag === "failed") result.val.kind = result.val.kind.trim() || "component-error";
     return result;

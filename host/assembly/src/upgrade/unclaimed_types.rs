@@ -8,7 +8,7 @@ use sprag_core::{
     ids::EventType,
     outcome::{Outcome, kind},
 };
-use sprag_store::{prelude::*, query::EventFilter};
+use sprag_store::query::EventFilter;
 
 use super::stores::{open_unchecked, read_embedded, store_failure};
 use crate::failure::Failure;
