@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import itertools
+import os
 import random
 import secrets
 import time
@@ -180,7 +181,7 @@ def test_clocks_and_random_numbers_repeat_whatever_the_steps_draw() -> None:
     async def function(w: Workflow, _: Message) -> object:
         await w.sleep(SECOND)
         in_step = await w.step("draw", lambda _: [random.random(), str(uuid.uuid4())])
-        values = [random.random(), str(uuid.uuid4()), secrets.token_hex(4), str(datetime.now(UTC)), time.monotonic()]
+        values = [random.random(), str(uuid.uuid4()), random.getrandbits(32), str(datetime.now(UTC)), time.monotonic()]
         recorded = await w.step("record", lambda _: values)
         await w.sleep(SECOND)
         return [recorded == values, in_step[0] != values[0], values[3]]
@@ -190,6 +191,19 @@ def test_clocks_and_random_numbers_repeat_whatever_the_steps_draw() -> None:
     host.advance(HOUR)
     assert flow(host).output == [True, True, "2030-01-01 00:00:01+00:00"]
     assert random.getstate() == generator
+
+
+@pytest.mark.parametrize("draw", [lambda: os.urandom(4).hex(), secrets.token_hex, random.SystemRandom().random])
+def test_random_bytes_need_a_step(draw: Callable[[], object]) -> None:
+    async def function(w: Workflow, _: Message) -> object:
+        await w.step("draw", lambda _: draw())
+        w.set_status("drawn")
+        await w.sleep(SECOND)
+        return draw()
+
+    host = start(function)
+    host.advance(HOUR)
+    assert (flow(host).status, flow(host).error.kind) == ("drawn", "needs-step")
 
 
 def test_a_replay_that_does_not_fit_is_reported() -> None:

@@ -1,6 +1,7 @@
 // The JavaScript SDK's workflows, on the test host. `run` copies this into a new project.
 
 import assert from "node:assert/strict";
+import { randomBytes, randomFillSync, randomInt, randomUUID } from "node:crypto";
 import { test } from "node:test";
 
 import * as http from "./sprag/http.js";
@@ -265,10 +266,28 @@ test("effects outside a step fail the function, even if it catches the error", a
   }
 });
 
+test("random bytes need a step", async () => {
+  const draws = [
+    () => crypto.getRandomValues(new Uint8Array(4)),
+    () => randomBytes(4),
+    () => randomFillSync(new Uint8Array(4)),
+    () => randomInt(4),
+  ];
+  for (const draw of draws) {
+    const { started } = await start(async (w) => {
+      assert.throws(draw);
+      await w.sleep(1);
+    });
+    assert.equal(started.kind, "needs-step");
+    const { flow } = await start((w) => w.step("draw", () => void draw()));
+    assert.equal(flow().phase, "completed");
+  }
+});
+
 test("clocks and random numbers repeat in a replay, and a replay that differs is reported", async () => {
   const { host, flow } = await start(async (w) => {
     await w.step("draw", Math.random);
-    const values = [Math.random(), crypto.randomUUID(), ...crypto.getRandomValues(new Uint8Array(40)), Date.now()];
+    const values = [Math.random(), crypto.randomUUID(), randomUUID(), Date.now()];
     const recorded = await w.step("record", () => values);
     await w.sleep(1000);
     assert.deepEqual(recorded, values);

@@ -13,9 +13,10 @@
  * });
  * ```
  *
- * The host replays the function from its journal whenever it needs it. Outside a step, `Date` and `Math.random` give
- * the same values in every replay, and state, SQL, HTTP, publishing and timers fail. A step's code does not run in a
- * replay, so it passes values to the function only by returning them. Its other changes to memory are undone.
+ * The host replays the function from its journal whenever it needs it. Outside a step, `Date`, `Math.random` and
+ * `crypto.randomUUID` give the same values in every replay, and state, SQL, HTTP, publishing, timers and random bytes
+ * fail. A step's code does not run in a replay, so it passes values to the function only by returning them. Its other
+ * changes to memory are undone.
  *
  * @module
  */
@@ -222,6 +223,8 @@ export interface CallRequest extends OperationOptions {
   session?: string;
   /** Its body. */
   json?: unknown;
+  /** The values that tell repeated calls apart. A replay compares them as it does a step's. They are not sent. */
+  args?: readonly unknown[];
 }
 
 /** @internal */

@@ -133,8 +133,9 @@ class WorkflowContext {
 
   /** @type {(entity: string, request: object) => Promise<unknown>} */
   call(entity, request) {
-    const fields = ["type", "session", "json", "cancellable"];
-    const { type, session, json, cancellable } = check.toOptions("request", request, fields);
+    const fields = ["type", "session", "json", "cancellable", "args"];
+    const { type, session, json, cancellable, args } = check.toOptions("request", request, fields);
+    const encodedArguments = args === undefined ? undefined : captureArguments(toArguments(args)).encoded;
     const val = {
       entity: toName("entity", entity),
       eventType: toName("type", type),
@@ -151,7 +152,7 @@ class WorkflowContext {
         throw Object.assign(failed("bad-reply", text), { cause: error });
       }
     };
-    return this.#open({ operation: { tag: "call", val }, cancellable: val.cancellable, decode });
+    return this.#open({ operation: { tag: "call", val }, cancellable: val.cancellable, decode, encodedArguments });
   }
 
   /** @type {(body: (w: WorkflowContext) => unknown, options?: object) => Promise<unknown>} */
@@ -212,13 +213,18 @@ function toScopeOptions(options) {
 function toStepOptions(options) {
   const fields = ["giveUpAfter", "timeout", "maxAttempts", "cancellable", "args"];
   const { giveUpAfter, timeout, maxAttempts, cancellable, args } = check.toOptions("options", options, fields);
-  if (args !== undefined && !Array.isArray(args)) throw check.wrongType("args", "an array", args);
   return {
     cancellable: toCancellable(cancellable),
     limits: toLimits(timeout, maxAttempts),
     giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter),
-    args,
+    args: args === undefined ? undefined : toArguments(args),
   };
+}
+
+/** @type {(value: unknown) => unknown[]} */
+function toArguments(value) {
+  if (!Array.isArray(value)) throw check.wrongType("args", "an array", value);
+  return value;
 }
 
 /** @type {(duration: unknown, count: unknown) => Definition["limits"]} */

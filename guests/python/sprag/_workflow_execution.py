@@ -17,7 +17,7 @@ from wit_world.imports import workflow as host
 from . import _session, failed, log
 from . import _workflow_errors as _errors
 from ._workflow_errors import Cancelled, TimedOut, WorkflowMessage, leaves
-from ._workflow_inputs import StepCode
+from ._workflow_inputs import StepCode, digest
 from ._workflow_loop import Operation, call_function, executions, from_document, to_ending
 from ._workflow_operations import HostOperation, Wait
 from ._workflow_steps import StepRunner
@@ -106,9 +106,10 @@ class Scope:
     def open_receive(self, receive: host.Receive, key: str | None, cancellable: bool) -> HostOperation:
         return self._open(host.Operation_Receive(receive), cancellable, key=key).future
 
-    def open_call(self, call: host.Call) -> HostOperation:
-        opened = self._open(host.Operation_Call(call), call.cancellable)
-        opened.label = f"call {call.event_type!r}"
+    def open_call(self, call: host.Call, arguments: tuple[Any, ...]) -> HostOperation:
+        label = f"call {call.event_type!r}"
+        opened = self._open(host.Operation_Call(call), call.cancellable, arguments=digest(label, arguments))
+        opened.label = label
         return opened.future
 
     def open_wait(self, awaitables: Iterable[Awaitable[Any]], timeout: int | None, cancellable: bool) -> Wait:

@@ -26,8 +26,7 @@ class StepCode:
 
     def __init__(self, name: str, function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
         self._function = function
-        #: The same for equal arguments in every build and replay. None if there are no arguments.
-        self.digest = _digest(name, arguments) if arguments else None
+        self.digest = digest(f"step {name!r}", arguments)
         self._copy_arguments = _snapshot(arguments) if arguments else tuple
 
     def call(self, key: str) -> Any:
@@ -49,14 +48,17 @@ def _snapshot(arguments: tuple[Any, ...]) -> Callable[[], tuple[Any, ...]]:
         return partial(copy.deepcopy, copy.deepcopy(arguments))
 
 
-def _digest(name: str, arguments: tuple[Any, ...]) -> bytes:
+def digest(label: str, arguments: tuple[Any, ...]) -> bytes | None:
+    """The same for equal arguments in every build and replay. None if there are no arguments."""
+    if not arguments:
+        return None
     try:
         return f"[{','.join(map(_abbreviate, arguments))}]".encode()
     except (RecursionError, ValueError) as error:
-        raise ValueError(f"an argument of step {name!r} contains itself, or is nested too deeply") from error
+        raise ValueError(f"an argument of {label} contains itself, or is nested too deeply") from error
     except TypeError as error:
         raise TypeError(
-            f"a replay cannot compare the arguments of step {name!r}: {error}. Pass data, such as an id, a dict or a "
+            f"a replay cannot compare the arguments of {label}: {error}. Pass data, such as an id, a dict or a "
             "dataclass, and create other objects in the step"
         ) from error
 

@@ -14,8 +14,9 @@
         return await w.call("shipping", "Ship", json=order)
 
 The host continues a workflow by running its function again from the start, with the recorded results. Outside a step,
-the clock and `random` therefore give the same values in every replay, and state, SQL, HTTP and publishing fail. A step
-passes data on only by returning it: its other changes to memory are undone.
+the clock, `random` and `uuid4` therefore give the same values in every replay. State, SQL, HTTP, publishing,
+`os.urandom` and `secrets` fail there. A step passes data on only by returning it: its other changes to memory are
+undone.
 
 An operation is a future that is open from its creation, and progresses whether or not anything awaits it. Use
 `asyncio.gather` or `TaskGroup` to join several, `w.scope` for a deadline, and `w.wait` for the first result.
@@ -155,14 +156,25 @@ class Workflow:
         return self._scope.open_receive(receive, members, _to_cancellable(cancellable))
 
     def call(
-        self, entity: str, event_type: str, *, json: Any = None, session_id: str | None = None, cancellable: bool = True
+        self,
+        entity: str,
+        event_type: str,
+        *,
+        json: Any = None,
+        session_id: str | None = None,
+        args: list[Any] | tuple[Any, ...] = (),
+        cancellable: bool = True,
     ) -> Operation:
         """Sends a message to a handler or workflow, by default in this session, and waits for its reply or output.
 
         `entity` is a queue, a topic that passes the message to one subscription, or `topic/subscription`. The result is
         the reply's JSON, its bytes if it has another content type, or None if there is no reply or body. Invalid JSON
-        fails as `bad-reply`. A cancellation is passed on to a called workflow, and the call ends when that has."""
+        fails as `bad-reply`. A cancellation is passed on to a called workflow, and the call ends when that has.
+
+        `args` tell repeated calls apart. A replay compares them as it does a step's. They are not sent."""
         self._scope.check_outside_step()
+        if not isinstance(args, list | tuple):
+            raise _check.wrong_type("args", "a list or a tuple", args)
         call = _host.Call(
             _check.to_text("entity", entity),
             _check.to_text("event_type", event_type),
@@ -170,7 +182,7 @@ class Workflow:
             to_document("json", json),
             _to_cancellable(cancellable),
         )
-        return self._scope.open_call(call)
+        return self._scope.open_call(call, tuple(args))
 
     def scope(
         self, *, timeout: timedelta | None = None, cancellable: bool = True

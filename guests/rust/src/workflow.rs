@@ -28,10 +28,11 @@
 //! # Replay
 //!
 //! The host records each operation's outcome. To continue a workflow, it runs the function again from the start with
-//! those outcomes, so the function must open the same operations in the same order. Outside a step, clocks and random
-//! numbers are the same in every replay, and state, SQL, HTTP and publishing stop the run.
+//! those outcomes, so the function must open the same operations in the same order. Outside a step, clocks and the
+//! standard hash maps are the same in every replay. State, SQL, HTTP, publishing and random bytes, which `rand` and `uuid`
+//! draw, stop the run there.
 //!
-//! - A replay compares the operations' names and the steps' [`args`](Step::args). Give `args` to a step whose name
+//! - A replay compares the operations' names and their [`args`](Step::args). Give `args` to a step whose name
 //!   repeats, or the workflow does not move to a new version by itself.
 //! - A step passes data on only through its result. Its other changes to memory are undone.
 //! - A destructor does not run when the host suspends the function. Compensate in a step.

@@ -1,5 +1,6 @@
 // The workflow suite's handler in JavaScript. ../README.md specifies its types and nodes.
 
+import * as config from "./sprag/config.js";
 import * as http from "./sprag/http.js";
 import {
   Failure,
@@ -98,6 +99,8 @@ async function evaluate(scope, node) {
   if ("status" in node) return w.setStatus(node.status) ?? null;
   if ("elapsed" in node) return Date.now() - scope.began;
   if ("random" in node) return checkRandom(scope);
+  if ("ids" in node) return checkIds(scope, node.ids);
+  if ("setting" in node) return readSetting(node.setting);
   if ("keys" in node) return countKeys(scope, node.keys);
   if ("mistake" in node) return makeMistake(scope, node.mistake);
   if ("outside" in node) return useOutsideStep(node.outside);
@@ -230,7 +233,7 @@ function open({ w, undoList }, node) {
   }
   if ("sleep" in node) return w.sleep(node.sleep, { cancellable });
   if ("receive" in node) return w.receive(node.receive, { timeout, key: node.key, cancellable });
-  return w.call(node.call, { type, session, json, cancellable });
+  return w.call(node.call, { type, session, json, cancellable, args });
 }
 
 /** @type {(operation: Promise<unknown>, member?: string) => Promise<unknown>} */
@@ -341,18 +344,39 @@ async function checkRandom({ w }) {
   return JSON.stringify(recorded) === JSON.stringify(values);
 }
 
+/** @type {(scope: Scope, count: number) => Promise<boolean>} */
+async function checkIds({ w }, count) {
+  const draw = () => [Math.random(), crypto.randomUUID()];
+  const own = draw();
+  const steps = Array.from({ length: count }, () => w.step("id", () => [...draw(), drawBytes()]));
+  const ids = [own, ...(await Promise.all(steps)), draw()].flat();
+  return new Set(ids).size === ids.length;
+}
+
+function drawBytes() {
+  return crypto.getRandomValues(new Uint8Array(16)).join();
+}
+
+/** @type {(source: string) => string | null} */
+function readSetting(source) {
+  if (source === "config") return config.get("regions") ?? null;
+  return (source === "all" ? { ...process.env } : process.env).REGIONS ?? null;
+}
+
 /** @type {(what: string) => null} */
 function useOutsideStep(what) {
   if (what === "state") state.get("outside");
   else if (what === "session") state.session.get("outside");
   else if (what === "http") http.get("https://api.invalid/outside");
   else if (what === "publish") publish({ entity: "out", eventType: "Outside" });
+  else if (what === "random") drawBytes();
   else throw failed("bad-node", `cannot use ${what} outside a step`);
   return null;
 }
 
 /** @type {(node: Node, key: string, value: unknown) => unknown} */
 function runActions(node, key, value) {
+  if ("reads" in node) value = readSetting(node.reads) !== null;
   if ("post" in node) {
     const { status } = http.post(node.post, { headers: { "Idempotency-Key": key } });
     if (status !== 200) throw transient(`HTTP status ${status}`);

@@ -4,15 +4,18 @@ import asyncio
 import contextvars
 import copy
 import json
+import os
 import random
+import secrets
 import time
+import uuid
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
 from functools import partial
 from typing import Any
 
 import sprag
-from sprag import Failure, Message, WitWorld, context, http, on, state  # noqa: F401 (WitWorld is the export)
+from sprag import Failure, Message, WitWorld, config, context, http, on, state  # noqa: F401 (WitWorld is the export)
 from sprag.workflow import Cancelled, Restart, TimedOut, Workflow, workflow, workflow_progress
 
 Node = dict[str, Any]
@@ -161,6 +164,10 @@ class Interpreter:
                 return now_millis() - self.began
             case {"random": True}:
                 return await self.check_random()
+            case {"ids": count}:
+                return await self.check_ids(count)
+            case {"setting": source}:
+                return read_setting(source)
             case {"keys": count}:
                 return len({await w.step("key", lambda key: key) for _ in range(count)})
             case {"mistake": mistake}:
@@ -180,6 +187,8 @@ class Interpreter:
         if "push" in node:
             self.undo.append(node["push"])
         value = run_actions(self.w, node, key, *args)
+        if "reads" in node:
+            value = read_setting(node["reads"]) is not None
         return len(self.undo) if node.get("length") else value
 
     def open(self, node: Node) -> asyncio.Future[Any]:
@@ -194,6 +203,7 @@ class Interpreter:
             node["type"],
             json=node.get("json"),
             session_id=node.get("session"),
+            args=node.get("args", ()),
             cancellable=cancellable,
         )
 
@@ -241,6 +251,23 @@ class Interpreter:
         recorded = await self.w.step("record", lambda _: values)
         await self.w.sleep(timedelta(seconds=1))
         return bool(recorded == values)
+
+    async def check_ids(self, count: int) -> bool:
+        generator = random.Random()
+
+        def draw() -> list[object]:
+            return [random.random(), generator.random(), str(uuid.uuid4())]
+
+        own = draw()
+        steps = [self.w.step("id", lambda _: [*draw(), secrets.token_hex()]) for _ in range(count)]
+        ids = [value for values in [own, *await asyncio.gather(*steps), draw()] for value in values]
+        return len(set(ids)) == len(ids)
+
+
+def read_setting(source: str) -> str | None:
+    if source == "config":
+        return config.get("regions")
+    return (dict(os.environ) if source == "all" else os.environ).get("REGIONS")
 
 
 class Lock:
@@ -341,6 +368,8 @@ def use_effect(effect: str) -> None:
             http.get("https://api.invalid/outside")
         case "publish":
             sprag.publish("out", "Outside")
+        case "random":
+            secrets.token_hex()
         case _:
             raise sprag.dead_letter("bad-body", f"unknown effect: {effect}")
 

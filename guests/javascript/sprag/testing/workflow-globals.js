@@ -1,6 +1,7 @@
 // Makes Node.js behave as the engine does during a workflow: its event loop, its timers and its random numbers.
 
-import { webcrypto } from "node:crypto";
+import nodeCrypto, { webcrypto } from "node:crypto";
+import { syncBuiltinESMExports } from "node:module";
 
 import { finishWork } from "./pending-work.js";
 import { Run } from "./run.js";
@@ -58,9 +59,9 @@ export const scheduler = {
   collectRejections: (callback) => callback(takeRejections(currentTasks())),
   findInstance: () => Run.isolated()?.instance && currentTasks().sdkState,
   afterJobs: (callback) => void node.setImmediate(callback),
-  afterWork(callback) {
+  afterWork(callback, keepResult) {
     const tasks = currentTasks();
-    finishWork(() => takeRejections(tasks), callback);
+    finishWork(() => takeRejections(tasks), callback, keepResult);
   },
   takeUnhandledRejections: () => takeRejections(currentTasks()),
   clearStep() {
@@ -82,12 +83,20 @@ function replace(owner, name, replacement) {
   });
 }
 
-/** @type {(owner: any, name: string, derive: (instance: Instance, ...values: any[]) => unknown) => void} */
+/** @type {(owner: any, name: string, derive: (instance: Instance) => unknown) => void} */
 function replaceRandom(owner, name, derive) {
-  replace(owner, name, ({ instance, isOutsideStep }, original, values) => {
+  replace(owner, name, ({ instance, isOutsideStep }, original) => {
     // The original also checks the arguments.
     const value = original();
-    return instance && isOutsideStep ? derive(instance, ...values) : value;
+    return instance && isOutsideStep ? derive(instance) : value;
+  });
+}
+
+/** @type {(owner: any, name: string) => void} */
+function restrictToSteps(owner, name) {
+  replace(owner, name, (run, original) => {
+    run.refuseOutsideStep("draw random bytes", `move the call of ${name} into a step, which can return the value`);
+    return original();
   });
 }
 
@@ -104,15 +113,15 @@ export function installWorkflowGlobals() {
   }
 
   replaceRandom(Math, "random", (instance) => instance.draw().readUIntBE(0, 6) / 2 ** 48);
-  replaceRandom(webcrypto, "randomUUID", (instance) => {
-    const digits = instance.draw().toString("hex");
-    return digits.replace(/^(.{8})(.{4})(.{3})(.{3})(.{12}).*/, "$1-$2-4$3-8$4-$5");
-  });
-  replaceRandom(webcrypto, "getRandomValues", (instance, array) => {
-    const bytes = new Uint8Array(array.buffer, array.byteOffset, array.byteLength);
-    for (let filled = 0; filled < bytes.length;) filled += instance.draw().copy(bytes, filled);
-    return array;
-  });
+  for (const owner of [webcrypto, nodeCrypto]) {
+    replaceRandom(owner, "randomUUID", (instance) => {
+      const digits = instance.draw().toString("hex");
+      return digits.replace(/^(.{8})(.{4})(.{3})(.{3})(.{12}).*/, "$1-$2-4$3-8$4-$5");
+    });
+  }
+  restrictToSteps(webcrypto, "getRandomValues");
+  for (const name of ["randomBytes", "randomFill", "randomFillSync", "randomInt"]) restrictToSteps(nodeCrypto, name);
+  syncBuiltinESMExports();
 
   // Node.js emits this event in the promise's asynchronous context. A listener would not keep it from the test runner.
   replace(process, "emit", (_, original, [event, error, promise]) => {

@@ -18,7 +18,7 @@ import {
 } from "./results.js";
 import { scheduler } from "./scheduler.js";
 import { Scope, hasFailed, isCancelled } from "./scope.js";
-import { beginTry, finishTry, nestedOperation, reportProgress } from "./tries.js";
+import { beginTry, finishTry, keepResult, nestedOperation, reportProgress } from "./tries.js";
 
 /** @import { Failure } from "../index.js" */
 /** @import { Completion, Document, Variant } from "./results.js" */
@@ -30,7 +30,7 @@ import { beginTry, finishTry, nestedOperation, reportProgress } from "./tries.js
  * @property {boolean} cancellable
  * @property {(outcome: Variant) => unknown} [decode] The value of a successful outcome.
  * @property {(key: string) => unknown} [code] A step's code.
- * @property {Uint8Array} [encodedArguments] A step's.
+ * @property {Uint8Array} [encodedArguments] A step's or a call's.
  * @property {{ timeout?: bigint, maxAttempts?: number }} [limits] A step's.
  * @property {string} [key] A receive's.
  *
@@ -360,7 +360,7 @@ export class Execution {
     /** @type {Promise<unknown[]>} */
     const rejections = new NativePromise((resolve) => {
       if ("error" in completion) scheduler.afterJobs(() => resolve(scheduler.takeUnhandledRejections()));
-      else scheduler.afterWork(resolve);
+      else scheduler.afterWork(resolve, () => keepResult(completion));
     });
     return rejections.then((errors) => this.#endTry(withUnhandledRejection(completion, errors)));
   }

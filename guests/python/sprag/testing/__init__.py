@@ -11,7 +11,7 @@ Workflows run on virtual time, as far as they can after each message, answer or 
 They need the program `sprag`, on the PATH or in the variable SPRAG.
 
 The function is replayed after every step, and fails as `nondeterministic` if it does not repeat its operations. Outside
-a step, the clocks, `os.urandom` and the functions of `random` repeat their values; a `random.Random()` of your own does
+a step, the clocks, `uuid4` and the functions of `random` repeat their values; a `random.Random()` of your own does
 not. Unlike the host, the test host must unwind a suspended function, so its `finally` blocks run without any effect on
 the host.
 """

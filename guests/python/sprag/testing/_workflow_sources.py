@@ -2,7 +2,9 @@
 
 import os
 import random
+import sys
 import time
+import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
@@ -21,9 +23,15 @@ def repeatable_sources(run: Run, seed: str) -> Iterator[None]:
         if seconds > 0:
             current_for("call time.sleep in place of w.sleep")
 
+    def draw(size: int) -> bytes:
+        # The frame in between is that of `_outside_step`.
+        if sys._getframe(2).f_code is not uuid.uuid4.__code__:
+            current_for("draw random bytes")
+        return stream.randbytes(size)
+
     replacements: list[tuple[Any, str, Any]] = [
-        (os, "urandom", stream.randbytes),
-        (random, "_urandom", stream.randbytes),
+        (os, "urandom", draw),
+        (random, "_urandom", draw),
         (time, "sleep", sleep),
         (time, "monotonic", lambda: time.time()),
         (time, "perf_counter", lambda: time.time()),

@@ -6,6 +6,9 @@ use crate::bindings::sprag::handler::workflow::{Document, ErrorDetails, Progress
 /// Does nothing, because the test host reads `Handler::WORKFLOWS`.
 pub fn declare(_event_type: &str, _receives: &[String]) {}
 
+/// Does nothing, because native code gets its random bytes from the system.
+pub fn restrict_random_bytes() {}
+
 /// No step is running while a query runs.
 pub fn get_step_progress(_event_type: &str) -> Vec<StepProgress> {
     Vec::new()

@@ -2,6 +2,8 @@
 //! is one call of `handle`, and the function stays in memory between them. Start at [`perform_task`].
 
 use std::cell::{Cell, RefCell};
+use std::hash::RandomState;
+use std::hint::black_box;
 use std::mem::ManuallyDrop;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,6 +29,7 @@ pub(super) fn perform_task(workflow: &Workflow, message: Message) -> Result<Succ
     let (executor, result) = match imports::workflow::get_task() {
         wit::Task::Start => {
             drop(waiting);
+            restrict_random_bytes();
             let mut executor = Executor::new(workflow, message);
             let result = executor.respond();
             (executor, result)
@@ -44,6 +47,13 @@ pub(super) fn perform_task(workflow: &Workflow, message: Message) -> Result<Succ
     };
     WAITING.set(Some(ManuallyDrop::new(executor)));
     result.map(|()| Success::Done)
+}
+
+/// A generator such as `rand`'s would pass its state from the function to every step.
+fn restrict_random_bytes() {
+    // The host tells by the component's imports where hash maps get their seed. A call would change their order.
+    black_box(RandomState::new as fn() -> RandomState);
+    imports::workflow::restrict_random_bytes();
 }
 
 /// The scheduler of the function that is being polled.

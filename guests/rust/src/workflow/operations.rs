@@ -337,6 +337,12 @@ impl Call {
         self
     }
 
+    /// Declares the values that tell repeated calls apart, as [`Step::args`] does. They are not sent.
+    pub fn args(mut self, args: &(impl Serialize + ?Sized)) -> Self {
+        self.0.set_input("a call's arguments", to_canonical(args));
+        self
+    }
+
     /// `false` shields the call from cancellation, as a call that compensates needs.
     pub fn cancellable(mut self, cancellable: bool) -> Self {
         self.0.set_cancellable(cancellable);

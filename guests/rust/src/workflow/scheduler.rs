@@ -125,7 +125,7 @@ impl State {
         let input = description.input.clone();
         let (kind, arguments, key) = match description.operation {
             Operation::Step(_) => (Kind::Step, input.map(String::into_bytes), None),
-            Operation::Call(_) => (Kind::Call, None, None),
+            Operation::Call(_) => (Kind::Call, input.map(String::into_bytes), None),
             Operation::Sleep(_) | Operation::Receive(_) => (Kind::Wait, None, input),
         };
         let operation = description.operation.clone();

@@ -13,7 +13,8 @@ use sprag_handler::testing::{Request, Response, SqlResult, TestHost};
 use crate::Work;
 
 /// A test is native code, in which `HashSet` and `rand` get their seeds from the operating system.
-const NEEDS_COMPONENT: [&str; 2] = ["determinism/hash-order.toml", "determinism/random-numbers.toml"];
+const NEEDS_COMPONENT: [&str; 3] =
+    ["determinism/hash-order.toml", "determinism/random-bytes.toml", "determinism/random-numbers.toml"];
 
 /// The parts of a scenario that the test host provides. `sprag` reads the steps and checks their expectations.
 #[derive(Default, Deserialize)]

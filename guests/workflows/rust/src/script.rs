@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::future::poll_fn;
+use std::hash::{BuildHasher as _, RandomState};
 use std::hint::black_box;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -42,6 +43,7 @@ enum Node {
     Version { version: String, r#do: Box<Node> },
     Try(Box<Try>),
     Keys { keys: u32 },
+    Ids { ids: u32 },
     Mistake { mistake: Mistake },
     Outside { outside: Effect },
     Throw { throw: String },
@@ -78,6 +80,7 @@ enum Single {
     Restart(Value),
     Elapsed(serde::de::IgnoredAny),
     Random(serde::de::IgnoredAny),
+    Setting(serde::de::IgnoredAny),
     Undo(serde::de::IgnoredAny),
 }
 
@@ -89,6 +92,7 @@ enum Effect {
     Sql,
     Http,
     Publish,
+    Random,
 }
 
 #[derive(Deserialize)]
@@ -112,6 +116,7 @@ struct Step {
     #[serde(default)]
     length: bool,
     progress: Option<Value>,
+    reads: Option<String>,
     #[serde(default)]
     spin: bool,
     #[serde(default)]
@@ -230,6 +235,7 @@ impl Script {
             Node::Version { .. } => Ok(Value::Null),
             Node::Try(node) => self.try_catch(node).await,
             Node::Keys { keys } => self.count_keys(*keys).await,
+            Node::Ids { ids } => self.check_ids(*ids).await,
             Node::Mistake { mistake } => self.make_mistake(mistake).await.map(|()| Value::Null),
             Node::Outside { outside } => Ok(perform(outside).map(|()| Value::Null)?),
             Node::Throw { throw } => Err(Failure::failed(throw, "the script asked for a failure").into()),
@@ -238,6 +244,7 @@ impl Script {
             Node::Single(Single::Restart(input)) => w.restart(input),
             Node::Single(Single::Elapsed(_)) => Ok(json!(context::now().duration_since(self.began)?.as_millis())),
             Node::Single(Single::Random(_)) => self.random().await,
+            Node::Single(Single::Setting(_)) => Ok(read_setting()),
             Node::Single(Single::Undo(_)) => self.undo().await,
         }
     }
@@ -280,6 +287,9 @@ impl Script {
         let mut step = self.w.step(&node.step, |key| {
             self.shared.undo.borrow_mut().extend(&node.push);
             let value = act(&self.w, node, key)?;
+            if node.reads.is_some() {
+                return Ok(json!(!read_setting().is_null()));
+            }
             Ok(if node.length { json!(self.shared.undo.borrow().len()) } else { value })
         });
         if let Some(args) = &node.args {
@@ -391,11 +401,20 @@ impl Script {
 
     async fn random(&self) -> Result<Value, Error> {
         self.w.step("draw", |_| Ok(rand::random::<f64>())).await?;
-        let values = (rand::random::<f64>(), context::now().duration_since(UNIX_EPOCH)?);
+        let values = (RandomState::new().hash_one(0), context::now().duration_since(UNIX_EPOCH)?);
         let recorded = self.w.step("record", |_| Ok(values)).await?;
         self.w.sleep(Duration::from_secs(1)).await?;
         Ok(json!(recorded == values))
     }
+
+    async fn check_ids(&self, count: u32) -> Result<Value, Error> {
+        let ids = try_join_all((0..count).map(|_| self.w.step("id", |_| Ok(rand::random::<u64>())))).await?;
+        Ok(json!(HashSet::<_>::from_iter(&ids).len() == ids.len()))
+    }
+}
+
+fn read_setting() -> Value {
+    json!(std::env::var("REGIONS").ok())
 }
 
 fn act(w: &Context, step: &Step, key: &str) -> Result<Value, Failure> {
@@ -448,6 +467,7 @@ fn perform(effect: &Effect) -> Result<(), Failure> {
         Effect::Sql => _ = sql::database("embedded").execute("SELECT 1", &[])?,
         Effect::Http => _ = http::get("https://api.invalid/outside").send()?,
         Effect::Publish => _ = Outgoing::new("out", "Outside").publish()?,
+        Effect::Random => _ = black_box(rand::random::<u64>()),
     }
     Ok(())
 }

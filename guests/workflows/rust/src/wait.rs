@@ -14,9 +14,19 @@ pub(crate) type Evaluation<'a> = Pin<Box<dyn Future<Output = Result<Value, Error
 #[derive(Clone, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Wait {
-    Sleep { sleep: u64, cancellable: Option<bool> },
+    Sleep {
+        sleep: u64,
+        cancellable: Option<bool>,
+    },
     Receive(Receive),
-    Call { call: String, r#type: String, session: Option<String>, json: Option<Value>, cancellable: Option<bool> },
+    Call {
+        call: String,
+        r#type: String,
+        session: Option<String>,
+        json: Option<Value>,
+        args: Option<Value>,
+        cancellable: Option<bool>,
+    },
 }
 
 #[derive(Clone, Deserialize)]
@@ -45,10 +55,13 @@ impl Wait {
                 Ok(Value::Null)
             }
             Self::Receive(receive) => receive.evaluate(&w).await,
-            Self::Call { call, r#type, session, json, cancellable } => {
+            Self::Call { call, r#type, session, json, args, cancellable } => {
                 let mut call = w.call(call, r#type).json(&json);
                 if let Some(session) = session {
                     call = call.session(session);
+                }
+                if let Some(args) = &args {
+                    call = call.args(args);
                 }
                 if let Some(cancellable) = cancellable {
                     call = call.cancellable(cancellable);
