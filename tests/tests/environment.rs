@@ -48,7 +48,7 @@ fn variables_reach_top_level_code_and_can_change() {
     only_the_host_can_initialize(&host);
     a_retry_accepts_a_rotated_secret_in_arguments(&place, &host);
     a_changed_argument_stops_a_workflow_until_it_is_restored(&place, &host);
-    changes::a_new_reference_stops_only_other_arguments(&place, &host);
+    changes::a_new_reference_stops_the_loops_that_have_read_it(&place, &host);
     an_invalid_value_leaves_the_previous_one(&place, &host);
     secrets_are_neither_logged_nor_stored(&place, host);
     changes::a_written_value_stops_only_loops_without_arguments(&place);

@@ -8,4 +8,3 @@ mod requests;
 mod schedules;
 mod scripts;
 mod stores;
-mod workflows;

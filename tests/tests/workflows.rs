@@ -1,5 +1,7 @@
 //! Workflows in the real process.
 
+mod cancelled_loops;
+mod changed_values;
 mod fixture;
 mod hosts;
 mod keys;

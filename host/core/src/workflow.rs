@@ -6,12 +6,13 @@
 //! From the bottom up, the layers are: `protocol` and `keys`; `control` and `journal`; `record`; `turn` and `history`;
 //! `mailbox` and `scopes`; `agenda` and `scoped_agenda`; `messages`, `operations`, `cancellation`, `tries` and `calls`;
 //! `run`. `settings` and `arguments` have the facts from which `run/changes` decides whether a workflow continues after
-//! a change of `env`. `upgrade` converts the workflows that earlier releases began under other rules.
+//! a change of values. `upgrade` converts the workflows that earlier releases began under other rules.
 
 mod agenda;
 mod arguments;
 mod calls;
 mod cancellation;
+mod cancelled_rounds;
 pub mod control;
 mod history;
 mod journal;
@@ -62,7 +63,7 @@ pub use self::{
         Action, Event, FunctionError, InputBacklog, JournalPart, Repair, Replayed, RunningSteps, StepTicket, Trial,
         Trigger, TryResult, TurnContext, TurnRun,
     },
-    settings::Settings,
+    settings::{Setting, Settings},
     tries::FAILING_TRIES,
     turn::Turn,
 };

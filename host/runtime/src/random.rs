@@ -49,10 +49,12 @@ impl RunState {
 
 impl random::Host for RunState {
     fn get_random_bytes(&mut self, len: u64) -> Result<Vec<u8>> {
+        self.check_draw(len)?;
         self.random_bytes(Stream::Secure, len)
     }
 
     fn get_random_u64(&mut self) -> Result<u64> {
+        self.check_draw(8)?;
         self.random_u64(Stream::Secure)
     }
 }

@@ -5,23 +5,21 @@ use sprag_tests::host::{Host, Place};
 
 use super::{CONFIG, FIRST_KEY, RELOADED, call, change, send, wait_for_workflow, write};
 
-const WARNING: &str = "while a workflow repeats a name without `args`";
-
-pub(super) fn a_new_reference_stops_only_other_arguments(place: &Place, host: &Host) {
-    start(host, &[("Members", "warned"), ("Declared", "accepted"), ("Copied", "copied")]);
+pub(super) fn a_new_reference_stops_the_loops_that_have_read_it(place: &Place, host: &Host) {
+    start(host, &[("Members", "stopped"), ("Declared", "accepted"), ("Copied", "copied")]);
     change(place, host, "regions", "us,eu", RELOADED);
 
-    let start = host.log().len();
-    send(host, "Next", "warned");
-    assert_eq!(result(host, "warned"), json!(["eu", "eu"]));
-    assert_eq!(host.log()[start..].matches(WARNING).count(), 1, "{}", host.log());
-
+    expect_stop(host, "stopped", "environment-changed");
     send(host, "Next", "copied");
     assert_eq!(result(host, "copied"), json!(["eu", "us"]));
 
     expect_stop(host, "accepted", "nondeterministic");
     retry(place, "accepted");
     assert_eq!(result(host, "accepted"), json!(["eu", "eu"]));
+
+    change(place, host, "regions", "eu,us", RELOADED);
+    retry(place, "stopped");
+    assert_eq!(result(host, "stopped"), json!(["eu", "us"]));
 }
 
 pub(super) fn a_written_value_stops_only_loops_without_arguments(place: &Place) {

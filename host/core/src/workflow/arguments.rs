@@ -67,18 +67,17 @@ impl ArgumentCheck {
         self.names.iter().find(|(_, name)| name.is_repeated && name.is_step).map(|(name, _)| name.as_str())
     }
 
-    /// A step or a call whose name is repeated without arguments, and whose first use `selects` accepts.
-    pub(super) fn find_repeated(&self, selects: impl Fn(OperationId) -> bool) -> Option<String> {
-        self.names.iter().find(|(_, name)| name.is_repeated && selects(name.first)).map(|(name, _)| name.clone())
+    /// The steps and calls whose names are repeated without arguments, each with the id of its first use.
+    pub(super) fn repeated_names(&self) -> impl Iterator<Item = (&str, OperationId)> {
+        self.names.iter().filter(|(_, name)| name.is_repeated).map(|(name, uses)| (name.as_str(), uses.first))
     }
 
-    /// The same for a name that these commands are about to repeat.
-    pub(super) fn find_repeat_in(&self, commands: &[Command], selects: impl Fn(OperationId) -> bool) -> Option<String> {
-        commands.iter().find_map(|command| {
+    /// The same for the names that these commands are about to repeat.
+    pub(super) fn repeats_in(&self, commands: &[Command]) -> impl Iterator<Item = (&str, OperationId)> {
+        commands.iter().filter_map(|command| {
             let Command::Open(id, operation) = command else { return None };
-            let name = lacks_arguments(operation).then(|| operation.name())?;
-            let first = self.names.get(&name)?.first;
-            (first != *id && selects(first)).then_some(name)
+            let (name, uses) = self.names.get_key_value(&lacks_arguments(operation).then(|| operation.name())?)?;
+            (uses.first != *id).then_some((name.as_str(), uses.first))
         })
     }
 

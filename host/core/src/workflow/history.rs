@@ -4,19 +4,18 @@ use std::collections::BTreeMap;
 
 use super::{
     arguments::{ArgumentCheck, Difference},
+    cancelled_rounds::CancelledRounds,
     journal::{Details, Entry, Journal, Mismatch},
     protocol::{Command, Membership, Operation, OperationId, Resolution, StoredMessage, WORKFLOW_SCOPE},
     record::{Wait, Workflow},
-    settings::Settings,
 };
 use crate::{identity::derived, ids::EventId, outcome::Failure, problem::Problem, time::Timestamp};
 
 #[derive(Debug, Clone, Default)]
 pub struct History {
     pub(super) start: Option<StoredMessage>,
-    /// Of the instance's variables.
-    pub settings: Settings,
     pub arguments: ArgumentCheck,
+    pub(super) cancelled_rounds: CancelledRounds,
     /// The time that the function sees.
     clock: Timestamp,
     open: BTreeMap<OperationId, Opened>,
@@ -104,7 +103,11 @@ impl History {
         let id = *id;
         self.identities.remove(&id);
         self.deadlines.remove(&id);
-        self.last = self.open.remove(&id).map(|opened| (id, opened.operation));
+        let opened = self.open.remove(&id);
+        if let Some(opened) = &opened {
+            self.cancelled_rounds.note(&opened.operation, resolution, opened.after_outcomes, self.outcomes);
+        }
+        self.last = opened.map(|opened| (id, opened.operation));
         self.note_consequences(id, resolution);
         match resolution {
             Resolution::Received(signal) => {

@@ -357,6 +357,7 @@ impl Turn {
         workflow.cancellation.take_if(|cancellation| cancellation.is_raised);
         workflow.is_interrupted &= workflow.cancellation.is_some();
         workflow.reordered_until = None;
+        workflow.restricts_random_bytes = true;
         workflow.secret = derived(&["restart", &workflow.secret]).to_string();
         workflow.clock = workflow.clock.max(self.now);
         workflow.journal.push(Entry::Started { at: workflow.clock, message });

@@ -27,7 +27,7 @@ pub mod kind {
     pub const NEEDS_STEP: &str = "needs-step";
     /// The function did not repeat what its journal has recorded.
     pub const NONDETERMINISTIC: &str = "nondeterministic";
-    /// With the handler's new environment variables, the journal's steps may stand for other work.
+    /// A value that the function has read has changed, so the journal's steps may stand for other work.
     pub const ENVIRONMENT_CHANGED: &str = "environment-changed";
     /// The function gave a command that cannot be followed.
     pub const INVALID: &str = "workflow-invalid";

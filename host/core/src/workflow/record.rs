@@ -342,9 +342,12 @@ pub struct Workflow {
     pub(super) reordered_until: Option<OperationId>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) upgrade_hold: Option<UpgradeHold>,
-    /// `None` until its first replay, and if an earlier release has written the record.
+    /// Its function may not draw random bytes. False if the journal began under release 0.6.0 or earlier, whose draws
+    /// every later version must be able to repeat.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(super) settings: Option<SettingsLog>,
+    pub restricts_random_bytes: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) read_settings: SettingsLog,
     /// The digest of the arguments that differ from the journal's, and that an operator has accepted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) accepted_arguments: Option<u64>,
@@ -424,7 +427,8 @@ impl Workflow {
             ids: 0,
             origin: String::new(),
             has_named_keys: true,
-            settings: None,
+            restricts_random_bytes: true,
+            read_settings: SettingsLog::default(),
             accepted_arguments: None,
             is_sole_recipient: true,
             reordered_until: None,

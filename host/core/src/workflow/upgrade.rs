@@ -125,9 +125,6 @@ impl Conversion {
         }
         workflow.journal.recount(&parts);
         convert_operations(&mut workflow);
-        if let Some(settings) = &mut workflow.settings {
-            settings.renumber(|id| id + 1);
-        }
         if let Some(cancellation) = &mut workflow.cancellation {
             // Edition 2026 raised a cancellation by passing it to the function.
             cancellation.is_delivered = cancellation.is_raised;
@@ -165,7 +162,7 @@ impl Conversion {
         if let Some(mismatch) = history.argument_mismatch(&self.workflow) {
             self.doubts.push(mismatch.to_string());
         }
-        if let Some(name) = history.arguments.find_repeated(|_| true) {
+        if let Some((name, _)) = history.arguments.repeated_names().next() {
             self.doubts.push(format!(
                 "it has repeated `{name}` without `args`, so a replay cannot show that the new build takes them in the \
                  same order"

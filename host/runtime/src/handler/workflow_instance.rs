@@ -20,7 +20,7 @@ use crate::{
     snapshot::faults::PageFaults,
     workflow::{
         FunctionError, Moment,
-        section::{Section, TaskCall, WorkflowState},
+        section::{RandomBytes, Section, TaskCall, WorkflowState},
     },
 };
 
@@ -72,6 +72,7 @@ impl Handler {
         &self,
         moment: &Moment,
         seed: [u8; 32],
+        random_bytes: RandomBytes,
         clock: Arc<RunClock>,
     ) -> Result<WorkflowInstance, FunctionError> {
         let mut instance = match self.image.as_ref().and_then(|_| self.restored.take()) {
@@ -86,6 +87,10 @@ impl Handler {
                 WorkflowInstance { store, exports: None, runs: 0 }
             }
         };
+        let mut settings = self.shared.settings.clone();
+        if self.shared.hides_variable_reads {
+            settings.note_read(workflow::Setting::WrittenVariables);
+        }
         let state = instance.store.data_mut();
         state.sink.set_muted(moment.is_replay);
         state.workflow = Some(Box::new(WorkflowState {
@@ -94,6 +99,8 @@ impl Handler {
             at: moment.at,
             started_at: moment.at,
             generator: Generator::new(seed),
+            random_bytes,
+            settings,
             error_details: workflow::ErrorDetails::default(),
             outcome_data: None,
             call: TaskCall::new(wit::Task::Start),

@@ -25,7 +25,7 @@ use crate::{
     input::RunInput,
     run_clock::RunClock,
     snapshot::faults::{PageFaults, watch_faults},
-    workflow::{Moment, Response, Signal, StepResult, WorkflowFunction},
+    workflow::{Moment, Response, Signal, StepResult, WorkflowFunction, section::RandomBytes},
 };
 
 const ENDED: &str = "the function's instance has ended";
@@ -40,6 +40,9 @@ struct TaskFunction {
     keepable_size: Option<usize>,
     was_try_local: bool,
     recording: Option<Bytes>,
+    random_bytes: RandomBytes,
+    /// As of the function's last section. They outlast its instance.
+    settings: workflow::Settings,
 }
 
 impl Handler {
@@ -53,6 +56,8 @@ impl Handler {
             keepable_size: None,
             was_try_local: false,
             recording: None,
+            random_bytes: RandomBytes::Unrestricted,
+            settings: self.shared.settings.clone(),
         })
     }
 }
@@ -60,6 +65,9 @@ impl Handler {
 impl TaskFunction {
     async fn respond(&mut self, mut instance: WorkflowInstance, came: Came, is_replay: bool) -> Response {
         let state = instance.store.data_mut();
+        if let Some(workflow) = &state.workflow {
+            self.settings = workflow.settings.clone();
+        }
         let is_done = matches!(came, Came::Answered(Ok(types::Success::Done)));
         let Some(commands) = state.finish_task().commands.filter(|_| is_done) else {
             return Err(self.handler.fail_function(instance, came).await);
@@ -147,7 +155,7 @@ impl WorkflowFunction for TaskFunction {
     async fn start(&mut self, moment: Moment, seed: [u8; 32]) -> Response {
         self.place = Place::Running;
         let clock = RunClock::start(self.handler.config().limits.time);
-        let mut instance = self.handler.prepare_function(&moment, seed, Arc::clone(&clock))?;
+        let mut instance = self.handler.prepare_function(&moment, seed, self.random_bytes, Arc::clone(&clock))?;
         let (came, faults) = {
             let call = pin!(self.handler.call_function(&mut instance, &moment.input));
             watch_faults(clock.drive_in_budget(&moment.input.endpoint, RunKind::Uninterrupted, call)).await
@@ -204,8 +212,12 @@ impl WorkflowFunction for TaskFunction {
         self.was_try_local
     }
 
+    fn allow_random_bytes(&mut self) {
+        self.random_bytes = RandomBytes::Exempt;
+    }
+
     fn settings(&self) -> workflow::Settings {
-        self.handler.shared.settings
+        self.settings.clone()
     }
 
     fn load_id(&self) -> usize {

@@ -1,5 +1,6 @@
 //! The `wasi:cli/environment` import.
 
+use sprag_core::workflow::Setting;
 use wasmtime::Result;
 use wasmtime_wasi::p2::bindings::cli::environment;
 
@@ -11,6 +12,7 @@ impl environment::Host for RunState {
         if self.shared.is_initialized {
             return Ok(Vec::new());
         }
+        self.note_read(|| Setting::AllVariables);
         Ok(self.shared.config.env.clone().into_iter().collect())
     }
 

@@ -72,7 +72,10 @@ pub trait WorkflowFunction: Send {
         false
     }
 
-    /// The digests of the handler's environment variables.
+    /// Lets the function draw random bytes although its component restricts that. Precedes [`Self::start`].
+    fn allow_random_bytes(&mut self) {}
+
+    /// The digests of the handler's values, and which of them the function has read so far.
     fn settings(&self) -> Settings {
         Settings::default()
     }

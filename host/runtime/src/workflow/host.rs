@@ -4,8 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use sprag_core::{
     ids::EventType,
+    outcome::clip,
     time::Timestamp,
-    workflow::{Command, Definition, ErrorDetails, OperationId, Resolution, RunningStep, Workflow, keys, kind},
+    workflow::{
+        Command, Definition, ErrorDetails, OperationId, Resolution, RunningStep, Setting, Workflow, keys, kind,
+    },
 };
 use wasmtime::{Error, Result, ensure};
 
@@ -107,6 +110,20 @@ impl wit::Host for RunState {
 
     async fn set_step_result(&mut self, value: Option<wit::Document>) -> Result<()> {
         self.store_step_result(convert::from_document(value))
+    }
+
+    async fn restrict_random_bytes(&mut self) -> Result<()> {
+        self.restrict_draws();
+        Ok(())
+    }
+
+    async fn check_random_bytes(&mut self, origin: String) -> Result<()> {
+        self.refuse_draw(&clip(&origin))
+    }
+
+    async fn note_variable_read(&mut self, name: Option<String>) -> Result<()> {
+        self.note_read(|| name.map_or(Setting::AllVariables, Setting::Variable));
+        Ok(())
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sprag_core::{
     ids::Digest,
     time::Timestamp,
-    workflow::{Command, Document, ErrorDetails},
+    workflow::{Command, Document, ErrorDetails, Settings},
 };
 
 use super::function::StepResult;
@@ -25,6 +25,18 @@ pub(crate) enum Section {
     Step { began: Instant },
 }
 
+/// Whether the function may draw from `wasi:random/random`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RandomBytes {
+    /// The workflow began under a release without the restriction.
+    Exempt,
+    /// The component has not asked for the restriction, or checks each draw itself.
+    Unrestricted,
+    /// Before Rust 1.91, the standard library draws one seed for all hash maps from there.
+    HashSeedOnly,
+    Refused,
+}
+
 pub(crate) struct WorkflowState {
     /// Of the component, for recordings.
     pub(crate) digest: Digest,
@@ -34,6 +46,8 @@ pub(crate) struct WorkflowState {
     pub(crate) started_at: Timestamp,
     /// Serves the function. Each step has the run's own generator.
     pub(crate) generator: Generator,
+    pub(crate) random_bytes: RandomBytes,
+    pub(crate) settings: Settings,
     /// What the guest has said about the error that ends the present section.
     pub(crate) error_details: ErrorDetails,
     /// The data of the failed outcome that began the present section.

@@ -27,6 +27,7 @@ use tracing::warn;
 use super::{
     error::WorkflowError,
     inputs,
+    queued_input::QueuePosition,
     replay::{IdleInstances, Instance, Purpose},
     services::WorkflowServices,
     tries::{ClaimTries, Tries},
@@ -127,8 +128,12 @@ impl<'a> Driver<'a> {
     async fn perform_actions(&mut self, run: &mut TurnRun) -> Result<Option<RunOutput>, WorkflowError> {
         let services = self.services;
         let records = services.records();
+        let mut queue = QueuePosition::default();
         loop {
             self.tries.refresh();
+            if run.is_long_unwinding() && Box::pin(self.has_forced_cancellation(run.turn(), &mut queue)).await {
+                run.yield_to_forced_cancellation();
+            }
             let action = run.next_action(self);
             let workflow = run.turn().workflow();
             let event = match action {
@@ -156,6 +161,9 @@ impl<'a> Driver<'a> {
                 Action::Commit => return Ok(None),
                 Action::Fail(error, details) => return Ok(Some(failed(error.into(), details))),
             };
+            if let (Event::Replayed(_) | Event::Responded(_), Some(instance)) = (&event, &self.instance) {
+                run.note_settings(instance.function.settings());
+            }
             let tried = if let Event::Tried { ticket, .. } = &event { Some(ticket.due.id) } else { None };
             run.handle(event, self);
             if let Some(id) = tried {
@@ -164,18 +172,11 @@ impl<'a> Driver<'a> {
         }
     }
 
-    fn commit(&mut self, mut run: TurnRun, is_start: bool) -> RunOutput {
-        if let Some(operation) = run.take_repeat_after_new_reference() {
-            let workflow = run.turn().workflow();
-            warn!(
-                endpoint = %self.delivery.endpoint,
-                session = %workflow.session,
-                workflow = %workflow.event_type,
-                operation,
-                "a reference in `env` has changed while a workflow repeats a name without `args`; if the value selects \
-                 the loop's work, read it in a step"
-            );
-        }
+    async fn has_forced_cancellation(&mut self, turn: &Turn, queue: &mut QueuePosition) -> bool {
+        !self.is_scenario() && interruptions::find_forced_cancellation(self.services, turn.workflow(), queue).await
+    }
+
+    fn commit(&mut self, run: TurnRun, is_start: bool) -> RunOutput {
         self.warn_about_unshielded(run.turn());
         let is_only_start = is_start && !run.has_tried();
         let (turn, history) = run.into_turn();

@@ -29,18 +29,33 @@ pub(crate) async fn wait_for_messages(
     after: &mut QueuePosition,
 ) -> Result<Vec<Message>, Error> {
     // Workflows do not run on a remote broker.
-    let Some(support) = config.transport.step_support() else { return std::future::pending().await };
+    if config.transport.step_support().is_none() {
+        return std::future::pending().await;
+    }
     loop {
         if !std::mem::take(&mut after.may_have_more) {
             sprag_clock::next_tick(POLL_INTERVAL).await;
         }
-        let Some(from) = support.next_queued(&config.source, session, SequenceNumber(after.next)).await? else {
-            continue;
-        };
-        let page = config.transport.peek(&config.source, Part::Active, Some(session), from, PAGE).await?;
-        if let Some(last) = page.last() {
-            *after = QueuePosition { next: last.sequence.0 + 1, may_have_more: true };
-            return Ok(page.into_iter().map(|peeked| peeked.message).collect());
+        let page = read_messages(config, session, after).await?;
+        if !page.is_empty() {
+            return Ok(page);
         }
     }
+}
+
+/// The same without waiting. The page is empty at the end of the queue.
+pub(crate) async fn read_messages(
+    config: &EndpointConfig,
+    session: &SessionId,
+    after: &mut QueuePosition,
+) -> Result<Vec<Message>, Error> {
+    let Some(support) = config.transport.step_support() else { return Ok(Vec::new()) };
+    let Some(from) = support.next_queued(&config.source, session, SequenceNumber(after.next)).await? else {
+        return Ok(Vec::new());
+    };
+    let page = config.transport.peek(&config.source, Part::Active, Some(session), from, PAGE).await?;
+    if let Some(last) = page.last() {
+        *after = QueuePosition { next: last.sequence.0 + 1, may_have_more: true };
+    }
+    Ok(page.into_iter().map(|peeked| peeked.message).collect())
 }

@@ -89,9 +89,7 @@ pub(super) async fn replay_tail(
 
 impl Instance {
     fn new(function: Box<dyn WorkflowFunction>) -> Self {
-        let mut history = History::default();
-        history.settings = function.settings();
-        Self { function, input: Arc::default(), history, unrecorded: None, seen: 0, position: None }
+        Self { function, input: Arc::default(), history: History::default(), unrecorded: None, seen: 0, position: None }
     }
 
     /// Notes that the instance has seen all of this journal.
@@ -207,6 +205,9 @@ impl Instance {
                 Entry::Started { at, message } => {
                     self.input = Arc::new(inputs::restore(&message, delivery, formats)?);
                     let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
+                    if !workflow.restricts_random_bytes {
+                        self.function.allow_random_bytes();
+                    }
                     self.function.start(moment, workflow.random_seed()).await
                 }
                 Entry::Finished { id, at, resolution, .. } => {

@@ -1,6 +1,7 @@
 //! Rules of workflows that depend on an operator's actions, on restarts or on limits.
 
 mod calls;
+mod cancelled_loops;
 mod cells;
 mod children;
 mod compensations;

@@ -9,8 +9,8 @@ use super::{
 use crate::{
     outcome::Failure,
     workflow::{
-        protocol::{Command, kind},
-        settings::SettingsLog,
+        protocol::{Command, OperationId, kind},
+        settings::Settings,
     },
 };
 
@@ -51,18 +51,19 @@ impl TurnRun {
     pub(super) fn check_changes(&mut self) -> Result<(), Failure> {
         self.confirm_upgrade();
         self.check_arguments()?;
-        let settings = self.history.settings;
-        let is_accepted = self.accepts(kind::ENVIRONMENT_CHANGED, settings.written);
-        // A record of an earlier release does not say which values it had.
-        let log = self.turn.workflow.settings.get_or_insert_with(|| SettingsLog::new(settings));
-        log.update(settings, self.history.arguments.last_new_name());
-        if is_accepted {
-            log.accept_written();
+        self.turn.workflow.read_settings.update(&self.settings, self.history.arguments.last_new_name());
+        if self.accepts(kind::ENVIRONMENT_CHANGED, self.digest_changes()) {
+            self.turn.workflow.read_settings.accept_changes();
+            self.turn.note("an operator has accepted changed values".to_owned());
             // The acceptance commits even if the function then fails on something else.
             self.progress = self.progress.max(Progress::Repeatable);
         }
-        let repeated = self.history.arguments.find_repeated(|first| log.has_written_changed_since(first));
-        repeated.map_or(Ok(()), |name| Err(self.environment_changed(&name)))
+        self.check_settings(self.history.arguments.repeated_names())
+    }
+
+    /// Call this whenever the function has run, before the event that reports it.
+    pub fn note_settings(&mut self, settings: Settings) {
+        self.settings = settings;
     }
 
     /// A value or the order of sets may have changed during the first round of a loop, whose second would then repeat
@@ -77,19 +78,26 @@ impl TurnRun {
             );
             return Err(Failure::new(kind::NONDETERMINISTIC, text));
         }
-        let Some(log) = &self.turn.workflow.settings else { return Ok(()) };
-        let repeated = self.history.arguments.find_repeat_in(commands, |first| log.has_written_changed_since(first));
-        repeated.map_or(Ok(()), |name| Err(self.environment_changed(&name)))
+        self.check_settings(self.history.arguments.repeats_in(commands))
     }
 
-    /// A name that is repeated without arguments after a reference has changed. Call this before the commit, and log
-    /// the name: later turns do not report the same change.
-    pub fn take_repeat_after_new_reference(&mut self) -> Option<String> {
-        let log = self.turn.workflow.settings.as_mut()?;
-        let name = self.history.arguments.find_repeated(|first| log.has_reference_changed_since(first))?;
-        log.accept_references();
-        self.turn.note(format!("a reference in `env` has changed, and `{name}` repeats without `args`"));
-        Some(name)
+    /// `repeats` has names that lack arguments, each with the id of its first use.
+    fn check_settings<'a>(&self, mut repeats: impl Iterator<Item = (&'a str, OperationId)>) -> Result<(), Failure> {
+        let log = &self.turn.workflow.read_settings;
+        let Some((name, setting)) = repeats.find_map(|(name, first)| Some((name, log.find_change_since(first)?)))
+        else {
+            return Ok(());
+        };
+        let text = format!(
+            "{setting} has changed since the function read it {}, and `{name}` repeats without `args`, so the workflow \
+             could repeat or skip work. Restore the previous values, {REMEDY}",
+            checksum(self.digest_changes())
+        );
+        Err(Failure::new(kind::ENVIRONMENT_CHANGED, text))
+    }
+
+    fn digest_changes(&self) -> u64 {
+        self.turn.workflow.read_settings.digest_changes(&self.turn.workflow.secret)
     }
 
     fn check_arguments(&mut self) -> Result<(), Failure> {
@@ -114,17 +122,13 @@ impl TurnRun {
     }
 
     fn accepts(&self, kind: &str, digest: u64) -> bool {
-        let is_named = |failure: &Failure| failure.kind == kind && failure.text.contains(&checksum(digest));
-        matches!(self.trigger, Trigger::Resubmission(_))
-            && self.earlier_failure.as_ref().is_some_and(|(failure, _)| is_named(failure))
+        self.is_resubmission_of(kind, &checksum(digest))
     }
 
-    fn environment_changed(&self, name: &str) -> Failure {
-        let text = format!(
-            "a value in the handler's `env` has changed {}, and `{name}` repeats without `args`, so the workflow could \
-             repeat or skip work. Restore the previous values, {REMEDY}",
-            checksum(self.history.settings.written)
-        );
-        Failure::new(kind::ENVIRONMENT_CHANGED, text)
+    /// Whether an operator has resubmitted a failure of this kind that contains this text.
+    pub(super) fn is_resubmission_of(&self, kind: &str, text: &str) -> bool {
+        let is_named = |failure: &Failure| failure.kind == kind && failure.text.contains(text);
+        matches!(self.trigger, Trigger::Resubmission(_))
+            && self.earlier_failure.as_ref().map(|(failure, _)| failure).is_some_and(is_named)
     }
 }

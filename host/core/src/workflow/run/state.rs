@@ -14,6 +14,7 @@ use crate::{
         mailbox::{KeptSignal, SignalSlot},
         protocol::{Call, Command, Document, OperationId, Resolution, kind},
         record::Phase,
+        settings::Settings,
         turn::Turn,
     },
 };
@@ -28,6 +29,8 @@ pub struct TurnRun {
     /// How the workflow had failed before this turn.
     pub(super) earlier_failure: Option<(Failure, TurnFailure)>,
     pub(super) history: History,
+    /// Of the instance that has run last.
+    pub(super) settings: Settings,
     pub(super) progress: Progress,
     pub(super) has_run_ahead: bool,
     /// A try has taken time, during which messages may have been queued.
@@ -40,7 +43,7 @@ pub struct TurnRun {
     pub(super) signals: BTreeMap<EventType, (u64, KeptSignal)>,
     /// The bytes of the signals and answers that it has read, plus a share for each outcome.
     pub(super) work: usize,
-    stage: Stage,
+    pub(super) stage: Stage,
 }
 
 /// What would be lost if the turn did not commit.
@@ -88,6 +91,8 @@ pub(super) struct Unwinding {
     pub(super) assumed: Vec<Due>,
     /// The error has left the function's body.
     pub(super) has_function_failed: bool,
+    /// How many responses it has followed.
+    pub(super) responses: u32,
 }
 
 #[derive(Clone)]
@@ -159,6 +164,7 @@ impl TurnRun {
             horizon,
             earlier_failure,
             history: History::default(),
+            settings: Settings::default(),
             progress: Progress::None,
             has_run_ahead: false,
             has_waited_for_try: false,
@@ -184,7 +190,8 @@ impl TurnRun {
     }
 
     /// Call this after [`Action::Commit`]. It returns a history if the instance can take the next turn.
-    pub fn into_turn(self) -> (Turn, Option<History>) {
+    pub fn into_turn(mut self) -> (Turn, Option<History>) {
+        self.turn.workflow.read_settings.add_reads(&self.settings);
         let is_current = !self.is_spent && self.turn.workflow.is_running() && !self.turn.workflow.journal.is_behind;
         (self.turn, is_current.then_some(self.history))
     }

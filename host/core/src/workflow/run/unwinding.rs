@@ -14,12 +14,43 @@ use crate::{
     workflow::{
         agenda::{Due, Source},
         calls::CallRoutes,
-        protocol::{Command, Document, Resolution, WORKFLOW_SCOPE},
+        protocol::{Command, Document, Resolution, WORKFLOW_SCOPE, kind},
         record::Workflow,
     },
 };
 
+/// A long unwinding looks for a forced cancellation after this many responses.
+const RESPONSES_PER_CHECK: u32 = 100;
+
+const IGNORES_CANCELLATION: &str = "the function does not stop at its cancellation";
+
 impl TurnRun {
+    /// Fails a function that keeps opening operations which can only be cancelled. An operator who resubmits that
+    /// failure confirms that the loop is finite, so only the journal's limit applies to that turn.
+    fn check_cancelled_rounds(&self, unwinding: &Unwinding, commands: &[Command]) -> Result<(), Failure> {
+        let Some((name, limit)) = unwinding.history.cancelled_rounds.find_excess(commands) else { return Ok(()) };
+        if continues(&unwinding.turn.workflow, commands) || self.is_resubmission_of(kind::LIMIT, IGNORES_CANCELLATION) {
+            return Ok(());
+        }
+        let text = format!(
+            "{IGNORES_CANCELLATION}: after {limit} cancelled operations in a row, it opened `{name}` in a cancelled \
+             scope. Deploy a version whose loop lets `Cancelled` pass, and run `sprag workflows retry`, or cancel the \
+             workflow with `--force`. If the loop ends by itself, a retry lets it finish"
+        );
+        Err(Failure::new(kind::LIMIT, text))
+    }
+
+    /// Whether the worker should look for a forced cancellation in the session's queue before the next action.
+    pub fn is_long_unwinding(&self) -> bool {
+        matches!(&self.stage, Stage::Unwind(unwinding, _) if unwinding.responses.is_multiple_of(RESPONSES_PER_CHECK))
+    }
+
+    /// Discards the unwinding, and ends the turn. The next wake follows the forced cancellation.
+    pub fn yield_to_forced_cancellation(&mut self) {
+        self.is_spent = true;
+        self.stage = Stage::Close;
+    }
+
     /// Whether this response may be the beginning of an error's way out of the function.
     pub(super) fn may_unwind(&self, offer: Option<&Offer>, commands: &[Command]) -> bool {
         let is_error =
@@ -42,6 +73,7 @@ impl TurnRun {
             cause: cause.clone(),
             assumed: Vec::new(),
             has_function_failed: false,
+            responses: 0,
         };
         self.unwind(Box::new(unwinding), cause, commands, context)
     }
@@ -55,6 +87,7 @@ impl TurnRun {
     ) -> Result<Stage, Failure> {
         let checked = response.and_then(|commands| {
             unwinding.turn.check(&commands, Some(offer.due.id))?;
+            self.check_cancelled_rounds(&unwinding, &commands)?;
             Ok(commands)
         });
         match checked {
@@ -137,6 +170,7 @@ impl Unwinding {
             self.turn.record(&offer.due, offer.resolution);
             self.history.note_last_entry(&self.turn.workflow.journal);
         }
+        self.responses += 1;
         self.has_function_failed |= commands.contains(&Command::Close { id: WORKFLOW_SCOPE, has_failed: true });
         self.history.note_commands(&commands);
         let routes = CallRoutes { seal: context.seal(), destinations: Default::default() };

@@ -209,11 +209,10 @@ fn answers_follow_their_operations() {
 }
 
 #[test]
-fn the_ids_in_the_log_of_settings_move_too() {
+fn the_digests_of_variables_are_dropped() {
     let settings = json!({ "written": 2, "referenced": 3, "earlier": { "0": 1 }, "before_new_reference": 1 });
     let (workflow, _) = finish(replayed(&with("", "settings", settings), None), BTreeMap::new());
-    let expected = json!({ "written": 2, "referenced": 3, "earlier": { "1": 1 }, "before_new_reference": 2 });
-    assert_eq!(serde_json::to_value(workflow.settings).unwrap(), expected);
+    assert_eq!(workflow, finish(replayed(&old_record(), None), BTreeMap::new()).0);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Watches the session's queue for messages that must not wait for a long step.
+//! Watches the session's queue for messages that must not wait for a long step or a long unwinding.
 
 use std::{future::pending, time::Duration};
 
@@ -13,7 +13,7 @@ use tracing::debug;
 
 use crate::workflows::{
     inputs,
-    queued_input::{QueuePosition, wait_for_messages},
+    queued_input::{QueuePosition, read_messages, wait_for_messages},
     services::WorkflowServices,
     tries::{ClaimTries, woken_record},
 };
@@ -81,8 +81,13 @@ impl<'a> QueueWatch<'a> {
             };
             match page {
                 Ok(messages) => {
-                    let ends_wait =
-                        |message| if takes_any { self.note(&message) } else { self.is_forced_cancellation(message) };
+                    let ends_wait = |message| {
+                        if takes_any {
+                            self.note(&message)
+                        } else {
+                            is_forced_cancellation(self.services, self.workflow, message)
+                        }
+                    };
                     if messages.into_iter().any(ends_wait) {
                         return;
                     }
@@ -110,14 +115,37 @@ impl<'a> QueueWatch<'a> {
         self.has_plain_message |= !is_input;
         is_input
     }
+}
 
-    fn is_forced_cancellation(&self, message: Message) -> bool {
-        let decoded = format::decode(&message, &self.services.config.formats);
-        if decoded.event_types.first().is_none_or(|event_type| event_type.as_str() != CANCEL_TYPE) {
-            return false;
+/// Reads the rest of the session's queue.
+pub(super) async fn find_forced_cancellation(
+    services: &WorkflowServices,
+    workflow: &Workflow,
+    position: &mut QueuePosition,
+) -> bool {
+    loop {
+        match read_messages(&services.config, &workflow.session, position).await {
+            Ok(page) if page.is_empty() => return false,
+            Ok(page) => {
+                if page.into_iter().any(|message| is_forced_cancellation(services, workflow, message)) {
+                    return true;
+                }
+            }
+            // The turn's commit reports an outage.
+            Err(error) => {
+                debug!(endpoint = %services.config.name, %error, "cannot read the queue of a workflow's session");
+                return false;
+            }
         }
-        let input = RunInput { message: message.into(), decoded: decoded.into(), ..RunInput::default() };
-        let request = CancelRequest::read(&input.message, &inputs::payload(&input).body.0);
-        request.is_ok_and(|request| request.force && request.selects(self.workflow))
     }
+}
+
+fn is_forced_cancellation(services: &WorkflowServices, workflow: &Workflow, message: Message) -> bool {
+    let decoded = format::decode(&message, &services.config.formats);
+    if decoded.event_types.first().is_none_or(|event_type| event_type.as_str() != CANCEL_TYPE) {
+        return false;
+    }
+    let input = RunInput { message: message.into(), decoded: decoded.into(), ..RunInput::default() };
+    let request = CancelRequest::read(&input.message, &inputs::payload(&input).body.0);
+    request.is_ok_and(|request| request.force && request.selects(workflow))
 }

@@ -14,7 +14,9 @@ use parking_lot::Mutex;
 use sprag_core::{
     outcome::Failure,
     time::Timestamp,
-    workflow::{Call, Command, Membership, Operation, OperationId, Resolution, Settings, StepLimits, WORKFLOW_SCOPE},
+    workflow::{
+        Call, Command, Membership, Operation, OperationId, Resolution, Setting, Settings, StepLimits, WORKFLOW_SCOPE,
+    },
 };
 
 use super::{DECISION, document, text_of};
@@ -48,6 +50,7 @@ pub(super) struct Exchange {
     has_dropped_work: bool,
     pub(super) clock: Timestamp,
     pub(super) is_replay: bool,
+    has_read_setting: bool,
     captures: BTreeMap<OperationId, String>,
 }
 
@@ -169,16 +172,21 @@ impl Context {
         self.exchange.lock().is_replay
     }
 
-    /// A list in the environment, which the settings 3 and 103 reorder.
+    /// A list in the environment, which the settings 3 and 103 reorder. From 100 on, it is a secret.
     pub(crate) fn regions(&self) -> [&'static str; 2] {
+        self.exchange.lock().has_read_setting = true;
         if matches!(self.setting, Some(3 | 103)) { ["us", "eu"] } else { ["eu", "us"] }
     }
 
-    /// The setting is the value of a variable. From 100 on, it comes from a reference.
     pub(super) fn settings(&self) -> Settings {
-        let Some(value) = self.setting else { return Settings::default() };
-        let references = (value >= 100).then(|| "SETTING".to_owned());
-        Settings::new(&[("SETTING".to_owned(), value.to_string())].into(), &references.into_iter().collect())
+        let name = "REGIONS".to_owned();
+        let variables = BTreeMap::from_iter(self.setting.map(|value| (name.clone(), value.to_string())));
+        let secrets = BTreeSet::from_iter((self.setting >= Some(100)).then(|| name.clone()));
+        let mut settings = Settings::new(&variables, &secrets, &BTreeMap::new());
+        if self.exchange.lock().has_read_setting {
+            settings.note_read(Setting::Variable(name));
+        }
+        settings
     }
 
     pub(crate) fn set_status(&self, status: &str) {

@@ -10,7 +10,6 @@ use sprag_core::{
 use super::fixture::{Fixture, completed, error_kind};
 use crate::{
     fake_workflow::{Context, DECISION, ORDER, Raised, SHIPMENT, document, returned},
-    warnings::Warnings,
     world::{Bench, simulated, until},
 };
 
@@ -19,12 +18,13 @@ simulated! {
     a_written_change_stops_a_loop_without_arguments_until_it_is_restored
     a_retry_accepts_only_the_values_that_its_error_names
     a_written_change_stops_a_loop_of_calls
-    a_changed_reference_only_warns
+    a_changed_reference_stops_only_a_loop_without_arguments
+    a_value_that_the_function_has_not_read_stops_nothing
     other_arguments_stop_a_workflow_until_they_are_accepted
     an_acceptance_outlasts_a_failure_of_the_function
     a_workflow_moves_once_its_new_arguments_are_accepted
     no_try_begins_with_other_arguments
-    a_record_of_an_earlier_release_has_no_digests_and_continues
+    a_record_of_an_earlier_release_adopts_the_current_values
 }
 
 /// Reorders [`Context::regions`].
@@ -134,15 +134,33 @@ async fn a_written_change_stops_a_loop_of_calls() {
     fixture.world.kill().await;
 }
 
-async fn a_changed_reference_only_warns() {
-    let warnings = Warnings::capture();
+async fn a_changed_reference_stops_only_a_loop_without_arguments() {
     let fixture = start(REFERENCE + 1, &["arguments", "loop"]).await;
     fixture.set_setting(REFERENCE + 2);
-    for (session, total) in [("arguments", 0), ("loop", 1)] {
-        signal(&fixture, session, &[1, 2]).await;
-        assert_eq!(fixture.until_ended(session).await, completed("eu,us on 1"));
-        assert_eq!(warnings.count("a reference in `env` has changed"), total, "{session}");
-    }
+    signal(&fixture, "arguments", &[1, 2]).await;
+    assert_eq!(fixture.until_ended("arguments").await, completed("eu,us on 1"));
+
+    signal(&fixture, "loop", &[1, 2]).await;
+    fixture.resubmit(&until_stopped(&fixture, "loop", kind::ENVIRONMENT_CHANGED).await).await;
+    assert_eq!(fixture.until_ended("loop").await, completed("eu,us on 1"));
+    fixture.world.end().await;
+}
+
+async fn a_value_that_the_function_has_not_read_stops_nothing() {
+    let fixture = Fixture::start(Bench::Embedded, |context| async move {
+        context.step("ship").await?;
+        context.receive(None).await?;
+        context.step("ship").await?;
+        // The first read follows the change.
+        Ok(returned(context.regions()[0]))
+    })
+    .await;
+    fixture.set_setting(1);
+    fixture.send("s", "s", ORDER, "").await;
+    fixture.until_waiting("s", "receive Decision").await;
+    fixture.set_setting(REORDERED);
+    signal(&fixture, "s", &[1]).await;
+    assert_eq!(fixture.until_ended("s").await, completed("us"));
     fixture.world.end().await;
 }
 
@@ -228,17 +246,19 @@ async fn no_try_begins_with_other_arguments() {
     fixture.world.end().await;
 }
 
-async fn a_record_of_an_earlier_release_has_no_digests_and_continues() {
+async fn a_record_of_an_earlier_release_adopts_the_current_values() {
     let slots = json!({ "values": [[1, 2]], "tails": [] });
     let baseline = json!({ "settings": { "all": u64::MAX, "sizes": 7, "slots": slots }, "inputs": 9 });
     let fixture = start(1, &["loop"]).await;
     fixture
         .rewrite_records("loop", |record| {
-            record.remove("settings").expect("this release has stored its digests");
+            record.remove("read_settings").expect("this release has stored its digests");
+            record.insert("settings".to_owned(), json!({ "written": 1, "referenced": 2, "earlier": { "1": 3 } }));
             record["version"]["baseline"] = baseline.clone();
             record.insert("has_restarted_at_position".to_owned(), true.into());
         })
         .await;
+    fixture.set_setting(2);
     fixture.deploy(2, &[]).await;
     signal(&fixture, "loop", &[1, 2]).await;
     assert_eq!(fixture.until_ended("loop").await, completed("eu,us on 2"));

@@ -96,7 +96,7 @@ async fn copies_are_dropped_however_the_receiver_ends() {
             "forced" => fixture.send(session, "cancel", CANCEL_TYPE, r#"{"force":true}"#).await,
             _ => {
                 let as_in_release_0_5 = |record: &mut serde_json::Map<_, _>| {
-                    record.retain(|key: &String, _| !matches!(key.as_str(), "settings" | "is_sole_recipient"));
+                    record.retain(|key: &String, _| !matches!(key.as_str(), "read_settings" | "is_sole_recipient"));
                 };
                 fixture.rewrite_records(session, as_in_release_0_5).await;
                 fixture.repair_step("pay");

@@ -24,7 +24,7 @@ pub(super) const WORKFLOWS: Group = Group {
         },
         Kind {
             name: "needs-step",
-            meaning: "The workflow's function used state, SQL, HTTP or another effect outside a step.",
+            meaning: "The workflow's function used state, SQL, HTTP, random bytes or another effect outside a step.",
             advice: "Move that code into a step and deploy the handler, then run `sprag workflows retry`.",
         },
         Kind {
@@ -47,9 +47,9 @@ pub(super) const WORKFLOWS: Group = Group {
         },
         Kind {
             name: "environment-changed",
-            meaning: "A value that is written in the handler's `env` has changed, and the workflow repeats a step or a \
-                      call without `args`. If that value selects the loop's work, the workflow could repeat or \
-                      skip work.",
+            meaning: "A value in `env` or `config` has changed since the workflow's function read it outside a step, \
+                      and the workflow repeats a step or a call without `args`. If that value selects the loop's work, \
+                      the workflow could repeat or skip work.",
             advice: "Restore the previous values, then run `sprag workflows retry`. If the change does not affect the \
                      finished steps, retry without restoring them, which accepts the new values.",
         },
@@ -69,9 +69,10 @@ pub(super) const WORKFLOWS: Group = Group {
         Kind {
             name: "workflow-limit",
             meaning: "A workflow exceeded a limit on its journal, its open operations, its status or its unreceived \
-                      signals. A signal over the limit becomes a dead letter.",
-            advice: "Use `restart` to shorten a long journal, and open fewer operations at a time. Resubmit a signal \
-                     after the workflow has received the earlier ones.",
+                      signals, or kept opening operations in a cancelled scope. A signal over the limit becomes a dead \
+                      letter.",
+            advice: "Use `restart` to shorten a long journal, and open fewer operations at a time. Let `Cancelled` \
+                     leave a loop that retries. Resubmit a signal after the workflow has received the earlier ones.",
         },
         Kind {
             name: "workflow-unavailable",

@@ -1,1 +1,0 @@
-//! A workflow repeats neither an id nor finished work.
