@@ -38,7 +38,8 @@ pub(crate) struct HandlerSection {
     /// The event types of a service. Default: every type that no other handler of the endpoint claims.
     #[schemars(length(min = 1), example = ["PaymentReceived"])]
     types: Option<Vec<String>>,
-    /// Values the handler can read; implies the `config` grant. `env:NAME` and `file:PATH` are resolved.
+    /// Values the handler can read; implies the `config` grant. `env:NAME` and `file:PATH` are resolved, and kept
+    /// out of logs.
     #[schemars(example = json!({ "currency": "EUR" }))]
     config: Option<BTreeMap<String, Value>>,
     /// Environment variables (docs/handlers/environment.md). `env:NAME` and `file:PATH` are resolved, and kept out of
@@ -97,7 +98,7 @@ struct LimitKeys {
     /// Messages published by one run.
     #[schemars(range(min = 0, max = 100_000), extend("default" = 1000))]
     outgoing: u32,
-    /// Total size of published messages.
+    /// Total size of the messages that one run publishes, and of its state writes.
     #[schemars(transform = size("0B", "1GiB"), extend("default" = "16MiB"))]
     outgoing_bytes: usize,
     /// Log output; the excess is truncated.
