@@ -38,7 +38,9 @@ struct Holder {
 pub(super) enum Attempt {
     Taken,
     /// Another host has the key, or is next in line for it.
-    Busy { blocks_writers: bool },
+    Busy {
+        blocks_writers: bool,
+    },
 }
 
 pub(super) struct HostLeases {

@@ -379,7 +379,8 @@ impl RunLocks {
             // During an outage of the store, no first run can finish.
             let hosts = self.locks.host_count();
             periods = hosts.map_or(0, |_| periods + 1);
-            let is_overdue = hosts.is_some_and(|hosts| periods >= hosts) && access() == Access::Unknown && !is_updated();
+            let is_overdue =
+                hosts.is_some_and(|hosts| periods >= hosts) && access() == Access::Unknown && !is_updated();
             if let Some(site) = site.filter(|_| is_overdue) {
                 self.locks.forecast.record(site, false);
             }

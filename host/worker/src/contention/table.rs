@@ -104,7 +104,8 @@ pub(super) struct RunStart {
 
 impl KeyLocks {
     pub(crate) fn new(config: &EndpointConfig, membership: &Membership) -> Arc<Self> {
-        let hosts = || Hosts { presence: Presence::new(config, membership), leases: HostLeases::new(config, membership) };
+        let hosts =
+            || Hosts { presence: Presence::new(config, membership), leases: HostLeases::new(config, membership) };
         Arc::new(Self {
             forecast: Forecast::default(),
             escalations: Escalations::new(config),

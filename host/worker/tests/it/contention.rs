@@ -8,17 +8,20 @@ use std::{
 };
 
 use sprag_core::{outcome::Outcome, workflow::CANCEL_TYPE};
+use sprag_split::SplitEngine;
+use sprag_testkit::faulty_store::Call;
 use tokio::time::sleep;
 
 use self::handler::Actions;
 use crate::{
     fake_workflow::{FakeHandlers, INVOICE, ORDER, message},
-    world::{Bench, Setup, World, simulated, until},
+    world::{Bench, ENDPOINT, SOURCE, Setup, World, simulated, until},
 };
 
 simulated! {
     a_changed_request_gets_new_random_numbers
     a_forced_cancellation_ends_the_wait_for_a_key
+    a_host_that_is_alone_locks_keys_without_a_call_to_the_store
     a_shutdown_ends_the_wait_for_a_key
     a_shutdown_lets_a_run_that_has_sent_a_request_wait_for_its_key
     runs_that_lock_in_opposite_orders_both_finish
@@ -31,10 +34,15 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
+        Self::start_on(Bench::Embedded, |_| {}).await
+    }
+
+    async fn start_on(bench: Bench, configure: impl FnOnce(&mut World)) -> Self {
         let actions = Arc::<Actions>::default();
         let plain = Arc::clone(&actions);
-        let world =
-            World::build(Bench::Embedded, Setup::default(), move |input, _| Arc::clone(&plain).run_plain(input)).await;
+        let mut world =
+            World::build(bench, Setup::default(), move |input, _| Arc::clone(&plain).run_plain(input)).await;
+        configure(&mut world);
         let handlers = FakeHandlers::new(actions.clone(), Arc::clone(&world.script), Arc::new(AtomicU8::new(1)));
         world.try_go_with(Arc::new(handlers)).await.expect("the worker starts");
         Self { world, actions }
@@ -74,6 +82,42 @@ async fn a_forced_cancellation_ends_the_wait_for_a_key() {
     fixture.begin("next", INVOICE, "add:a post:0").await;
     fixture.world.until_outcome("next", Outcome::Completed).await;
     assert_eq!(fixture.end().await, ["holder/0 a=0", "next/0 a=1"]);
+}
+
+async fn a_host_that_is_alone_locks_keys_without_a_call_to_the_store() {
+    let fixture = Fixture::start_on(Bench::Memory, |world| {
+        world.endpoint.engine = Arc::new(SplitEngine::new(sprag_split::Parts {
+            endpoint: ENDPOINT.into(),
+            source: SOURCE.into(),
+            transport: Arc::clone(&world.transport),
+            store: Arc::clone(&world.store),
+            expected: None,
+            is_shared: true,
+            external: Default::default(),
+            endpoint_fence: Default::default(),
+        }));
+    })
+    .await;
+    let world = &fixture.world;
+    let calls = || [Call::State, Call::Write].map(|call| world.memory().store.faults().calls(call));
+    let mut costs = Vec::new();
+    // On virtual time, all of these end before the host's first periodic call.
+    for (id, actions) in [
+        ("first", "add:a post:0"),
+        ("no request", "add:b"),
+        ("known key", "add:a post:0"),
+        ("new key", "add:c post:0"),
+        ("after the request", "post:0 add:d"),
+    ] {
+        let before = calls();
+        fixture.begin(id, INVOICE, actions).await;
+        let after = calls();
+        assert_eq!(world.outcome(id).await, Some(Outcome::Completed));
+        costs.push([after[0] - before[0], after[1] - before[1]]);
+    }
+    assert_eq!(costs[2..], [costs[1]; 3], "{costs:?}");
+    assert_eq!(*fixture.actions.runs.lock(), 5, "no run is repeated");
+    fixture.end().await;
 }
 
 async fn a_shutdown_ends_the_wait_for_a_key() {

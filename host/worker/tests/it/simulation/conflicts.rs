@@ -26,11 +26,10 @@ use crate::{
     world::{SOURCE, Script, Setup},
 };
 
-/// Enough for 5% to cover the first collisions, from which the hosts learn.
+/// Enough for 5% to cover the first writes that overtake a request, from which the hosts learn.
 const REQUESTS: usize = 80;
-/// Each new key can cost a request until the hosts have noticed a collision, so this first burst is not counted.
-const WARM_UP_MESSAGES: usize = 40;
-const WARM_UP_PREFIX: &str = "w";
+/// In these workloads, every writer has read its keys before its only request, so no request may be repeated.
+const EXACT_WORKLOADS: [&str; 3] = ["update before the request", "two keys at once", "new keys"];
 
 /// Each has a name, and the actions that its runs choose from. `#` is a number that four consecutive messages share.
 const WORKLOADS: [(&str, &[&str]); 8] = [
@@ -56,6 +55,7 @@ struct Planned {
 pub(super) struct Conflicts {
     messages: Vec<Planned>,
     has_faults: bool,
+    is_exact: bool,
     actions: Arc<Actions>,
     trace: Arc<Trace>,
 }
@@ -76,7 +76,6 @@ impl Scenario for Conflicts {
         let (name, choices) = *pick(&WORKLOADS);
         let latency = *pick(&[20, 200, 1_500]);
         let has_faults = one_in(3);
-        let warm_up = if choices[0].contains('#') && !has_faults { WARM_UP_MESSAGES } else { 0 };
         let longest_gap = *pick(&[0, latency / 2, latency * 2]);
         trace.count(name);
         trace.log("plan", format_args!("{name}; requests take up to {latency} ms, and gaps {longest_gap} ms"));
@@ -88,18 +87,11 @@ impl Scenario for Conflicts {
                 let post = format!("post:{}", between(latency / 2, latency));
                 pick(choices).replace("post", &post).replace('#', &(number / 4).to_string())
             };
-            let (prefix, delay) = if number < warm_up {
-                (WARM_UP_PREFIX, Duration::from_millis(1))
-            } else if number == warm_up {
-                ("m", Duration::from_millis(u64::from(latency)) * warm_up as u32)
-            } else {
-                ("m", millis(&[(1, longest_gap)]))
-            };
             messages.push(Planned {
-                id: format!("{prefix}{number}"),
+                id: format!("m{number}"),
                 event_type,
                 runs: (0..runs).map(draw_run).collect(),
-                delay,
+                delay: millis(&[(1, longest_gap)]),
             });
         }
         let setup = Setup {
@@ -109,7 +101,9 @@ impl Scenario for Conflicts {
             ..Setup::default()
         };
         let faults = (0..if has_faults { between(2, 6) } else { 0 }).map(|_| Fault::draw(topology, 30)).collect();
-        (Environment { topology, setup, faults }, Self { messages, has_faults, actions: Arc::default(), trace })
+        let is_exact = EXACT_WORKLOADS.contains(&name);
+        let scenario = Self { messages, has_faults, is_exact, actions: Arc::default(), trace };
+        (Environment { topology, setup, faults }, scenario)
     }
 
     fn expected_occurrences(_: Topology) -> Vec<&'static str> {
@@ -147,8 +141,7 @@ impl Scenario for Conflicts {
 }
 
 fn count_requests(messages: &[Planned]) -> usize {
-    let counted = messages.iter().filter(|planned| !planned.id.starts_with(WARM_UP_PREFIX));
-    counted.flat_map(|planned| &planned.runs).map(|run| run.matches("post").count()).sum()
+    messages.iter().flat_map(|planned| &planned.runs).map(|run| run.matches("post").count()).sum()
 }
 
 impl Conflicts {
@@ -189,13 +182,14 @@ impl Conflicts {
     fn check_requests(&self) -> Option<String> {
         let requests = self.actions.requests.lock();
         let needed = count_requests(&self.messages);
-        let sent = requests.iter().filter(|request| !request.starts_with(WARM_UP_PREFIX)).count();
+        let sent = requests.len();
         (0..needed).for_each(|_| self.trace.count("needed request"));
         (needed..sent).for_each(|_| self.trace.count("extra request"));
         let mut seen = BTreeSet::new();
         if let Some(repeated) = requests.iter().find(|request| !seen.insert(*request)) {
             return Some(format!("requests: `{repeated}` was sent twice"));
         }
-        (sent * 100 > needed * 105).then(|| format!("requests: {sent} were sent for {needed}"))
+        let allowed = if self.is_exact { needed } else { needed * 105 / 100 };
+        (sent > allowed).then(|| format!("requests: {sent} were sent for {needed}"))
     }
 }
