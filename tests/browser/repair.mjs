@@ -76,7 +76,7 @@ export function repair(world) {
 
   test("unsupported events fill the engine, and are resubmitted, skipped and purged", async (t) => {
     // A queue that a topic feeds passes unknown types.
-    const feed = '\n[[topic]]\nname = "feed"\nsubscription = [{ name = "jobs", forward_to = "jobs" }]\n';
+    const feed = '\n[[topic]]\nname = "feed"\nsubscriptions = [{ name = "jobs", forward_to = "jobs" }]\n';
     const host = new Host(world.host.toml.replace("[host]", '[host]\nmax_size = "16MiB"') + feed, world.host.handlers);
     t.after(() => host.stop());
     await host.start();

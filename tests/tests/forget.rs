@@ -176,7 +176,7 @@ fn erases_one_session_and_nothing_else(backend: Backend) {
         once.split(' ').for_each(|kind| assert_eq!(report["counts"][kind], 1, "{kind}: {report}"));
         assert_eq!(report["counts"]["events"], 5 + u64::from(has_calls), "{report}");
         assert_eq!(report["counts"]["call_answers"], u64::from(has_calls), "{report}");
-        assert_eq!(report["related"], json!([{ "entity": "work", "session": "stock", "messages": 1 }]));
+        assert_eq!(report["related"], json!([{ "entity": "work", "session": "ada-stock", "messages": 1 }]));
     }
     assert_eq!(preview["counts"]["recordings"], report["counts"]["recordings"]);
     let replay = fixture.hosts[0].1.sprag(&["replay", "eve"]);

@@ -28,7 +28,7 @@ name = "tally"
 # A queue that a topic feeds passes unknown types.
 [[topic]]
 name = "feed"
-subscription = [{ name = "work", forward_to = "work" }]
+subscriptions = [{ name = "work", forward_to = "work" }]
 
 [handler.main]
 limits.time = "1h"

@@ -127,9 +127,9 @@ fn a_deployed_handler_and_a_resubmission_repair_an_unknown_type() {
 
 #[test]
 fn a_source_with_other_subscribers_types_passes_only_unknown_ones() {
-    let subscription = "topic = [{ name = 'shop', subscription = [{ name = 'work' }] }]\n\
+    let subscription = "topic = [{ name = 'shop', subscriptions = [{ name = 'work' }] }]\n\
                         endpoint = [{ name = 'work', source = { topic = 'shop', subscription = 'work' } }]\n";
-    let forwarded = "topic = [{ name = 'shop', subscription = [{ name = 'work', forward_to = 'work' }] }]\n\
+    let forwarded = "topic = [{ name = 'shop', subscriptions = [{ name = 'work', forward_to = 'work' }] }]\n\
                      endpoint = [{ name = 'work' }]\n";
     for topology in [subscription, forwarded] {
         let place = conformance("rust", topology);
@@ -224,6 +224,8 @@ fn sweep(service: &FakeService) -> Value {
 fn with_table(place: Place) -> Place {
     fs::create_dir(place.path().join("migrations")).unwrap();
     fs::write(place.path().join("migrations/0001_sent.sql"), "CREATE TABLE sent (n INTEGER)").unwrap();
+    let config = fs::read_to_string(place.path().join("sprag.toml")).unwrap();
+    fs::write(place.path().join("sprag.toml"), config + "host.migrations = 'migrations'\n").unwrap();
     sprag(&place, "migrate").done();
     place
 }

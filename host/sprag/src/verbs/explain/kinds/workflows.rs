@@ -90,7 +90,7 @@ pub(super) const WORKFLOWS: Group = Group {
         Kind {
             name: "still-running",
             meaning: "A start message became a dead letter, because the session's workflow of that type was still \
-                      running and may have been about to end.",
+                      running.",
             advice: "Resubmit the event after that workflow has ended.",
         },
         Kind {
