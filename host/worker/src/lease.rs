@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use sprag_clock::Backoff;
 use sprag_core::{
     ids::{EndpointName, LeaseOwner, MessageId},
     machine::{self, Arrival},
@@ -24,6 +25,13 @@ use tokio::task::JoinHandle;
 use tracing::debug;
 
 use crate::{context::Step, endpoint::Endpoint, observer};
+
+/// A waiting copy occupies a slot, and most runs end long before their lease would. The copy therefore asks again after
+/// these delays, which add up to about a second, before it is released.
+const POLL_DELAYS: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(500));
+const POLLS: u32 = 8;
+/// The longest that a released copy waits for its redelivery.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Lease {
@@ -46,8 +54,13 @@ impl Lease {
             id,
             owner: new_owner(endpoint.host),
         };
+        let mut polls = 0;
         let leased = loop {
             match async { key.leases()?.acquire(&key.endpoint, &key.id, &key.owner, duration).await }.await {
+                Ok(Leased::InProgress { .. }) if polls < POLLS => {
+                    tokio::time::sleep(POLL_DELAYS.delay(polls)).await;
+                    polls += 1;
+                }
                 Ok(leased) => break leased,
                 Err(error) if endpoint.wait_for_store(&error).await => {}
                 Err(_) => {
@@ -65,7 +78,7 @@ impl Lease {
             }
             Leased::HandedOff => new(machine::Lease::HandedOff, None),
             // The other holder may fail, so this copy is neither completed nor counted.
-            Leased::InProgress { left } => Err(observer::in_progress(endpoint, arrival, left)),
+            Leased::InProgress { left } => Err(observer::in_progress(endpoint, arrival, left.min(MAX_PAUSE))),
         }
     }
 

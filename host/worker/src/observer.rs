@@ -56,10 +56,10 @@ pub(crate) fn received(endpoint: &Endpoint, Incoming { arrival, is_reported, .. 
     }
 }
 
-/// Another delivery holds the message's lease for at most `left`.
-pub(crate) fn in_progress(endpoint: &Endpoint, arrival: &Arrival, left: Duration) -> Step {
+/// Another delivery holds the message's lease. This one waits for `wait` before it is redelivered.
+pub(crate) fn in_progress(endpoint: &Endpoint, arrival: &Arrival, wait: Duration) -> Step {
     Counters::add(&endpoint.counters.in_progress);
-    let pause = left.max(endpoint.config.back_off);
+    let pause = wait.max(endpoint.config.back_off);
     debug!(endpoint = %endpoint.config.name, event = %arrival.event_id, ?pause, "in progress elsewhere: released for redelivery");
     let text = "the event is in progress elsewhere";
     endpoint.counters.progress.record_release(endpoint.subject(arrival), text, pause);

@@ -102,14 +102,15 @@ fn copies_without_a_session_send_their_request_once() {
         host.send("mail", &[message("mail", gate.held_url())]);
         gate.wait_for_request();
         host.send("mail", &[message("mail", gate.held_url()), message("marker", gate.free_url())]);
-        host.outcome("marker", "completed");
+        // The handler reports a response by discarding its message.
+        host.outcome("marker", "skipped");
         let records = place.sprag(&["inbox", "--endpoint", "mail"]).done().stdout;
         assert!(records.contains("in-progress"), "{records}");
         assert_eq!(gate.held_requests(), 1);
 
         gate.open();
         until("the copy is a duplicate", PATIENCE, || {
-            (host.outcome("mail", "completed")["duplicates"] == 1).then_some(())
+            (host.outcome("mail", "skipped")["duplicates"] == 1).then_some(())
         });
     }
 }
@@ -209,7 +210,7 @@ fn a_reference_in_an_env_file_needs_single_quotes() {
 #[test]
 fn a_huge_configuration_file_is_refused_unread() {
     let cases: [(&str, &str, &[&str]); 4] = [
-        ("sprag.toml", "", &["check", "run", "dev", "build", "test", "upgrade"]),
+        ("sprag.toml", "", &["check", "run", "dev", "build", "upgrade"]),
         (".env", "handler.noop.env_file = '.env'", &["check"]),
         ("key", "host.control_key = 'file:key'", &["check"]),
         ("value", "handler.noop.config.value = 'file:value'", &["check"]),

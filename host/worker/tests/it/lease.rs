@@ -36,6 +36,7 @@ simulated! {
     a_source_with_sessions_is_refused
     without_a_lease_nothing_runs
     a_crash_anywhere_leaves_no_lease
+    a_copy_waits_for_the_run_and_not_for_its_lease
 }
 
 on_every_store! {
@@ -94,8 +95,6 @@ async fn let_go(world: &World, event: &str, owner: &LeaseOwner) {
 }
 
 /// Restarts the host, and meanwhile makes the event's lease expire soon. Returns when it expires.
-///
-/// A copy that has found its event leased waits for the rest of that lease, unless its host stops.
 async fn restart_with_short_lease(world: &World, event: &str) -> Timestamp {
     world.stop().await;
     let id = MessageId::from(format!("m-{event}"));
@@ -150,6 +149,23 @@ async fn of_two_copies_at_once_one_runs(bench: Bench) {
     without_leases(&world).await;
     assert!(world.peek(SOURCE, Part::DeadLetters).await.is_empty());
     world.end().await;
+}
+
+async fn a_copy_waits_for_the_run_and_not_for_its_lease() {
+    for (run, longest) in [(Duration::from_millis(20), Duration::from_secs(1)), (LONG / 60, LONG / 50)] {
+        let world = World::start_with(Bench::Memory, leased(LONG), move |_, _| async move {
+            sleep(run).await;
+            (End::Done, UnitOfWork::default())
+        })
+        .await;
+        let began = Instant::now();
+        send(&world, &["E1", "E1"]).await;
+        sleep(run).await;
+        duplicates(&world, 1).await;
+        assert!(began.elapsed() < longest, "{:?}", began.elapsed());
+        assert_eq!(world.script.runs_of("E1"), 1);
+        world.end().await;
+    }
 }
 
 /// Seed 001: a crash before the end lets the lease lapse; then the redelivery runs.
