@@ -55,7 +55,7 @@ pub(super) fn run_move(place: &Place, flags: &[&str]) -> Ended {
     let mut before = data_files(place);
     let ended = place.sprag(&[&["move"], flags].concat());
     let mut after = data_files(place);
-    if ended.stdout.starts_with("moved ") {
+    if ended.stdout.lines().any(|line| line.starts_with("moved ")) {
         for files in [&mut before, &mut after] {
             files.retain(|name, _| !name.to_string_lossy().starts_with("engine.db"));
         }

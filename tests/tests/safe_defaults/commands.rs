@@ -19,13 +19,14 @@ endpoint = [
     { name = "customers", source.queue = "customers", handlers = ["steps"] },
     { name = "orders", source.queue = "orders", handlers = ["steps"] },
 ]
-handler.steps = { limits.time = "1h", grant = ["state"], config = {} }
+handler.steps = { limits.time = "1h", grant = ["state", "http:127.0.0.1"], config = {} }
 
 [host]
 console = "127.0.0.1:0"
 "#;
 
 const ORDERS: &str = r#"
+queue = [{ name = "invoices" }]
 endpoint = [{ name = "orders" }]
 handler.orders = { limits.time = "1h", grant = ["state"] }
 

@@ -67,7 +67,7 @@ fn a_withdrawal_keeps_refusals(place: &Place) {
     place.sprag(&["dead-letters", "drop", "orders/$DeadLetterQueue", "--all", "--reason", "test"]).done();
     host.send("orders", &[order("copied", 1), order("sent", 1)]);
     host.outcome("copied-1", "dead-lettered");
-    place.sprag(&["resubmit", "copied-1", "--to", "billing"]).done();
+    place.sprag(&["resubmit", "copied-1", "--to", "billing", "--no-wait"]).done();
     host.outcome("sent-1", "dead-lettered");
 
     let ended = run(place, "rollback orders").done().json();
