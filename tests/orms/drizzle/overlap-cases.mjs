@@ -36,6 +36,25 @@ export const overlapCases = {
     await attempt(() => ((isOpen = true), announced));
   },
 
+  async rollbackBesideWokenTask() {
+    let wake;
+    const announced = new Promise((resolve) => (wake = resolve)).then(announce);
+    await attempt(() => (wake(), announced));
+  },
+
+  /** The other task wakes during the transaction, and waits for its end. */
+  async rollbackAfterWaking() {
+    let wake;
+    const other = new Promise((resolve) => (wake = resolve)).then(() => pool.query("SELECT 1")).then(announce);
+    await attempt(async (client) => {
+      announce();
+      wake();
+      await client.query("SELECT 1");
+      announce();
+    });
+    await other;
+  },
+
   /** The other task's timers fire during the transaction, but it has no effects then. */
   async rollbackOfOwnEffects() {
     let isOver = false;

@@ -3,6 +3,7 @@
 import { EventEmitter } from "node:events";
 
 import { parseControl } from "./control.js";
+import { eventLoop } from "./event-loop.js";
 import { NO_ROWS, errorFields, refuse, toValue } from "./host.js";
 import { splitStatements } from "./lexer.js";
 import { Session } from "./session.js";
@@ -162,6 +163,7 @@ export class Connection extends EventEmitter {
 
   #drain() {
     const queue = this.#queue;
+    const turn = eventLoop().getTurn();
     while (queue.length > 0) {
       const { portal, respond, isSync } = queue[0];
       if (isSync) this.#isSkipping = false;
@@ -174,6 +176,7 @@ export class Connection extends EventEmitter {
         this.#session.abort();
       }
       queue.shift();
+      turn.isResponding = true;
       try {
         if (failure) this.emit("errorMessage", failure);
         else if (!this.#isSkipping) respond();
@@ -181,6 +184,7 @@ export class Connection extends EventEmitter {
         // On Node.js, a listener's exception is uncaught. Here it fails the run.
         Promise.reject(error);
       }
+      turn.isResponding = false;
     }
     this.#isBusy = false;
   }

@@ -1,7 +1,7 @@
 // The messages, timers and state writes that a rollback drops: all those since the transaction's or savepoint's start.
 //
 // The engine has no asynchronous context, so tasks are told apart by what has resumed them. A transaction begins when
-// no other task is ready. Code that a timer or a request from before that moment resumes belongs to another task.
+// no other task is ready. Code that an older timer, request or promise resumes belongs to another task.
 
 import { eventLoop } from "./event-loop.js";
 import { marks } from "./host.js";

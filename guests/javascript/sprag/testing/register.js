@@ -30,7 +30,7 @@ Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   scheduler,
   eventLoop: {
     afterJobs,
-    getTurn: () => Run.current().turn,
+    getTurn: () => Run.active()?.turn ?? { origin: 0 },
     setTimeout: startAwaitedTimer,
     hasTimers: () => process.getActiveResourcesInfo().some((type) => type === "Timeout" || type === "Immediate"),
     awaitsResponse: () => false,

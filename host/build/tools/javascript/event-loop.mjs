@@ -18,7 +18,19 @@ let areTimersHeld = false;
  * A turn is a timer's callback or the arrival of a response, with the promise jobs that follow. Each timer and request
  * passes the origin of the turn that started it on to the turn that it causes. The `pg` driver sets and reads it.
  */
-export const turn = { origin: 0 };
+export const turn = { origin: 0, isResponding: false };
+
+/**
+ * Settles a promise of an earlier origin, so that the code that awaits it directly runs with that origin.
+ * @type {(origin: number, settle: (value: unknown) => void, value: unknown) => void}
+ */
+export function settleInOrigin(origin, settle, value) {
+  if (turn.isResponding) return settle(value);
+  const swap = () => void ([origin, turn.origin] = [turn.origin, origin]);
+  queueJob(swap);
+  settle(value);
+  queueJob(swap);
+}
 
 /** @type {(isHeld: boolean) => void} While timers are held, a task does not let the due ones fire first. */
 export function holdTimers(isHeld) {

@@ -5,7 +5,7 @@
 
 /* global spragOfferPromiseClass */
 
-import { engine } from "./event-loop.mjs";
+import { engine, settleInOrigin, turn } from "./event-loop.mjs";
 
 const { rejectedPromises } = engine;
 // The plugin ignores this form, and does not count the promises of this alias.
@@ -26,17 +26,20 @@ function countPending(executor) {
   return (resolve, reject) => {
     let count = 1;
     pending++;
+    const { origin } = turn;
     /** @param {unknown} value */
     const fulfil = (value) => {
       pending -= count;
       count = 0;
-      resolve(value);
+      if (origin < turn.origin) settleInOrigin(origin, resolve, value);
+      else resolve(value);
     };
     /** @param {unknown} error */
     const fail = (error) => {
       pending -= count;
       count = 0;
-      reject(error);
+      if (origin < turn.origin) settleInOrigin(origin, reject, error);
+      else reject(error);
     };
     try {
       executor(fulfil, fail);
