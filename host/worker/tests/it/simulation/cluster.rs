@@ -194,8 +194,16 @@ impl Cluster {
         host.storage.broker.crash();
         let folder = self.dir.path().join("engine");
         let present = sprag_embedded::Present::SetAside(&[]);
-        sprag_embedded::restore(backup, "backup".as_ref(), &folder, present, sprag_clock::now(), |_| Ok(()))
-            .expect("the backup is valid");
+        sprag_embedded::restore(
+            backup,
+            "backup".as_ref(),
+            &folder,
+            present,
+            sprag_clock::now(),
+            |_| Ok(()),
+            |_| Ok(()),
+        )
+        .expect("the backup is valid");
         // Like `sprag restore`, this discards the flight recorder. The killed host may still have the file open.
         let files = fs::read_dir(self.dir.path().join(host.process.machine)).expect("the folder is readable");
         for path in Vec::from_iter(files.map(|file| file.expect("the folder is readable").path())) {
