@@ -148,6 +148,7 @@ impl Componentizer {
             &mut component,
             &files::read_binary(&scratch.path().join("source-lines.json"))?,
         );
+        sprag_runtime::mark_utc(&mut component);
         let needs = read(&scratch.path().join("initialization.txt"))?;
         if needs != "nothing" {
             sprag_runtime::mark_initialization(&mut component, needs == "code");

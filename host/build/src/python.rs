@@ -185,6 +185,7 @@ impl Componentizer {
                 pass = Pass::Defer;
                 continue;
             }
+            sprag_runtime::mark_utc(&mut component);
             sprag_runtime::mark_initialization(&mut component, pass == Pass::Defer || found.has_refusals);
             return Ok(Compiled { component, files_read });
         }

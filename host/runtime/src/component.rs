@@ -59,6 +59,8 @@ pub enum LoadError {
     Http(String),
     #[error("top-level code failed with the variables in `env` of [handler.{handler}]: {cause}")]
     TopLevel { handler: String, cause: String },
+    #[error("{0}")]
+    TimeZone(String),
     #[error("the new values in `env` change the event types that it handles; restart the host to apply them")]
     ChangedTypes,
     #[error("`describe` failed: {0}")]

@@ -183,6 +183,7 @@ impl Runtime {
             mask: SecretMask::for_handler(&config),
             settings: config.settings(),
             is_initialized: mark.is_some(),
+            requires_utc: crate::time_zone::requires_utc(&whole).map_err(|error| invalid(&error))?,
             hides_variable_reads: mark.is_some() && !contract::reports_variable_reads(&outside),
             imports_hash_seed: outside.imports_hash_seed(),
             // Only a timeout's text needs it, so a component with another layout still loads.

@@ -23,26 +23,13 @@ pub(crate) struct Mark {
     pub(crate) has_deferred_code: bool,
     pub(crate) built_at: Timestamp,
     pub(crate) seed: [u8; 32],
-    /// Whether a `TZ` other than UTC fails the load. The marks of release 0.6.0 lack this.
-    #[serde(default)]
-    pub(crate) requires_utc: bool,
-}
-
-/// Whether this value of `TZ` gives the local time of the interpreters, which is always UTC.
-pub(crate) fn is_utc(zone: &str) -> bool {
-    const NAMES: [&str; 11] =
-        ["", "UTC", "UTC0", "UCT", "Universal", "Zulu", "GMT", "GMT0", "GMT+0", "GMT-0", "Greenwich"];
-    let name = zone.strip_prefix(':').unwrap_or(zone);
-    let name = name.strip_prefix("Etc/").unwrap_or(name);
-    NAMES.iter().any(|it| it.eq_ignore_ascii_case(name))
 }
 
 /// Marks a finished component. Without deferred code, it is initialised only if it has variables.
 pub fn mark_initialization(component: &mut Vec<u8>, has_deferred_code: bool) {
     // Logs and listings show only the digest of the marked component, so the seed is as private as the file.
-    let seed = Digest::of(component).0;
-    let mark = Mark { has_deferred_code, built_at: sprag_clock::now(), seed, requires_utc: true };
-    let data = serde_json::to_vec(&mark).expect("a mark has only numbers and flags");
+    let mark = Mark { has_deferred_code, built_at: sprag_clock::now(), seed: Digest::of(component).0 };
+    let data = serde_json::to_vec(&mark).expect("a mark has only numbers and a flag");
     CustomSection { name: SECTION.into(), data: data.into() }.append_to_component(component);
 }
 

@@ -55,6 +55,7 @@ mod sql_address;
 mod sql_text;
 mod stand_in;
 mod suspension;
+mod time_zone;
 pub mod waiting;
 pub mod watch;
 pub mod workflow;
@@ -85,5 +86,6 @@ pub use self::{
     sql::EMBEDDED,
     sql_address::{SqlAddress, SqlAddresses},
     sql_text::text_without_timeout,
+    time_zone::mark_utc,
     watch::ControlError,
 };

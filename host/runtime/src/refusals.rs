@@ -8,10 +8,11 @@ mod refusal;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use sprag_core::{outcome::clip, run::End};
+use sprag_core::{ids::HandlerName, outcome::clip, run::End};
 
 pub(crate) use self::refusal::Refusal;
 use crate::{
+    config::HandlerConfig,
     log::{Level, Sink},
     shared::Shared,
 };
@@ -50,7 +51,7 @@ impl Refusals {
     }
 
     pub(crate) fn add(&self, refusal: Refusal) {
-        if self.shared.config.ignore_refusals.iter().any(|pattern| matches(pattern, &refusal.name)) {
+        if is_ignored(&self.shared.config, &refusal.name) {
             self.sink.line(Level::Debug, &refusal.text);
             return;
         }
@@ -75,9 +76,7 @@ impl Refusals {
             End::Done | End::Discard { .. } | End::Handoff { .. } | End::DeadLetter { .. } => None,
         };
         let Refusal { kind, name, text } = &refusal;
-        let handler = &self.shared.name;
-        let mut text =
-            format!("{text}. If the handler can do without it: [handler.{handler}] ignore_refusals = [{name:?}]");
+        let mut text = explain_refusal(&self.shared.name, name, text);
         if let Some(reported) = reported.filter(|reported| !reported.contains(&refusal.text)) {
             match source {
                 EndSource::Handler => text = format!("{text}; the handler reported: {reported}"),
@@ -88,6 +87,15 @@ impl Refusals {
         let text = self.shared.mask.as_ref().map_or_else(|| text.clone(), |mask| mask.apply(&text));
         End::failed(kind, clip(&text))
     }
+}
+
+pub(crate) fn is_ignored(config: &HandlerConfig, name: &str) -> bool {
+    config.ignore_refusals.iter().any(|pattern| matches(pattern, name))
+}
+
+/// Adds the line that ignores the refusal to its text.
+pub(crate) fn explain_refusal(handler: &HandlerName, name: &str, text: &str) -> String {
+    format!("{text}. If the handler can do without it: [handler.{handler}] ignore_refusals = [{name:?}]")
 }
 
 /// A pattern is a name, or the start of names followed by `*`.

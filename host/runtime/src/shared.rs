@@ -24,6 +24,8 @@ pub(crate) struct Shared {
     pub(crate) settings: sprag_core::workflow::Settings,
     /// The component gets its variables when it is loaded, and not through WASI.
     pub(crate) is_initialized: bool,
+    /// The component has no other local time, whatever its `TZ`.
+    pub(crate) requires_utc: bool,
     /// It is an interpreter whose contract cannot report which variables a workflow's function reads.
     pub(crate) hides_variable_reads: bool,
     /// It imports `wasi:random/insecure-seed`.

@@ -23,7 +23,7 @@ use crate::{
     convert::{Parts, properties, to_guest},
     ends::{self, Came},
     environment::Environment,
-    initialization::{EVENT_TYPE, Mark, is_utc, mark_in},
+    initialization::{EVENT_TYPE, Mark, mark_in},
     input::{RunInput, nothing},
     recording::{HttpError, HttpRequest, HttpResponse},
     run_clock::RunClock,
@@ -32,14 +32,13 @@ use crate::{
         binary::{find_nested, sections},
         memory::Image,
     },
+    time_zone::check_utc,
 };
 
 /// A large application takes minutes to import on a busy machine.
 const TIME: Duration = Duration::from_secs(600);
 const MAX_ATTEMPTS: usize = 4;
 const NANOSECONDS_PER_READING: u64 = 1_000_000;
-const NOT_UTC: &str = "TZ is not UTC, but the local time of a JavaScript or Python handler always is. Remove TZ, and name \
-                       the zone in the code, with the option timeZone or with zoneinfo";
 
 /// A marked component's memory as it was built, which has no variables.
 pub(super) struct Uninitialized {
@@ -90,6 +89,9 @@ impl Environment for BuildEnvironment {
 impl Handler {
     /// Replaces the image with one that has the handler's variables. Blocks while top-level code runs.
     pub(super) fn initialize(&mut self) -> Result<(), LoadError> {
+        if self.shared.requires_utc {
+            check_utc(self.config())?;
+        }
         let Some(built) = self.uninitialized.clone() else { return Ok(()) };
         self.image = Some(Arc::clone(&built.image));
         if !built.mark.has_deferred_code && self.config().env.is_empty() {
@@ -124,9 +126,6 @@ impl Handler {
                 ..nothing()
             });
             let mut store = self.store(Arc::clone(&input), RunClock::start(TIME))?;
-            if built.mark.requires_utc && self.config().env.get("TZ").is_some_and(|zone| !is_utc(zone)) {
-                store.data().report_refusal("time-zone", NOT_UTC)?;
-            }
             let came = match tokio::time::timeout(TIME, self.call_initializer(&mut store, &input)).await {
                 Ok(Ok(Err(wit::Failure::Transient(failure)))) => {
                     retry = Some(failure.text);

@@ -44,6 +44,7 @@ impl Runtime {
             mask: None,
             settings: config.settings(),
             is_initialized: false,
+            requires_utc: false,
             hides_variable_reads: false,
             imports_hash_seed: false,
             python_runtime: None,

@@ -239,11 +239,12 @@ fn load(file: &Path, bytes: &[u8], settings: HandlerConfig, config: &Config) -> 
         None => runtime.load(bytes, settings, announce),
     };
     loaded.and_then(|handler| Sandbox::new(&handler)).map_err(|error| {
-        let exit = if matches!(error, LoadError::NotGranted { .. } | LoadError::TopLevel { .. }) {
-            Exit::Configuration
-        } else {
-            Exit::Usage
-        };
+        let exit =
+            if matches!(error, LoadError::NotGranted { .. } | LoadError::TopLevel { .. } | LoadError::TimeZone(_)) {
+                Exit::Configuration
+            } else {
+                Exit::Usage
+            };
         Failure::new(exit, format!("cannot load {}: {error}", file.display())).code("SPR0405")
     })
 }
