@@ -210,7 +210,7 @@ class _HandlerLoop(Loop):
         tasks = [task for task in self._tasks if not task.done() and not task.cancelling()]
         if places := [*self._dropped_places, *map(_places.describe_task, tasks)]:
             log.warn(
-                "the handler returned while these tasks waited for something that never came: "
+                "the handler returned while nothing could wake these tasks, so they were cancelled: "
                 f"{', '.join(dict.fromkeys(places))}. Await them or cancel them"
             )
 
