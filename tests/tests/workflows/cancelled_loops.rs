@@ -16,7 +16,7 @@ fn only_an_endless_loop_fails(engine: Engine, component: &str) {
     let host = project.run();
     start(&host, &[("endless", ignore_errors(u32::MAX)), ("finite", ignore_errors(20))]);
     for session in ["endless", "finite"] {
-        sprag(&project, &format!("workflows cancel --session {session} --yes")).done();
+        sprag(&project, &format!("workflows cancel --session {session} --reason test --yes")).done();
     }
     assert_eq!(answer(&host, "finite").status, 200);
     until_status(&host, "endless", "failed");
@@ -25,7 +25,7 @@ fn only_an_endless_loop_fails(engine: Engine, component: &str) {
     let text = error["text"].as_str().expect("an error has a text");
     assert!(text.contains("after 1000 cancelled operations in a row, it opened `step pay`"), "{text}");
 
-    sprag(&project, "workflows cancel --session endless --force --yes").done();
+    sprag(&project, "workflows cancel --session endless --force --reason test --yes").done();
     assert_ne!(answer(&host, "endless").status, 200);
     assert_eq!([count(&host, "paid"), count(&host, "refunded")], [0, 1]);
 }

@@ -59,6 +59,7 @@ fn retry(project: &Project, host: &Host, session: &str) {
 
 fn only_read_values_stop_a_loop(engine: Engine, component: &str) {
     let reads_whole_environment = component == RUST;
+    let subject = |name| if reads_whole_environment { "a value in `env`".into() } else { format!("`{name}` in `env`") };
     let project = Project::new(engine, component, "");
     project.configure("grant =", VARIABLES);
     write(&project, "regions", SECRETS[0]);
@@ -78,10 +79,10 @@ fn only_read_values_stop_a_loop(engine: Engine, component: &str) {
 
     write(&project, "key", SECRETS[3]);
     host = project.crash(host);
-    expect_stop(&host, "copied", "a value in `env`");
+    expect_stop(&host, "copied", &subject("KEY"));
     retry(&project, &host, "copied");
     if reads_whole_environment {
-        expect_stop(&host, "rotated", "a value in `env`");
+        expect_stop(&host, "rotated", &subject("KEY"));
     } else {
         finish(&host, "rotated");
     }
@@ -92,7 +93,7 @@ fn only_read_values_stop_a_loop(engine: Engine, component: &str) {
         finish(&host, session);
     }
     for session in ["steps", "calls"] {
-        expect_stop(&host, session, if reads_whole_environment { "a value in `env`" } else { "`REGIONS` in `env`" });
+        expect_stop(&host, session, &subject("REGIONS"));
         retry(&project, &host, session);
     }
     for secret in SECRETS {
