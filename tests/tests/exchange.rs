@@ -115,5 +115,10 @@ fn a_record_whose_message_is_gone_is_skipped() {
     assert_eq!(place.sprag(&["parked", "--json"]).done().json()["items"].as_array().map(Vec::len), Some(1));
     place.sprag(&["skip", "b1", "--reason", "r"]).done();
     host.outcome("b2", "completed");
+
+    // A skip is final.
+    host.send("work", &[message("b3", "ben", "ok"), message("b4", "ben", "ok")]);
+    host.outcome("b4", "completed");
+    assert_eq!(host.outcome("b3", "skipped")["attempts"], 0);
     assert_eq!(host.stop(), Some(0));
 }

@@ -68,6 +68,8 @@ fn advancing_the_clock_fires_recurring_timers_and_expires_keys() {
     let mut host = TestHost::new::<Ticker>();
     host.now = Some(UNIX_EPOCH);
     host.deliver(Message::new("Tick", ""));
+    assert!(host.timers.is_empty(), "a timer needs a session");
+    host.deliver(Message { session_id: Some("s".into()), ..Message::new("Tick", "") });
     assert_eq!(host.advance(Duration::from_millis(2500)).len(), 2);
     assert_eq!(Vec::from_iter(host.state.keys()), ["2000"]);
     assert_eq!(host.timers[0].message.at, Some(UNIX_EPOCH + Duration::from_secs(3)));

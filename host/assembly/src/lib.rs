@@ -47,6 +47,7 @@ mod readers;
 mod reload;
 mod reserved_ids;
 pub mod resources;
+mod running_hosts;
 mod say;
 mod schedules;
 mod sends;

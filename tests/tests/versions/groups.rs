@@ -78,7 +78,8 @@ fn config(endpoint: &str, settings: &str) -> String {
     format!(
         "host.console = '127.0.0.1:0'\nhandler.orders = {{ limits.time = '1h', grant = ['state'] }}\n\
          [[endpoint]]\nname = '{endpoint}'\nsource = {{ transport = 'bus', queue = '{endpoint}' }}\n\
-         inbox = false\nconcurrency = 2\n{settings}"
+         inbox = false\nconcurrency = 2\nstart_without = ['store:main', 'store:embedded', 'store:own', 'endpoint:orders']\n\
+         {settings}"
     )
 }
 

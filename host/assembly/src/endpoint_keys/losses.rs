@@ -2,13 +2,14 @@
 
 use sprag_core::{ids::EndpointName, timer};
 use sprag_store::Error;
-use sprag_worker::{EndpointConfig, announced_hosts};
+use sprag_worker::EndpointConfig;
 
 use super::{
     keys::{self, AllKeys, InboxKeys, Keys},
     ledger::{self, INBOX, Ledger, STORED},
     stores::{self, Stores},
 };
+use crate::running_hosts::has_running_hosts;
 
 pub(super) struct Loss {
     /// The entry of `start_without` that accepts it.
@@ -92,7 +93,8 @@ impl Comparison<'_> {
             return Ok(Some(format!("is new, and endpoint {other} is gone since the last start")));
         }
         let as_other = EndpointConfig { name: other.clone(), ..self.endpoint.clone() };
-        let is_served_elsewhere = moved.is_some() && !announced_hosts(&as_other).await?.is_empty();
+        let is_served_elsewhere =
+            moved.is_some() && has_running_hosts(&as_other, "a new endpoint has this one's handler").await?;
         Ok(moved.filter(|_| !is_served_elsewhere))
     }
 
@@ -101,19 +103,20 @@ impl Comparison<'_> {
         let has_moved = old != now.store;
         let is_in_engine =
             old == self.stores.config.host.default_store().place() && self.ledger.in_engine.contains(name);
-        let is_lost =
-            if stores::is_volatile(old) || is_in_engine && !has_moved || self.is_marked(&now.store, STORED).await? {
-                false
-            } else if has_moved && self.stores.store(old).is_some() {
-                let has_own_inbox = before.inbox_store() == old;
-                self.stores.has_state(name, old, "").await?
-                    || has_own_inbox && self.stores.any_record(name, old).await?.is_some()
-            } else {
-                // The embedded engine's file is only ever replaced or taken away on purpose.
-                !stores::is_embedded(old)
-                    && !self.stores.has_state(name, &now.store, "").await?
-                    && self.stores.any_record(name, &now.store).await?.is_none()
-            };
+        let is_same = is_in_engine && !has_moved || self.is_marked(&now.store, STORED).await?;
+        let is_lost = if is_same || stores::is_volatile(old) {
+            false
+        } else if has_moved && self.stores.store(old).is_some() {
+            let has_own_inbox = before.inbox_store() == old;
+            self.stores.has_state(name, old, "").await?
+                || has_own_inbox && self.stores.any_record(name, old).await?.is_some()
+        } else if stores::is_embedded(old) {
+            // Its file is only ever replaced or taken away on purpose.
+            false
+        } else {
+            // A restored backup of an earlier release has data, but no mark.
+            has_moved || !self.stores.has_data(name, &Keys { inbox: None, ..now.clone() }).await?
+        };
         let change = if has_moved {
             format!("has its state, inbox and timers in the store {old}, but would start without them in {}", now.store)
         } else {

@@ -13,9 +13,9 @@ use sprag_embedded::EntityStatus;
 use sprag_servicebus::connector::SourceQueue;
 use sprag_split::EndpointFence;
 use sprag_store::{Store, membership::HEARTBEAT, shared::SharedState};
-use sprag_worker::{EndpointConfig, announced_hosts};
-use tokio::time::{sleep, timeout};
-use tracing::{info, warn};
+use sprag_worker::EndpointConfig;
+use tokio::time::timeout;
+use tracing::warn;
 
 use super::{
     stored_mode::{ModeRecord, StoredMode},
@@ -25,12 +25,12 @@ use crate::{
     engine::HostEngine,
     failure::{Exit, Failure},
     resources::Resources,
+    running_hosts::has_running_hosts,
 };
 
 /// Has each endpoint's [`LastSource`].
 const NAMESPACE: &str = "\u{1}source-modes";
 const CODE: &str = "SPR0509";
-const HOST_POLL: Duration = Duration::from_millis(250);
 const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The modes of a host's endpoints on Service Bus.
@@ -172,7 +172,7 @@ impl EndpointMode {
 
     /// Returns the obstacle, if there is one.
     async fn begin_change(&mut self, previous: Option<&LastSource>) -> Search {
-        if self.has_running_hosts().await? {
+        if has_running_hosts(&self.endpoint, "the source's mode has changed").await? {
             return Ok(Some(self.still_served()));
         }
         // A change that is going to be refused should fence no host.
@@ -220,22 +220,6 @@ impl EndpointMode {
             }
         }
         Ok(true)
-    }
-
-    /// A stopped host's announcement lasts for some seconds, so this waits until all expire or one is renewed.
-    async fn has_running_hosts(&self) -> Search<bool> {
-        let first = announced_hosts(&self.endpoint).await?;
-        if first.is_empty() {
-            return Ok(false);
-        }
-        info!(endpoint = %self.endpoint.name, "the source's mode has changed; checking that its hosts have stopped");
-        loop {
-            sleep(HOST_POLL).await;
-            let hosts = announced_hosts(&self.endpoint).await?;
-            if hosts.is_empty() || hosts.iter().any(|host| !first.contains(host)) {
-                return Ok(!hosts.is_empty());
-            }
-        }
     }
 
     async fn find_unfinished(&self, previous: Option<&LastSource>) -> Search {
