@@ -21,7 +21,7 @@ pub fn split_workflows(registry: &Registry) -> Vec<String> {
             let warning = format!(
                 "the workflow {} of {name} is served by the endpoints {} and {last}, so {effect}. Use one endpoint: \
                  give a Kafka source `topics = [...]`, or forward the other messages to that endpoint's queue and \
-                 set `handlers` on each endpoint",
+                 list the handler only there",
                 workflow.event_type,
                 others.join(", ")
             );
