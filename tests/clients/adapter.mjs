@@ -31,6 +31,46 @@ async function writeValue(client, entity, [expected, fields]) {
   return [expected, await client.callRaw(entity, message).then((reply) => reply.text(), refused)];
 }
 
+/** Returns each mistake's word, with the error that should contain it. */
+function misuse(client, { url, token, entity }) {
+  const message = { type: "Count", session: "misuse" };
+  const reference = { entity, messageId: "misuse" };
+  const mistakes = [
+    ["`timeoutMs`", () => new Sprag({ url, token, timeoutMs: 1 })],
+    ["too many", () => new Sprag({ url, token }, { timeout: 1 })],
+    ["needs an object", () => new Sprag(url, token)],
+    ["`sessionId`", () => client.send(entity, { type: "Count", sessionId: "s" })],
+    ["`endpoint`", () => client.send(entity, { ...message, endpoint: "e" })],
+    ["`onRepeat`", () => client.send(entity, { ...message, onRepeat() {} })],
+    ["too many", () => client.send(entity, message, { delay: 60_000 })],
+    ["`timeout`", () => client.sendBatch(entity, [{ ...message, timeout: 1 }])],
+    ["`session`", () => client.sendBatch(entity, [message], { session: "s" })],
+    ["a list", () => client.sendBatch(entity, message)],
+    ["`delay`", () => client.call(entity, { ...message, delay: 1 })],
+    ["too many", () => client.callRaw(entity, message, { id: "once" })],
+    ["`id`", () => client.query(entity, { ...message, id: "q" })],
+    ["`retryFor`", () => client.queryRaw(entity, { ...message, retryFor: 1 })],
+    ["`retry_for`", () => client.watch(entity, { ...message, retry_for: 1 })],
+    ["`endpoint`", () => client.wait(reference, { endpoint: "e" })],
+    ["needs an object", () => client.wait(reference, 5000)],
+    ["{ entity, messageId }", () => client.wait("misuse")],
+    ["second argument", () => client.awaitWorkflow({ ...reference, timeout: 1 })],
+    ["`ttl`", () => client.startWorkflow(entity, { ...message, ttl: 1 })],
+    ["`json`", () => client.signalWorkflow(entity, { ...message, json: {} })],
+    ["`type`", () => client.cancelWorkflow(entity, message)],
+  ];
+  const errorOf = async (mistake) => {
+    try {
+      await mistake();
+      return "accepted";
+    } catch (error) {
+      if (error instanceof TypeError) return error.message;
+      throw error;
+    }
+  };
+  return Promise.all(mistakes.map(async ([word, mistake]) => [word, await errorOf(mistake)]));
+}
+
 function connect({ url, token, env }) {
   const key = JSON.stringify([url, token, env]);
   if (clients.has(key)) return clients.get(key);
@@ -72,11 +112,15 @@ async function run(command, signal) {
   const client = connect(command);
   if (method === "isProxied") return selectProxy(new URL(command.url), command.env) !== undefined;
   if (method === "writeValues") return Promise.all(VALUES.map((value) => writeValue(client, entity, value)));
-  const repeats = [];
-  const options = { timeout, traceparent, signal, onRepeat: ({ bodyDiffers }) => repeats.push(bodyDiffers) };
+  if (method === "misuse") return misuse(client, command);
+  const options = { timeout, traceparent, signal };
   const message = { ...toMessage(messages[0] ?? {}), ...options };
   if (method === "inspect") return inspect(client, { depth: null, showHidden: true }) + JSON.stringify(client);
-  if (method === "repeats") return client.call(entity, message).then(() => repeats);
+  if (method === "repeats") {
+    const repeats = [];
+    await client.call(entity, { ...message, onRepeat: ({ bodyDiffers }) => repeats.push(bodyDiffers) });
+    return repeats;
+  }
   if (method === "resend") {
     return (await client.callRaw(entity, { ...message, body: await client.call(entity, message) })).text();
   }

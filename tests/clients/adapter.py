@@ -46,6 +46,34 @@ async def write_value(client: Sprag | AsyncSprag, entity: str, body: object) -> 
         return None
 
 
+async def misuse(client: Any, entity: str) -> list[tuple[str, str]]:
+    """Returns each mistake's word, with the error that should contain it."""
+    message, reference = Message("Count", session="misuse"), CallReference(entity, "misuse")
+    mistakes = [
+        ("timeout_ms", lambda: type(client)("http://127.0.0.1", "token", timeout_ms=1)),
+        ("session_id", lambda: Message("Count", session_id="s")),
+        ("`session`", lambda: client.send(entity, message, session="s")),
+        ("`on_repeat`", lambda: client.send_batch(entity, [message], on_repeat=print)),
+        ("`id`", lambda: client.call(entity, message, id="once")),
+        ("`ttl`", lambda: client.call(entity, replace(message, ttl=timedelta(1)))),
+        ("`id`", lambda: client.query(entity, replace(message, id="q"))),
+        ("`on_repeat`", lambda: client.query(entity, message, on_repeat=print)),
+        ("`retryFor`", lambda: client.watch(entity, message, retryFor=1)),
+        ("`endpoint`", lambda: client.wait(reference, endpoint="e")),
+        ("`type`", lambda: client.cancel_workflow(entity, "misuse", type="Order")),
+    ]
+    results = []
+    for word, mistake in mistakes:
+        try:
+            result = mistake()
+            if asyncio.iscoroutine(result):
+                await result
+            results.append((word, "accepted"))
+        except (TypeError, ValueError) as error:
+            results.append((word, str(error)))
+    return results
+
+
 def resolve_localhost_to(addresses: list[str]) -> None:
     resolve = socket.getaddrinfo
 
@@ -99,6 +127,8 @@ async def run(command: dict[str, Any]) -> object:
             return repr(client) + repr(vars(client))
         case "writeValues":
             return [(expected, await write_value(client, entity, body)) for expected, body in VALUES]
+        case "misuse":
+            return await misuse(client, entity)
         case "resend":
             reply = await call(client, entity, messages[0])
             return (await call(client, entity, replace(messages[0], body=reply.json()))).text

@@ -127,6 +127,31 @@ class Clients(ClientTestCase):
         self.assertGreater(len(results), 5)
         self.assertEqual([actual for _, actual in results], [expected for expected, _ in results])
 
+    @each_client
+    def test_a_misplaced_or_unknown_option_is_an_error(self, client: Client) -> None:
+        proxy = Proxy(self.host)
+        results = client.run("misuse", "orders", url=proxy.url)
+        self.assertGreater(len(results), 5)
+        for word, error in results:
+            self.assertIn(word, error)
+            self.assertNotIn(self.token, error)
+        self.assertEqual(proxy.requests, [])
+
+    @each_client
+    def test_a_wait_gives_the_outcome_of_a_sent_message(self, client: Client) -> None:
+        for entity in ("orders", "no-inbox"):
+            gate = Gate()
+            sent = client.run("send", entity, count(new_session(), headers=gate.headers))
+            gate.await_run()
+            proxy = Proxy(self.host)
+            waiting = client.start("wait", entity, id=sent, url=proxy.url)
+            until(lambda proxy=proxy: proxy.requests)
+            gate.open()
+            self.assertIsNone(waiting.result(LIMIT))
+            self.assertIsNone(client.run("wait", entity, id=sent))
+            failed = client.run("send", entity, {"type": "Fail", "session": new_session(), "text": "no tea"})
+            self.error_of(client.start("wait", entity, id=failed), "CallFailed", kind="out-of-stock", text="no tea")
+
     def test_the_clients_have_the_json_code_of_the_sdks(self) -> None:
         root = HERE.parent.parent
         for sdk, client in [

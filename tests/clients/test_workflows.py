@@ -61,6 +61,12 @@ class Workflows(ClientTestCase):
         return client.run("startWorkflow", "work", script(session, node))["messageId"]
 
     @each_client
+    def test_a_sent_start_does_not_pass_for_a_workflow_without_a_result(self, client: Client) -> None:
+        sent = client.run("send", "work", script(new_session(), RECEIVE))
+        error = self.error_of(client.start("awaitWorkflow", "work", id=sent), None, httpStatus=409)
+        self.assertIn("start workflows with a call", error["dump"])
+
+    @each_client
     def test_a_retried_start_runs_once_and_another_process_gets_its_result(self, client: Client) -> None:
         session = new_session()
         proxy = Proxy(self.host, drop_acceptance)

@@ -53,8 +53,12 @@ public sealed record CallOptions : RequestOptions
 /// <summary>For a watch, <see cref="RequestOptions.Timeout"/> is the deadline of the first reply.</summary>
 public sealed record WatchOptions : RequestOptions
 {
+    private readonly TimeSpan? retryFor;
+
     /// <summary>How long to retry in each later outage. It may be infinite. Default: 5 minutes.</summary>
-    public TimeSpan RetryFor { get; init; } = TimeSpan.FromMinutes(5);
+    public TimeSpan RetryFor { get => retryFor ?? TimeSpan.FromMinutes(5); init => retryFor = value; }
+
+    internal bool HasRetryFor => retryFor is not null;
 }
 
 /// <summary>A request to cancel the workflows of a session.</summary>
@@ -73,7 +77,7 @@ public sealed record WorkflowCancellation(string Session)
     public string? Id { get; init; }
 }
 
-/// <summary>Identifies a call that the host has stored.</summary>
+/// <summary>Identifies a call or a sent message.</summary>
 public sealed record CallReference(string Entity, string MessageId, string? Endpoint = null)
 {
     /// <summary>Tells this call from another one with the same id.</summary>

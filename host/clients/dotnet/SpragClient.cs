@@ -62,6 +62,7 @@ public sealed class SpragClient
         string entity, IEnumerable<Message> messages, RequestOptions? options = null,
         CancellationToken cancellationToken = default)
     {
+        RefuseMisplaced(options, "a send");
         var batch = messages.Select(message => message with { Id = message.Id ?? NewId() }).ToArray();
         var ids = Array.ConvertAll(batch, message => message.Id!);
         if (batch.Length == 0) return ids;
@@ -94,10 +95,11 @@ public sealed class SpragClient
         return Parse<TReply>(reply, [id]);
     }
 
-    /// <summary>Waits for the answer to an earlier call, also while it is parked or awaits a retry.</summary>
+    /// <summary>Waits for the outcome of an earlier call or send, also while it is parked or awaits a retry.</summary>
     public async Task<Reply?> WaitAsync(
         CallReference call, RequestOptions? options = null, CancellationToken cancellationToken = default)
     {
+        RefuseMisplaced(options, "a wait", takesOnRepeat: true, endpoint: call.Endpoint);
         var operation = Start(options, [call.MessageId], cancellationToken);
         return await AwaitAnswerAsync(operation, call, AnswerRequest(call), whileDelayed: true).ConfigureAwait(false);
     }
@@ -111,6 +113,7 @@ public sealed class SpragClient
     public async Task<Reply?> QueryAsync(
         string endpoint, Message message, RequestOptions? options = null, CancellationToken cancellationToken = default)
     {
+        RefuseMisplaced(options, "a query");
         var operation = Start(options, [], cancellationToken);
         return ToReply(await operation.RunAsync(ToRequest("query", endpoint, message)).ConfigureAwait(false));
     }
@@ -127,6 +130,7 @@ public sealed class SpragClient
         [EnumeratorCancellation] CancellationToken cancellationToken = default)
     {
         options ??= new();
+        RefuseMisplaced(options, "a watch", takesRetryFor: true);
         var later = options with { Timeout = CheckTimeout(options.RetryFor) };
         var request = ToRequest("query", endpoint, RequireSession(message));
         var watcher = new Watcher(url, request, isFirst => Start(isFirst ? options : later, [], cancellationToken));
@@ -193,6 +197,22 @@ public sealed class SpragClient
 
     private static RequestOptions WithoutDefaultTimeout(RequestOptions? options) =>
         (options ?? new()) with { Timeout = options?.Timeout ?? System.Threading.Timeout.InfiniteTimeSpan };
+
+    /// <summary>Refuses an option that the operation would ignore. A call takes all of its options.</summary>
+    private static void RefuseMisplaced(
+        RequestOptions? options, string operation, bool takesOnRepeat = false, bool takesRetryFor = false,
+        string? endpoint = null)
+    {
+        var misplaced = options switch
+        {
+            CallOptions { Endpoint: { } given } when given != endpoint =>
+                "Endpoint, which belongs to a call or a CallReference",
+            WatchOptions { HasRetryFor: true } when !takesRetryFor => "RetryFor, which belongs to a watch",
+            { OnRepeat: not null } when !takesOnRepeat => "OnRepeat, which belongs to a call or a wait",
+            _ => null,
+        };
+        if (misplaced is not null) throw new ArgumentException($"{operation} does not take {misplaced}");
+    }
 
     private static Message RequireSession(Message message) => string.IsNullOrEmpty(message.Session)
         ? throw new ArgumentException("Session is required for a watch or a workflow")
@@ -302,6 +322,10 @@ public sealed class SpragClient
         if (message is not { At: null, Delay: null, TimeToLive: null })
         {
             throw new ArgumentException($"a {route} cannot have At, Delay or TimeToLive; use SendAsync");
+        }
+        if (route == "query" && message is not { Id: null, CorrelationId: null })
+        {
+            throw new ArgumentException("a query cannot have Id or CorrelationId; use CallAsync");
         }
         var (text, bytes, contentType) = EncodeBody(message);
         var headers = message.Headers is null ? null : JsonSerializer.Serialize(message.Headers, Wire);

@@ -17,7 +17,11 @@ export interface RequestOptions {
   signal?: AbortSignal;
   /** W3C trace context of the caller. */
   traceparent?: string;
-  /** For calls and waits: runs before the result if that belongs to an earlier request with the same id. */
+}
+
+/** The options of a call or a wait. */
+export interface CallOptions extends RequestOptions {
+  /** Runs before the result if that belongs to an earlier request with the same id. */
   onRepeat?: (repeat: Repeat) => void;
 }
 
@@ -53,7 +57,7 @@ export interface Message extends Omit<Call, "endpoint"> {
   ttl?: number;
 }
 
-export interface Watch extends Query, Omit<RequestOptions, "onRepeat"> {
+export interface Watch extends Query, RequestOptions {
   session: string;
   /** Deadline of the first answer, in milliseconds. */
   timeout?: number;
@@ -73,7 +77,7 @@ export interface Cancellation {
   id?: string;
 }
 
-/** Identifies a call that the host has stored. A `CallPending` error fits, and so does a copy of these fields. */
+/** Identifies a call or a sent message. A `CallPending` error fits, and so does a copy of these fields. */
 export interface CallReference {
   entity: string;
   messageId: string;
@@ -117,14 +121,14 @@ export class Sprag {
   sendBatch(entity: string, messages: Iterable<Message>, options?: RequestOptions): Promise<string[]>;
 
   /** Stores a message, waits for its commit, and returns the handler's JSON reply, or undefined without a reply. */
-  call<Reply = unknown>(entity: string, call: Call & RequestOptions): Promise<Reply | undefined>;
+  call<Reply = unknown>(entity: string, call: Call & CallOptions): Promise<Reply | undefined>;
   /** Like `call`, but returns the reply without parsing it. */
-  callRaw(entity: string, call: Call & RequestOptions): Promise<RawReply | undefined>;
+  callRaw(entity: string, call: Call & CallOptions): Promise<RawReply | undefined>;
 
-  /** Waits for the answer to an earlier call, also while it is parked or awaits a retry. */
-  wait<Reply = unknown>(call: CallReference, options?: RequestOptions): Promise<Reply | undefined>;
+  /** Waits for the outcome of an earlier call or send, also while it is parked or awaits a retry. */
+  wait<Reply = unknown>(call: CallReference, options?: CallOptions): Promise<Reply | undefined>;
   /** Like `wait`, but returns the reply without parsing it. */
-  waitRaw(call: CallReference, options?: RequestOptions): Promise<RawReply | undefined>;
+  waitRaw(call: CallReference, options?: CallOptions): Promise<RawReply | undefined>;
 
   /** Runs a read-only handler on committed state and returns its JSON reply, or undefined without a reply. */
   query<Reply = unknown>(endpoint: string, query: Query & RequestOptions): Promise<Reply | undefined>;
@@ -143,7 +147,7 @@ export class Sprag {
    * Stores a workflow's start, and returns the reference for `awaitWorkflow`. It does not wait for the handler, so a
    * refusal is thrown here only if it is already known, and otherwise by `awaitWorkflow`.
    */
-  startWorkflow(entity: string, start: Call & RequestOptions & { session: string }): Promise<CallReference>;
+  startWorkflow(entity: string, start: Call & CallOptions & { session: string }): Promise<CallReference>;
 
   /** Stores a signal for the workflows of a session, and returns its id. */
   signalWorkflow(entity: string, message: Message & RequestOptions & { session: string }): Promise<string>;
@@ -152,9 +156,9 @@ export class Sprag {
   cancelWorkflow(entity: string, cancellation: Cancellation & RequestOptions): Promise<string>;
 
   /** Waits for a workflow's JSON result. Without a `timeout`, it waits and retries indefinitely. */
-  awaitWorkflow<Result = unknown>(start: CallReference, options?: RequestOptions): Promise<Result | undefined>;
+  awaitWorkflow<Result = unknown>(start: CallReference, options?: CallOptions): Promise<Result | undefined>;
   /** Like `awaitWorkflow`, but returns the result without parsing it. */
-  awaitWorkflowRaw(start: CallReference, options?: RequestOptions): Promise<RawReply | undefined>;
+  awaitWorkflowRaw(start: CallReference, options?: CallOptions): Promise<RawReply | undefined>;
 }
 
 /** One entry of a declaration. Its body cannot be a string, which the client would send as text instead of JSON. */
@@ -191,7 +195,7 @@ export interface TypedSprag<Messages> extends Pick<Sprag, "wait" | "cancelWorkfl
   /** See {@link Sprag.call}. */
   call<Type extends TypeOf<Messages>>(
     entity: string,
-    call: Declared<Messages, Type, Call & RequestOptions>,
+    call: Declared<Messages, Type, Call & CallOptions>,
   ): Promise<Received<ReplyOf<Messages[Type]>> | undefined>;
   /** See {@link Sprag.query}. */
   query<Type extends TypeOf<Messages>>(
@@ -206,7 +210,7 @@ export interface TypedSprag<Messages> extends Pick<Sprag, "wait" | "cancelWorkfl
   /** See {@link Sprag.startWorkflow}. */
   startWorkflow<Type extends TypeOf<Messages>>(
     entity: string,
-    start: Declared<Messages, Type, Call & RequestOptions & { session: string }>,
+    start: Declared<Messages, Type, Call & CallOptions & { session: string }>,
   ): Promise<WorkflowReference<Received<ReplyOf<Messages[Type]>>>>;
   /** See {@link Sprag.signalWorkflow}. */
   signalWorkflow<Type extends TypeOf<Messages>>(
@@ -214,10 +218,7 @@ export interface TypedSprag<Messages> extends Pick<Sprag, "wait" | "cancelWorkfl
     message: Declared<Messages, Type, Message & RequestOptions & { session: string }>,
   ): Promise<string>;
   /** See {@link Sprag.awaitWorkflow}. */
-  awaitWorkflow<Result = unknown>(
-    start: WorkflowReference<Result>,
-    options?: RequestOptions,
-  ): Promise<Result | undefined>;
+  awaitWorkflow<Result = unknown>(start: WorkflowReference<Result>, options?: CallOptions): Promise<Result | undefined>;
 }
 
 export interface ErrorDetails {

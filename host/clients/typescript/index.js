@@ -3,6 +3,7 @@
 import { CallPending, SpragError } from "./errors.js";
 import { parse, stringify } from "./exact-json.js";
 import { Operation, parseObject } from "./operation.js";
+import { OPTIONS, checkOptions, checkReference } from "./options.js";
 import { hasProxyVariable, selectProxy } from "./proxy.js";
 import { watchResponses } from "./watch.js";
 
@@ -18,8 +19,10 @@ const CANCEL_WORKFLOW = "sprag.CancelWorkflow";
 export class Sprag {
   #connection;
 
-  /** @param {api.SpragOptions} options */
-  constructor({ url, token, timeout = 30_000, fetch }) {
+  /** @param {api.SpragOptions} options @param {unknown[]} surplus */
+  constructor(options, ...surplus) {
+    checkOptions("new Sprag", options, OPTIONS.client, surplus);
+    const { url, token, timeout = 30_000, fetch } = options;
     const base = URL.canParse(url) ? new URL(url) : undefined;
     if (!base || !/^https?:$/.test(base.protocol) || base.username || base.password || base.search || base.hash) {
       throw new TypeError("url must be an http or https address without credentials, query or fragment");
@@ -38,13 +41,23 @@ export class Sprag {
   }
 
   /** @type {api.Sprag["send"]} */
-  async send(entity, message) {
-    return (await this.sendBatch(entity, [message], message))[0];
+  async send(entity, message, ...surplus) {
+    checkOptions("send", message, OPTIONS.send, surplus);
+    return (await this.#send(entity, [message], message))[0];
   }
 
   /** @type {api.Sprag["sendBatch"]} */
-  async sendBatch(entity, messages, options = {}) {
-    const records = Array.from(messages, toRecord);
+  async sendBatch(entity, messages, options = {}, ...surplus) {
+    checkOptions("sendBatch", options, OPTIONS.batch, surplus);
+    if (typeof messages?.[Symbol.iterator] !== "function") throw new TypeError("sendBatch needs a list of messages");
+    const batch = Array.from(messages);
+    for (const message of batch) checkOptions("a message of sendBatch", message, OPTIONS.message);
+    return this.#send(entity, batch, options);
+  }
+
+  /** @param {string} entity @param {api.Message[]} messages @param {api.RequestOptions} options */
+  async #send(entity, messages, options) {
+    const records = messages.map(toRecord);
     if (records.length === 0) return [];
     const ids = records.map(({ id }) => id);
     const operation = new Operation(this.#connection, options, ids);
@@ -57,13 +70,15 @@ export class Sprag {
   }
 
   /** @type {api.Sprag["call"]} */
-  async call(entity, call) {
+  async call(entity, call, ...surplus) {
+    checkOptions("call", call, OPTIONS.call, surplus);
     const id = call.id ?? crypto.randomUUID();
     return parseReply(await this.callRaw(entity, { ...call, id }), [id]);
   }
 
   /** @type {api.Sprag["callRaw"]} */
-  async callRaw(entity, call) {
+  async callRaw(entity, call, ...surplus) {
+    checkOptions("callRaw", call, OPTIONS.call, surplus);
     const { endpoint } = call;
     const id = call.id ?? crypto.randomUUID();
     const operation = new Operation(this.#connection, call, [id]);
@@ -73,42 +88,58 @@ export class Sprag {
   }
 
   /** @type {api.Sprag["wait"]} */
-  async wait(call, options) {
-    return parseReply(await this.waitRaw(call, options), [call.messageId]);
+  async wait(call, options = {}, ...surplus) {
+    return parseReply(await this.#wait("wait", call, options, surplus), [call.messageId]);
   }
 
   /** @type {api.Sprag["waitRaw"]} */
-  async waitRaw(call, options = {}) {
-    const operation = new Operation(this.#connection, options, [call.messageId]);
+  async waitRaw(call, options = {}, ...surplus) {
+    return this.#wait("waitRaw", call, options, surplus);
+  }
+
+  /**
+   * @param {string} method @param {api.CallReference} call @param {api.CallOptions} options @param {unknown[]} surplus
+   * @param {number} [defaultTimeout] Replaces that of the client.
+   */
+  async #wait(method, call, options, surplus, defaultTimeout) {
+    checkReference(method, call);
+    checkOptions(method, options, OPTIONS.wait, surplus);
+    const timeout = options.timeout ?? defaultTimeout;
+    const operation = new Operation(this.#connection, { ...options, timeout }, [call.messageId]);
     return awaitAnswer(operation, call, await getAnswer(operation, call), true);
   }
 
   /** @type {api.Sprag["query"]} */
-  async query(endpoint, query) {
+  async query(endpoint, query, ...surplus) {
+    checkOptions("query", query, OPTIONS.query, surplus);
     return parseReply(await this.queryRaw(endpoint, query), []);
   }
 
   /** @type {api.Sprag["queryRaw"]} */
-  async queryRaw(endpoint, query) {
+  async queryRaw(endpoint, query, ...surplus) {
+    checkOptions("queryRaw", query, OPTIONS.query, surplus);
     const operation = new Operation(this.#connection, query, []);
     return toReply(await operation.request("POST", "query", endpoint, toRequest(query)));
   }
 
   /** @type {api.Sprag["watch"]} */
-  watch(endpoint, query) {
+  watch(endpoint, query, ...surplus) {
+    checkOptions("watch", query, OPTIONS.watch, surplus);
     requireSession(query);
     const convert = (/** @type {HttpResponse} */ response) => parseReply(toReply(response), []);
     return watchResponses(this.#connection, endpoint, toRequest(query), query, convert);
   }
 
   /** @type {api.Sprag["watchRaw"]} */
-  watchRaw(endpoint, query) {
+  watchRaw(endpoint, query, ...surplus) {
+    checkOptions("watchRaw", query, OPTIONS.watch, surplus);
     requireSession(query);
     return watchResponses(this.#connection, endpoint, toRequest(query), query, toReply);
   }
 
   /** @type {api.Sprag["startWorkflow"]} */
-  async startWorkflow(entity, start) {
+  async startWorkflow(entity, start, ...surplus) {
+    checkOptions("startWorkflow", start, OPTIONS.call, surplus);
     requireSession(start);
     const { endpoint } = start;
     const id = start.id ?? crypto.randomUUID();
@@ -122,24 +153,27 @@ export class Sprag {
   }
 
   /** @type {api.Sprag["signalWorkflow"]} */
-  async signalWorkflow(entity, message) {
+  async signalWorkflow(entity, message, ...surplus) {
+    checkOptions("signalWorkflow", message, OPTIONS.send, surplus);
     requireSession(message);
     return this.send(entity, message);
   }
 
   /** @type {api.Sprag["cancelWorkflow"]} */
-  async cancelWorkflow(entity, { workflow, reason, force, ...message }) {
+  async cancelWorkflow(entity, cancellation, ...surplus) {
+    checkOptions("cancelWorkflow", cancellation, OPTIONS.cancellation, surplus);
+    const { workflow, reason, force, ...message } = cancellation;
     return this.signalWorkflow(entity, { ...message, type: CANCEL_WORKFLOW, body: { workflow, reason, force } });
   }
 
   /** @type {api.Sprag["awaitWorkflow"]} */
-  async awaitWorkflow(start, options) {
-    return parseReply(await this.awaitWorkflowRaw(start, options), [start.messageId]);
+  async awaitWorkflow(start, options = {}, ...surplus) {
+    return parseReply(await this.#wait("awaitWorkflow", start, options, surplus, Infinity), [start.messageId]);
   }
 
   /** @type {api.Sprag["awaitWorkflowRaw"]} */
-  async awaitWorkflowRaw(start, options = {}) {
-    return this.waitRaw(start, { ...options, timeout: options.timeout ?? Infinity });
+  async awaitWorkflowRaw(start, options = {}, ...surplus) {
+    return this.#wait("awaitWorkflowRaw", start, options, surplus, Infinity);
   }
 }
 
@@ -247,11 +281,8 @@ function toRecord(message) {
   };
 }
 
-/** @param {api.Message} message @param {Record<string, string | undefined>} [parameters] */
+/** @param {api.Query} message @param {Record<string, string | undefined>} [parameters] */
 function toRequest(message, parameters) {
-  if ((message.at ?? message.delay ?? message.ttl) !== undefined) {
-    throw new TypeError("a call or a query cannot have `at`, `delay` or `ttl`; use send");
-  }
   const { content, contentType } = encodeBody(message);
   const { type, session, headers } = message;
   return {

@@ -2,7 +2,7 @@
 
 import { CallFailed, OutcomeUnknown, SpragError } from "./errors.js";
 
-/** @import { ErrorDetails, RequestOptions } from "./index.js" */
+/** @import { CallOptions, ErrorDetails } from "./index.js" */
 /** @typedef {(url: string, init: RequestInit) => Promise<Pick<Response, "status" | "headers" | "arrayBuffer">>} Fetch */
 /** @typedef {{ url: string, token: string, timeout: number, fetch: Fetch }} Connection */
 /** @typedef {{ status: number, headers: Headers, body: Uint8Array }} HttpResponse */
@@ -32,7 +32,7 @@ export class Operation {
   #maybeStored = false;
   #hasReportedRepeat = false;
 
-  /** @param {Connection} connection @param {RequestOptions} options @param {string[]} messageIds */
+  /** @param {Connection} connection @param {CallOptions} options @param {string[]} messageIds */
   constructor(connection, options, messageIds) {
     const timeout = checkDuration("timeout", options.timeout ?? connection.timeout);
     this.#connection = connection;

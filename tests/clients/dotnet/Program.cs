@@ -50,6 +50,7 @@ async Task<object?> RunAsync(Command command, CancellationToken cancellation)
 {
     var client = Connect(command);
     if (command.Method == "writeValues") return await WriteValuesAsync(client, command.Entity);
+    if (command.Method == "misuse") return await MisuseAsync(client, command.Entity);
     if (command.Method == "race")
     {
         var addresses = Array.ConvertAll(command.Addresses!, IPAddress.Parse);
@@ -61,13 +62,13 @@ async Task<object?> RunAsync(Command command, CancellationToken cancellation)
     var repeats = new List<bool?>();
     var options = new CallOptions
     {
-        OnRepeat = repeat => repeats.Add(repeat.BodyDiffers),
         Timeout = command.Timeout is { } timeout ? TimeSpan.FromMilliseconds(timeout) : null,
         TraceParent = command.Traceparent,
         Endpoint = command.Endpoint,
     };
     if (command.Method == "repeats")
     {
+        options = options with { OnRepeat = repeat => repeats.Add(repeat.BodyDiffers) };
         await client.CallAsync(entity, messages[0], options, cancellation);
         return repeats;
     }
@@ -147,6 +148,38 @@ static async Task<List<string?[]>> WriteValuesAsync(SpragClient client, string e
         catch (ArgumentException)
         {
             results.Add([expected, null]);
+        }
+    }
+    return results;
+}
+
+// Returns each mistake's word, with the error that should contain it.
+static async Task<List<string[]>> MisuseAsync(SpragClient client, string entity)
+{
+    var message = new Message("Count") { Session = "misuse" };
+    var (endpoint, onRepeat) = (new CallOptions { Endpoint = "e" }, new WatchOptions { OnRepeat = _ => { } });
+    (string Word, Func<Task> Mistake)[] mistakes =
+    [
+        ("Endpoint", () => client.SendAsync(entity, message, endpoint)),
+        ("OnRepeat", () => client.SendBatchAsync(entity, [message], onRepeat)),
+        ("Delay", () => client.CallAsync(entity, message with { Delay = TimeSpan.FromHours(1) })),
+        ("Endpoint", () => client.WaitAsync(new(entity, "misuse"), endpoint)),
+        ("Id", () => client.QueryAsync(entity, message with { Id = "q" })),
+        ("RetryFor", () => client.QueryAsync(entity, message, new WatchOptions { RetryFor = TimeSpan.FromHours(1) })),
+        ("OnRepeat", () => client.WatchAsync(entity, message, onRepeat).GetAsyncEnumerator().MoveNextAsync().AsTask()),
+        ("Endpoint", () => client.CancelWorkflowAsync(entity, new("misuse"), endpoint)),
+    ];
+    var results = new List<string[]>();
+    foreach (var (word, mistake) in mistakes)
+    {
+        try
+        {
+            await mistake();
+            results.Add([word, "accepted"]);
+        }
+        catch (ArgumentException error)
+        {
+            results.Add([word, error.Message]);
         }
     }
     return results;

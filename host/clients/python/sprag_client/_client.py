@@ -23,8 +23,24 @@ class Options(TypedDict, total=False):
     """Deadline of this operation with all its retries, in seconds."""
     traceparent: str | None
     """W3C trace context of the caller."""
+
+
+class CallOptions(Options, total=False):
+    """The keyword arguments of a call or a wait."""
+
     on_repeat: Callable[[Repeat], object] | None
-    """For calls and waits: runs before the result if that belongs to an earlier request with the same id."""
+    """Runs before the result if that belongs to an earlier request with the same id."""
+
+
+OptionsT = TypeVar("OptionsT", bound=Options)
+
+
+def checked(options: OptionsT, declared: type[Options] | type[CallOptions]) -> OptionsT:
+    """Refuses the keyword arguments that an operation would otherwise ignore."""
+    if unknown := sorted(options.keys() - declared.__optional_keys__):
+        known = ", ".join(sorted(declared.__optional_keys__))
+        raise TypeError(f"this operation does not take `{unknown[0]}`; it takes {known}, and a Message has the rest")
+    return options
 
 
 class Sprag:
@@ -45,19 +61,21 @@ class Sprag:
 
     def send_batch(self, entity: str, messages: Iterable[Message], **options: Unpack[Options]) -> list[str]:
         """Stores all of up to 1,000 messages or none, and returns their ids."""
-        return self._run(Operation(self._connection, **options).send(entity, messages))
+        return self._run(Operation(self._connection, **checked(options, Options)).send(entity, messages))
 
-    def call(self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[Options]) -> Reply:
+    def call(
+        self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[CallOptions]
+    ) -> Reply:
         """Stores a message and waits for its commit. For a topic, `endpoint` selects whose answer counts."""
-        return self._run(Operation(self._connection, **options).call(entity, message, endpoint))
+        return self._run(Operation(self._connection, **checked(options, CallOptions)).call(entity, message, endpoint))
 
-    def wait(self, call: CallReference, **options: Unpack[Options]) -> Reply:
-        """Waits for the answer to an earlier call, also while it is parked or awaits a retry."""
-        return self._run(Operation(self._connection, **options).wait(call))
+    def wait(self, call: CallReference, **options: Unpack[CallOptions]) -> Reply:
+        """Waits for the outcome of an earlier call or send, also while it is parked or awaits a retry."""
+        return self._run(Operation(self._connection, **checked(options, CallOptions)).wait(call))
 
     def query(self, endpoint: str, message: Message, **options: Unpack[Options]) -> Reply:
         """Runs a read-only handler on committed state."""
-        return self._run(Operation(self._connection, **options).query(endpoint, message))
+        return self._run(Operation(self._connection, **checked(options, Options)).query(endpoint, message))
 
     def watch(
         self, endpoint: str, message: Message, *, retry_for: float = DEFAULT_RETRY_FOR, **options: Unpack[Options]
@@ -66,17 +84,21 @@ class Sprag:
 
         `timeout` applies to the first reply. Each later outage is retried for `retry_for` seconds.
         """
-        watcher = Watcher(
-            self._connection, endpoint, message, retry_for, options.get("timeout"), options.get("traceparent")
-        )
-        while True:
-            yield self._run(watcher.next_reply())
+        watcher = Watcher(self._connection, endpoint, message, retry_for, **checked(options, Options))
+
+        def replies() -> Generator[Reply, None, None]:
+            while True:
+                yield self._run(watcher.next_reply())
+
+        return replies()
 
     def start_workflow(
-        self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[Options]
+        self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[CallOptions]
     ) -> CallReference:
         """Stores a workflow's start. A refusal that is not known yet is raised by `await_workflow`."""
-        return self._run(Operation(self._connection, **options).start_workflow(entity, message, endpoint))
+        return self._run(
+            Operation(self._connection, **checked(options, CallOptions)).start_workflow(entity, message, endpoint)
+        )
 
     def signal_workflow(self, entity: str, message: Message, **options: Unpack[Options]) -> str:
         """Stores a signal for the workflows of the message's session, and returns its id."""
@@ -99,7 +121,7 @@ class Sprag:
         """
         return self.signal_workflow(entity, to_cancellation(session, workflow, reason, force, id), **options)
 
-    def await_workflow(self, start: CallReference, **options: Unpack[Options]) -> Reply:
+    def await_workflow(self, start: CallReference, **options: Unpack[CallOptions]) -> Reply:
         """Waits for a workflow's result. Without a `timeout`, it waits and retries indefinitely."""
         if options.get("timeout") is None:
             options["timeout"] = math.inf
@@ -150,40 +172,46 @@ class AsyncSprag:
 
     async def send_batch(self, entity: str, messages: Iterable[Message], **options: Unpack[Options]) -> list[str]:
         """Stores all of up to 1,000 messages or none, and returns their ids."""
-        return await self._run(Operation(self._connection, **options).send(entity, messages))
+        return await self._run(Operation(self._connection, **checked(options, Options)).send(entity, messages))
 
     async def call(
-        self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[Options]
+        self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[CallOptions]
     ) -> Reply:
         """Stores a message and waits for its commit. For a topic, `endpoint` selects whose answer counts."""
-        return await self._run(Operation(self._connection, **options).call(entity, message, endpoint))
+        return await self._run(
+            Operation(self._connection, **checked(options, CallOptions)).call(entity, message, endpoint)
+        )
 
-    async def wait(self, call: CallReference, **options: Unpack[Options]) -> Reply:
-        """Waits for the answer to an earlier call, also while it is parked or awaits a retry."""
-        return await self._run(Operation(self._connection, **options).wait(call))
+    async def wait(self, call: CallReference, **options: Unpack[CallOptions]) -> Reply:
+        """Waits for the outcome of an earlier call or send, also while it is parked or awaits a retry."""
+        return await self._run(Operation(self._connection, **checked(options, CallOptions)).wait(call))
 
     async def query(self, endpoint: str, message: Message, **options: Unpack[Options]) -> Reply:
         """Runs a read-only handler on committed state."""
-        return await self._run(Operation(self._connection, **options).query(endpoint, message))
+        return await self._run(Operation(self._connection, **checked(options, Options)).query(endpoint, message))
 
-    async def watch(
+    def watch(
         self, endpoint: str, message: Message, *, retry_for: float = DEFAULT_RETRY_FOR, **options: Unpack[Options]
     ) -> AsyncGenerator[Reply, None]:
         """Yields a query's current reply, and then each changed one.
 
         `timeout` applies to the first reply. Each later outage is retried for `retry_for` seconds.
         """
-        watcher = Watcher(
-            self._connection, endpoint, message, retry_for, options.get("timeout"), options.get("traceparent")
-        )
-        while True:
-            yield await self._run(watcher.next_reply())
+        watcher = Watcher(self._connection, endpoint, message, retry_for, **checked(options, Options))
+
+        async def replies() -> AsyncGenerator[Reply, None]:
+            while True:
+                yield await self._run(watcher.next_reply())
+
+        return replies()
 
     async def start_workflow(
-        self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[Options]
+        self, entity: str, message: Message, *, endpoint: str | None = None, **options: Unpack[CallOptions]
     ) -> CallReference:
         """Stores a workflow's start. A refusal that is not known yet is raised by `await_workflow`."""
-        return await self._run(Operation(self._connection, **options).start_workflow(entity, message, endpoint))
+        return await self._run(
+            Operation(self._connection, **checked(options, CallOptions)).start_workflow(entity, message, endpoint)
+        )
 
     async def signal_workflow(self, entity: str, message: Message, **options: Unpack[Options]) -> str:
         """Stores a signal for the workflows of the message's session, and returns its id."""
@@ -206,7 +234,7 @@ class AsyncSprag:
         """
         return await self.signal_workflow(entity, to_cancellation(session, workflow, reason, force, id), **options)
 
-    async def await_workflow(self, start: CallReference, **options: Unpack[Options]) -> Reply:
+    async def await_workflow(self, start: CallReference, **options: Unpack[CallOptions]) -> Reply:
         """Waits for a workflow's result. Without a `timeout`, it waits and retries indefinitely."""
         if options.get("timeout") is None:
             options["timeout"] = math.inf

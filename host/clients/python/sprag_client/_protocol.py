@@ -290,6 +290,8 @@ def to_request(route: str, message: Message) -> tuple[Fields, Fields, bytes | No
     """The parameters, the headers and the body of a call or a query."""
     if message.at is not None or message.ttl is not None:
         raise ValueError(f"a {route} cannot have `at` or `ttl`; use send")
+    if route == "query" and (message.id is not None or message.correlation_id is not None):
+        raise ValueError("a query cannot have `id` or `correlation_id`; use call")
     body, content_type = encode_body(message)
     headers = to_json(dict(message.headers)) if message.headers else None
     query = {"type": message.type, "session": message.session, "headers": headers}

@@ -50,7 +50,7 @@ class Reply:
 
 @dataclass(frozen=True)
 class CallReference:
-    """Identifies a call that the host has stored."""
+    """Identifies a call or a sent message."""
 
     entity: str
     message_id: str

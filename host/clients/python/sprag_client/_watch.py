@@ -18,8 +18,8 @@ class Watcher:
         endpoint: str,
         message: Message,
         retry_for: float,
-        timeout: float | None,
-        traceparent: str | None,
+        timeout: float | None = None,
+        traceparent: str | None = None,
     ) -> None:
         if not retry_for > 0:
             raise ValueError("retry_for must be a positive number of seconds")
