@@ -16,10 +16,6 @@ const SHOP: &str = r#"
 console = "127.0.0.1:0"
 migrations = "migrations"
 
-[embedded]
-listen = "off"
-administration = "off"
-
 [[queue]]
 name = "shop"
 requires_session = true
@@ -30,7 +26,7 @@ source = { queue = "shop" }
 inbox = { mode = "transaction" }
 
 [handler.script]
-grant = ["sql:embedded"]
+grant = ["sql:embedded", "state", "http:api.invalid"]
 limits.time = "1h"
 "#;
 
@@ -68,7 +64,8 @@ impl Postgres {
 
 /// A project on the embedded engine, whose first migration has not been applied.
 fn shop(migration: &str) -> Place {
-    let place = Place::new(SHOP, &[("test-query", "script")]);
+    let place =
+        Place::new(&format!("{SHOP}[embedded]\nlisten = 'off'\nadministration = 'off'\n"), &[("test-query", "script")]);
     write(&place, "migrations/1_tables.sql", migration);
     place
 }

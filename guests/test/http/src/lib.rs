@@ -130,6 +130,19 @@ impl Guest for Http {
                 state::set_json("charged", &(charged + 1))?;
                 Ok(Success::Done)
             }
+            // Both send the next number to a URL. It follows a key's value, or the number of keys under a prefix.
+            "number" => {
+                let number = state::get_json::<usize>(first)?.unwrap_or(0) + 1;
+                http::post(second).body(number.to_string()).send()?.success()?;
+                state::set_json(first, &number)?;
+                Ok(Success::Done)
+            }
+            "count" => {
+                let number = state::scan_page(first, None, 100)?.len() + 1;
+                http::post(second).body(number.to_string()).send()?.success()?;
+                state::set(&format!("{first}/{number}"), b"")?;
+                Ok(Success::Done)
+            }
             other => Err(Failure::failed("unknown-mode", other)),
         }
     }

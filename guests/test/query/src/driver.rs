@@ -18,6 +18,12 @@ pub(crate) fn query(statement: &str, in_transaction: bool) -> String {
     describe(sql::query_driver(statement, &[], in_transaction))
 }
 
+/// The values of all rows.
+pub(crate) fn values(statement: &str) -> Vec<String> {
+    let result = sql::query_driver(statement, &[], false).expect("the statement succeeds");
+    result.rows.into_iter().flatten().map(Option::unwrap_or_default).collect()
+}
+
 /// Returns `ok`, the error's code, or `refused`.
 fn describe<T>(result: Result<T, TextError>) -> String {
     match result.map_err(|error| error.error) {

@@ -38,23 +38,13 @@ impl Handler for Script {
                 "sql" => _ = Database::new(first).query(second, &[]),
                 "connect" => results.extend(driver::connect(first, second == "only")),
                 "driver" => results.push(driver::query(rest, false)),
+                "values" => results.extend(driver::values(rest)),
                 "transaction" => results.push(driver::query(rest, true)),
                 "level" => results.push(driver::query_in_transaction(rest)),
                 "undo" => results.push(driver::roll_back_to(rest)),
                 "catalog" => results.push(driver::describe_catalog()),
                 "fail-with-catalog" => return Err(Failure::failed("catalog", driver::describe_catalog().trim())),
                 "http" => _ = http::Request::new(first, second).send(),
-                // Both send the next number to a URL. It follows a key's value, or the number of keys under a prefix.
-                "number" => {
-                    let number = state::get_json::<usize>(first)?.unwrap_or(0) + 1;
-                    http::post(second).body(number.to_string()).send()?.success()?;
-                    state::set_json(first, &number)?;
-                }
-                "count" => {
-                    let number = state::scan_page(first, None, 100)?.len() + 1;
-                    http::post(second).body(number.to_string()).send()?.success()?;
-                    state::set(&format!("{first}/{number}"), b"")?;
-                }
                 "set" => _ = state::set(first, second.as_bytes()),
                 "delete" => _ = state::delete(rest),
                 "swap" => _ = state::compare_and_set(rest, Some(b"never"), None),

@@ -98,7 +98,7 @@ impl Fixture {
     }
 
     fn place(&self, engine: &str) -> Place {
-        let place = Place::new(&(HOST.replace("PROVIDER", &self.address) + engine), &[("test-query", "script")]);
+        let place = Place::new(&(HOST.replace("PROVIDER", &self.address) + engine), &[("test-http", "script")]);
         flow::set_url(&place, self.postgres.database.url());
         place
     }
@@ -107,7 +107,7 @@ impl Fixture {
     fn orders(&self, ids: Range<usize>, command: &str, counters: &[&str]) -> Vec<Value> {
         let order = |(id, counter)| {
             let body = format!("{command} {counter} http://{}/{counter}", self.address);
-            json!({ "id": format!("o{id}"), "session": format!("s{id}"), "type": "Write", "body": body })
+            json!({ "id": format!("o{id}"), "session": format!("s{id}"), "type": "http", "body": body })
         };
         ids.zip(counters.iter().cycle()).map(order).collect()
     }

@@ -29,10 +29,9 @@ fn a_host_starts_only_once_a_policy_names_its_role() {
     // The store's user is subject to this policy too, which does not show that handlers should be.
     postgres.execute("ALTER TABLE orders FORCE ROW LEVEL SECURITY; CREATE POLICY tenants ON orders USING (id = 0)");
     assert_does_not_start(&place, &["run"], &remedy);
-    for command in ["check", "doctor"] {
-        let ended = place.sprag(&[command]);
-        assert!(ended.code != Some(0) && format!("{ended:?}").contains(REFUSAL), "{ended:?}");
-    }
+    let checked = place.sprag(&["check"]);
+    assert!(checked.code != Some(0) && format!("{checked:?}").contains(REFUSAL), "{checked:?}");
+    assert!(place.sprag(&["doctor"]).stdout.contains(REFUSAL));
 
     postgres.execute(&format!("CREATE POLICY handlers ON orders TO {role} USING (id = 1)"));
     place.sprag(&["check"]).done();

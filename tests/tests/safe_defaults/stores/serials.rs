@@ -5,7 +5,7 @@ use sprag_tests::host::Place;
 use super::{Postgres, call, shop, write};
 
 const ITEM: &str = "CREATE TABLE item (id BIGSERIAL PRIMARY KEY, name TEXT UNIQUE);";
-const INSERT: &str = "select @ INSERT INTO item (name) VALUES (NULL) RETURNING id";
+const INSERT: &str = "values INSERT INTO item (name) VALUES (NULL) RETURNING id";
 const DELETE: &str = "sql @ DELETE FROM item";
 
 /// `@` stands for the database's name.
@@ -41,7 +41,7 @@ fn neither_a_deletion_nor_a_rollback_nor_a_restart_returns_an_id() {
     on_both_engines(ITEM, |place, database| {
         let host = place.run();
         assert_eq!(run(place, database, &[INSERT, DELETE, INSERT, DELETE]), ["1", "2"], "{database}");
-        let fails = format!("{INSERT}\nfail on-purpose").replace('@', database);
+        let fails = format!("{INSERT}\nfail on-purpose");
         let ended = place.sprag(&["call", "shop", "--type", "Write", "--session", "failing", "--body", &fails]);
         assert!(format!("{ended:?}").contains("on-purpose"), "{ended:?}");
         assert_eq!(run(place, database, &[INSERT, DELETE]), ["4"], "{database}");
@@ -68,7 +68,7 @@ fn counters_follow_renames_and_end_with_their_table() {
         };
         assert_eq!(migrate_and_run("ALTER TABLE item ADD COLUMN n int", INSERT, "item"), ["1"], "{database}");
         let renames = "ALTER TABLE item RENAME TO article; ALTER TABLE article RENAME COLUMN id TO number";
-        let insert = "select @ INSERT INTO article DEFAULT VALUES RETURNING number";
+        let insert = "values INSERT INTO article DEFAULT VALUES RETURNING number";
         assert_eq!(migrate_and_run(renames, insert, "article"), ["2"], "{database}");
         assert_eq!(migrate_and_run(ITEM, INSERT, "item"), ["1"], "{database}");
     });
@@ -127,9 +127,8 @@ fn a_move_to_postgresql_keeps_the_counters() {
 #[test]
 fn a_simulated_crash_does_not_change_a_scenario_s_ids() {
     let place = shop(ITEM);
-    let body = INSERT.replace('@', "embedded");
     let step = |id| {
-        format!("[[step]]\ncall = {{ type = 'Write', session = 's', body = '{body}' }}\nexpect.reply.body = {id}\n")
+        format!("[[step]]\ncall = {{ type = 'Write', session = 's', body = '{INSERT}' }}\nexpect.reply.body = {id}\n")
     };
     write(&place, "scenarios/ids.toml", &(step(1) + &step(2)));
     let ended = place.sprag(&["test"]).done();
