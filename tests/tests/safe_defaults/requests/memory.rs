@@ -52,16 +52,15 @@ pub(super) fn peak_memory(host: &Host) -> usize {
 /// Messages of 28 KiB, which fill about this much.
 fn batch(mebibytes: usize) -> Vec<u8> {
     let message = json!({ "type": "Row", "body": "x".repeat(28 << 10) }).to_string();
-    format!("[{}]", vec![message; (mebibytes << 10) / 29].join(",")).into_bytes()
+    format!(r#"{{"entity":"bulk","messages":[{}]}}"#, vec![message; (mebibytes << 10) / 29].join(",")).into_bytes()
 }
 
-/// Sends the head of a request for the queue `bulk`.
+/// Sends the head of a request.
 fn begin(place: &Place, listener: &str, headers: &str) -> TcpStream {
     let (address, token) = (host_file(place, listener), host_file(place, "token"));
     let mut stream = TcpStream::connect(&address).unwrap();
     stream.set_read_timeout(Some(2 * PATIENCE)).unwrap();
-    let head =
-        format!("POST /api/send/bulk HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n{headers}\r\n");
+    let head = format!("POST /api/send HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n{headers}\r\n");
     stream.write_all(head.as_bytes()).unwrap();
     stream
 }
@@ -132,7 +131,7 @@ fn senders_that_announce_much_and_send_little_delay_nobody() {
     let place = place(256);
     let _host = place.run();
     let silent = [(); 40].map(|()| begin(&place, "applications", &with_length(30 * MIB)));
-    silent.iter().for_each(|mut stream| stream.write_all(b"[").unwrap());
+    silent.iter().for_each(|mut stream| stream.write_all(b"{").unwrap());
     let body = batch(2);
     let (status, text) = finish(&begin(&place, "applications", &with_length(body.len())), &body);
     assert_eq!(status, 200, "{text}");
