@@ -98,8 +98,9 @@ const isRecord = (value) => !(Symbol.iterator in value) && /^\[object (Object|Mo
 export function noMoreArguments(signature, extra) {
   if (extra.length === 0 || extra.every((value) => value === undefined)) return;
   // `messages.forEach(publish)` also passes a key and the collection.
-  const collection = extra.length === 2 ? extra[1] : undefined;
-  if (Array.isArray(collection) || collection instanceof Set || collection instanceof Map) return;
+  const [key, collection] = extra.length === 2 ? extra : [];
+  if (collection instanceof Set || collection instanceof Map) return;
+  if (typeof collection === "object" && collection && Object.hasOwn(collection, String(key))) return;
   throw new TypeError(`${signature} takes no further argument`);
 }
 

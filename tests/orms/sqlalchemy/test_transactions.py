@@ -259,7 +259,7 @@ def test_a_rollback_drops_every_kind_of_effect() -> None:
                 raise KeyError
 
     host = TestHost(sprag, database=URL)
-    run = host.deliver("Event", reply_to="replies")
+    run = host.deliver("Event", session_id="s", reply_to="replies")
     assert (run.result, run.published, [timer.name for timer in host.timers]) == ("done", [], ["old"])
     assert host.state["key"] == b"old"
 
