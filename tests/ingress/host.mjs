@@ -127,7 +127,7 @@ export class Manual {
   }
 
   async forget(session) {
-    this.host.sprag("forget", "--session", session, "--reason", "test", "--yes");
+    this.host.sprag("forget", "--session", session, "--all-endpoints", "--reason", "test", "--yes");
     this.#seen = (await this.host.peek("events")).length;
   }
 

@@ -54,6 +54,7 @@ fn message(session: &str, id: &str, steps: Value, end: &str) -> Value {
     let end = match end {
         "failed" => json!({ "as": end, "kind": "declined", "text": "no" }),
         "dead-letter" => json!({ "as": end, "reason": "invalid", "text": "no" }),
+        "transient" => json!({ "as": end, "text": "busy", "retry_after": 3_600_000 }),
         _ => json!({ "as": end }),
     };
     json!({ "id": id, "session": session, "type": "Conformance", "body": { "steps": steps, "end": end } })
@@ -169,6 +170,11 @@ fn resubmit_has_the_exit_codes_of_send() {
         run(&place, &format!("resubmit a --endpoint orders --again --body {}", body("dead-letter"))).code,
         Some(1)
     );
+
+    // This resubmission only ends the delay, and the run after it is delayed again.
+    host.send("customers", &[message("d", "d", json!([]), "transient")]);
+    host.outcome("d", "deferred");
+    assert_eq!(run(&place, "resubmit d").code, Some(75));
 
     run(&place, "endpoints pause orders --reason test").done();
     assert_eq!(run(&place, "resubmit c --timeout 1ms").code, Some(75));
