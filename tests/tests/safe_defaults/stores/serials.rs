@@ -108,6 +108,7 @@ fn a_backup_keeps_the_counters() {
     let original = emptied();
     let backup = original.path().join("backup.db");
     let backup = backup.to_str().unwrap();
+    let _original_host = original.run();
     original.sprag(&["backup", backup]).done();
     let restored = shop(ITEM);
     restored.sprag(&["restore", backup, "--tokens", "drop"]).done();
