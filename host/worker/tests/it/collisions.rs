@@ -2,7 +2,7 @@
 
 use sprag_core::{
     action::ActionKind,
-    effect::HistoryKind,
+    effect::{HistoryKind, OutcomeWrite, StoreWrite},
     message::{Body, Message, Value, uuid_of},
     outcome::Outcome,
     run::{End, UnitOfWork},
@@ -41,6 +41,18 @@ pub(crate) fn text(message: &Message) -> &str {
 
 pub(crate) async fn rows(world: &World) -> Vec<EventRow> {
     world.store.events(&EventFilter::default(), &Page::default()).await.expect("the store answers").items
+}
+
+/// Leaves the pending event that a release without payload digests would have left for this message.
+pub(crate) async fn record_without_digest(world: &World, event_id: &str, message: &Message) {
+    let outcome = OutcomeWrite {
+        source_id: message.message_id.clone(),
+        session: message.session_id.clone(),
+        event_type: message.event_type(),
+        ..OutcomeWrite::pending(event_id.into(), sprag_clock::now())
+    };
+    let write = StoreWrite { outcome: Some(outcome), ..StoreWrite::default() };
+    world.store.write(&ENDPOINT.into(), write).await.expect("the store answers");
 }
 
 async fn until_rows(world: &World, outcome: Outcome, count: usize) -> Vec<String> {
@@ -121,7 +133,7 @@ async fn envelope_ids_survive_parking_and_retries(bench: Bench) {
     world.until_idle_but_blocked("s").await;
     world.act_and_wait(ActionKind::Resubmit, "1").await;
     until_rows(&world, Outcome::Completed, 2).await;
-    world.send(vec![event("/eu", None, "ok"), event("/us", Some("other"), "ok")]).await;
+    world.send(vec![event("/eu", None, "fail 2"), event("/us", Some("other"), "fail 1")]).await;
     until("each has a duplicate", async || rows(&world).await.iter().map(|row| row.duplicates).eq([1, 1])).await;
     assert_eq!(world.script.attempts("1"), [1, 2, 3, 1, 2]);
     world.end().await;
@@ -180,6 +192,7 @@ async fn a_transport_id_does_not_make_a_cloud_event_a_duplicate(bench: Bench) {
 
 async fn two_failed_copies_are_handled_once(bench: Bench) {
     let world = World::start(bench, Setup::default(), by_body).await;
+    record_without_digest(&world, "k", &message("s", Some("k"), "", &[])).await;
     for (count, session) in [(1, "s"), (2, "t")] {
         world.send(vec![message(session, Some("k"), "fail 1", &[])]).await;
         until_rows(&world, Outcome::Failed, count).await;
@@ -206,6 +219,7 @@ async fn a_redelivery_resolves_its_own_row_when_a_copy_is_skipped(bench: Bench) 
         }
     })
     .await;
+    record_without_digest(&world, "m", &message("s", Some("m"), "", &[])).await;
     world.send(vec![message("s", Some("m"), "fails", &[])]).await;
     until_rows(&world, Outcome::Failed, 1).await;
     world.until_released("s").await;

@@ -4,6 +4,7 @@ use sprag_core::{action::ActionKind, message::Message, outcome::Outcome, run::En
 
 use crate::{
     bench::on_bench,
+    collisions::record_without_digest,
     warnings::Warnings,
     world::{Bench, Setup, World, event, event_of, fails},
 };
@@ -19,6 +20,10 @@ async fn only_the_duplicate_of_a_success_is_silent(bench: Bench) {
         _ => End::Done,
     })
     .await;
+    // With a digest, a message that differs would be a dead letter.
+    for id in ["done", "dead"] {
+        record_without_digest(&world, id, &event("s", id)).await;
+    }
     world.send_events("s", &["done", "dead", "failed", "failed", "parked"]).await;
     world.until_outcome("parked", Outcome::Deferred).await;
     assert_eq!(warnings.count("a copy of the message that blocks"), 1);
