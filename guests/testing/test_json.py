@@ -58,3 +58,13 @@ def test_state_holds_infinity() -> None:
         assert state.get_json("lowest") == math.inf
 
     assert TestHost(sprag).deliver("Event").result == "done"
+
+
+def test_an_unreadable_body_fails_a_message_that_has_a_session_unless_it_is_a_call() -> None:
+    @sprag.on("Event")
+    def handle(message: sprag.Message) -> None:
+        message.json()
+
+    run = TestHost(sprag).deliver("Event", body="{", session_id="s")
+    assert (run.result, run.kind) == ("failed", "bad-body")
+    assert TestHost(sprag).deliver("Event", body="{", session_id="s", reply_to="$caller").result == "dead-letter"

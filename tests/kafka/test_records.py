@@ -72,6 +72,22 @@ class Records(KafkaTestCase):
             self.assertIn(f"topic {self.name}, partition 0, offset {offset}: {problem}", letters)
         self.assertIn("Schema Registry's schema 7", letters)
 
+    def test_a_key_does_not_continue_without_its_bad_record(self):
+        self.java.create(self.name, 1)
+        broken = record("unreadable", "{", ("id", "broken"), ("content-type", "application/cloudevents+json"))
+        large = record("oversized", " " * 100_000, ("id", "large"))
+        self.produce(broken, large, record("unreadable", "second"), record("oversized", "second"))
+        host = self.host('start = "earliest", max_message_size = "64KiB"').start()
+        host.until("both keys wait", lambda: len(host.items("events?outcome=deferred")) == 2)
+        failed = {it["event_id"]: it["error"]["kind"] for it in host.items("events?outcome=failed")}
+        self.assertEqual(failed, {"broken": "bad-body", "large:placeholder": "bad-body"})
+        self.assertEqual([it["message_id"] for it in host.items("dead-letters")], ["large"])
+
+        host.command("skip", "broken", "--reason", "test")
+        host.command("resubmit", "large:placeholder", "--body", "first")
+        entries = self.ledger.wait_for(3, host)
+        self.assertEqual([it["body"] for it in entries if it["session"] == "oversized"], ["first", "second"])
+
     def test_published_records_go_where_javas_would(self):
         copies = f"{self.name}-copies"
         self.java.create(self.name, 7)

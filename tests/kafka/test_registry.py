@@ -36,6 +36,11 @@ def frame(schema_id, payload):
     return "\0" + schema_id.to_bytes(4).decode("latin-1") + payload
 
 
+def rejected(host):
+    """A record whose session is known fails. Any other is a dead letter."""
+    return host.items("events?outcome=failed") + host.items("dead-letters")
+
+
 class Registry(KafkaTestCase):
     def setUp(self):
         super().setUp()
@@ -49,16 +54,14 @@ class Registry(KafkaTestCase):
     def check_cases(self, url, cases):
         self.produce(*(case["record"] for case in cases))
         host = self.host(login=f'schema_registry = "{url}"').start()
-        host.until(
-            "all are settled", lambda: len(self.ledger.read() + host.items("dead-letters")) == len(self.produced)
-        )
+        host.until("all are settled", lambda: len(self.ledger.read() + rejected(host)) == len(self.produced))
         seen = [(it["session"], it["type"], json.loads(it["body"])) for it in self.ledger.entries()]
         expected = [("42", case["type"], case["json"]) for case in cases]
-        self.assertCountEqual(seen, expected, host.items("dead-letters"))
+        self.assertCountEqual(seen, expected, rejected(host))
         self.assertEqual({it["key"] for it in self.ledger.records}, {cases[0]["record"]["key"]})
         return host
 
-    def test_records_become_json_or_dead_letters(self):
+    def test_records_become_json_or_fail(self):
         url = self.enterContext(self.registry.serve())
         cases = serialize(url, self.name, "guid", "avro", "json", "protobuf")
         nested = self.framed("\x04\0\0" + "\x0a\x05\x0a\x01a\x10\x07" + "\x12\x02\x08\x09", PROTO_SOURCE, "PROTOBUF")
@@ -79,13 +82,19 @@ class Registry(KafkaTestCase):
             "cannot compile": self.framed("\0", "message {", "PROTOBUF"),
             "is not JSON": self.framed("{", "{}", "JSON"),
         }
-        self.produce(*bad.values())
-        letters = self.check_cases(url, cases).items("dead-letters")
+        # Each blocks its session.
+        self.produce(*({**it, "key": reason} if it["key"] == "42" else it for reason, it in bad.items()))
+        host = self.check_cases(url, cases)
         self.assertIn('{"id":42,"region":""}', [it["properties"].get("kafka.key_json") for it in self.ledger.entries()])
         header = dict(cases[0]["record"]["headers"]).get("__key_schema_id")
         self.assertEqual({it["headers"]["__key_schema_id"] for it in self.ledger.records}, {header})
-        for letter, reason in zip(letters, bad, strict=True):
-            self.assertIn(reason, json.dumps(letter))
+        [letter] = host.items("dead-letters")
+        self.assertIn("cannot decode its key", letter["description"])
+        errors = {it["session"]: it["error"] for it in host.items("events?outcome=failed")}
+        self.assertCountEqual(errors, set(bad) - {"cannot decode its key"})
+        for reason, error in errors.items():
+            self.assertEqual(error["kind"], "bad-body")
+            self.assertIn(reason, error["text"])
 
     def test_schemas_keep_their_meaning(self):
         def avro(name, *fields, kind="record"):
@@ -167,7 +176,7 @@ class Registry(KafkaTestCase):
         self.check_recovery(host.start())
         host.stop()
         self.produce(record("42", frame(999, "?")))
-        host.start().until("the stray record is a dead letter", lambda: host.items("dead-letters"))
+        host.start().until("the stray record fails", lambda: host.items("events?outcome=failed"))
 
     def soak_records_of_a_deleted_schema_can_be_dead_lettered(self):
         self.produce(*[self.framed("\x02", '"long"')] * 20)

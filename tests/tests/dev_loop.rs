@@ -182,13 +182,13 @@ fn an_unknown_type_lists_the_known_ones_to_tokens_that_may_read_them() {
     host.ready();
     let call = "sprag call work --session s --type conformance --body {}";
     let query = "sprag query work --session s --type Status --body {}";
-    let send = "sprag send work --session s --type conformance --body {} --id typo --wait";
+    let send = "sprag send work --session blocked --type conformance --body {} --id typo --wait";
     for command in [call, query, send] {
         let errors = paste(&place, command, 1).stderr;
         assert!(errors.contains("endpoint work handles: Conformance\n"), "{command}: {errors}");
         assert!(!errors.contains("endpoint other"), "{command}: {errors}");
     }
-    assert_eq!(host.get("/api/events/typo")["reason"], "no handler for conformance");
+    assert_eq!(host.get("/api/events/typo")["error"]["text"], "no handler for conformance");
 
     paste(&place, "sprag token create web --role app --entity work > token", 0);
     for command in [call, query] {

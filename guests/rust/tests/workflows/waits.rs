@@ -130,7 +130,9 @@ fn a_restart_has_new_keys_and_keeps_signals_and_status() {
 fn a_session_runs_one_workflow_of_a_type() {
     let mut host = host!(async |w: Context, _| w.sleep(seconds(1)).await);
     start(&mut host);
-    assert!(matches!(start(&mut host).result, Ok(Success::Discard(_))));
+    assert!(
+        matches!(start(&mut host).result, Err(sprag_handler::Failure::DeadLetter(it)) if it.reason == "still-running")
+    );
     host.advance(seconds(1));
     assert!(host.workflow("Flow").output.is_absent());
     assert!(matches!(start(&mut host).result, Ok(Success::Done)));

@@ -49,6 +49,7 @@ impl Progress {
         for record in fetched.records {
             let Record { partition, offset, epoch, .. } = record;
             let mut inbound = decoder.convert(&record, cursors[&partition].generation_of(epoch), &partitioner);
+            let may_pass = inbound.rejection.is_some() && decoder.schemas.may_pass(&record, options);
             let session_key =
                 if options.session_from.is_some() { mapping::key_of(&inbound.message) } else { record.key };
             if options.partitions.is_some()
@@ -62,7 +63,11 @@ impl Progress {
                 mapping::scope_id(Arc::make_mut(&mut inbound.message), scope);
             }
             jumps.tag(partition, Arc::make_mut(&mut inbound.message));
-            sprag_connector::push_in_order(&mut messages, inbound, options.max_message_size);
+            if may_pass {
+                messages.push(inbound);
+            } else {
+                sprag_connector::push_in_order(&mut messages, inbound, options.max_message_size);
+            }
         }
         for (partition, next) in fetched.positions {
             cursors.entry(partition).and_modify(|cursor| cursor.move_to(next));

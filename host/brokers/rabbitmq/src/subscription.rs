@@ -1,7 +1,7 @@
 //! Gives a consumer's deliveries to the connector, and withholds oversized ones while they move to the side queue.
 //!
-//! At most one message moves at a time, while the messages after it are stored. A placeholder keeps those of its session
-//! from running. It stays unacknowledged until its dead letter is stored.
+//! At most one message moves at a time, while the messages after it are stored. A placeholder keeps those of its
+//! session from running. It stays unacknowledged until its dead letter is stored.
 
 use std::{
     collections::VecDeque,

@@ -117,7 +117,7 @@ fn unsupported(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     Next::Commit(build::decided(rules, arrival, known, write, vec![Effect::Complete]))
 }
 
-/// Fails a message that no handler can take. It gets no retry, because only a deployment or an operator can change that.
+/// Fails a message that no handler can take. It gets no retry, which would fail likewise.
 pub(super) fn fail_unclaimed(rules: &Rules, arrival: &Arrival, known: &Known<'_>, attempt: u32) -> Next {
     let kind = if arrival.decoded.malformed.is_some() { kind::BAD_BODY } else { kind::NO_HANDLER };
     let failure = Failure::new(kind, no_handler(arrival));

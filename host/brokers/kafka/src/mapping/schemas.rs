@@ -70,18 +70,24 @@ impl Schemas {
         Ok(schemas)
     }
 
-    /// The frames without which the record is a dead letter.
+    /// The frames without which the record is unreadable.
     pub(super) fn required_frames<'a>(&self, record: &'a Record, options: &SourceOptions) -> Vec<Frame<'a>> {
         let needs_key = options.session_from.is_none() || options.key_field().is_some();
         let parts = self.parts.iter().filter(|part| needs_key || **part == RecordPart::Value);
         parts.filter_map(|part| Frame::of(record, *part)).collect()
     }
 
+    /// Whether `dead_letter_unknown` lets the record's session continue without it.
+    pub(crate) fn may_pass(&self, record: &Record, options: &SourceOptions) -> bool {
+        options.registry.as_ref().is_some_and(|registry| registry.dead_letters_unknown())
+            && self.required_frames(record, options).iter().any(|frame| self.is_unknown(frame.id))
+    }
+
     pub(super) fn is_unknown(&self, id: SchemaId) -> bool {
         self.parts.iter().any(|part| matches!(self.by_id.get(&(id, *part)), Some(Err(SchemaError::Unknown(_)))))
     }
 
-    /// `None` if the source has no registry. The error is the description of a dead letter.
+    /// `None` if the source has no registry. The error is the description of a rejection.
     pub(super) fn decode(&self, frame: &Frame<'_>) -> Result<Option<Document>, String> {
         let describe = |error: &dyn std::error::Error| format!("Schema Registry's schema {}: {error}", frame.id);
         match self.by_id.get(&(frame.id, frame.part)) {

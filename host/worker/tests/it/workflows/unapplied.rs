@@ -9,9 +9,9 @@ use crate::{
     world::{Bench, simulated},
 };
 
-simulated! { an_early_signal_a_second_start_and_a_needless_cancellation_warn }
+simulated! { an_early_signal_and_a_needless_cancellation_warn }
 
-async fn an_early_signal_a_second_start_and_a_needless_cancellation_warn() {
+async fn an_early_signal_and_a_needless_cancellation_warn() {
     let warnings = Warnings::capture();
     let function = |context: Context| async move {
         context.receive(None).await?;
@@ -20,10 +20,10 @@ async fn an_early_signal_a_second_start_and_a_needless_cancellation_warn() {
     let fixture = Fixture::start(Bench::Embedded, function).await;
     for (session, id, event_type, outcome, total) in [
         ("a", "start", ORDER, Outcome::Completed, 0),
-        ("a", "again", ORDER, Outcome::Skipped, 1),
-        ("a", "signal", DECISION, Outcome::Completed, 1),
-        ("b", "early", DECISION, Outcome::Completed, 2),
-        ("c", "cancel", CANCEL_TYPE, Outcome::Skipped, 3),
+        ("a", "again", ORDER, Outcome::DeadLettered, 0),
+        ("a", "signal", DECISION, Outcome::Completed, 0),
+        ("b", "early", DECISION, Outcome::Completed, 1),
+        ("c", "cancel", CANCEL_TYPE, Outcome::Skipped, 2),
     ] {
         fixture.send(session, id, event_type, "{}").await;
         fixture.world.until_outcome(id, outcome).await;
