@@ -31,6 +31,8 @@ pub(crate) struct Release {
     pub(crate) source: LiveSource,
     pub(crate) is_retired: bool,
     pub(crate) trial: Option<StoredTrial>,
+    /// The version that was last deployed, as the live one or on trial. A record of release 0.6.0 lacks it.
+    latest: Option<u32>,
     /// The files that hosts have loaded from their folders, oldest first.
     files: Vec<KnownFile>,
     /// The endpoints, of any host, that have had one of its versions with workflows.
@@ -180,8 +182,9 @@ impl Release {
 
     /// The canary that was the latest deployment, if it has ended without a promotion.
     pub(crate) fn ended_canary(&self) -> Option<u32> {
-        let (number, latest) = self.versions.iter().max_by_key(|(_, version)| version.at)?;
-        (latest.canary_since.is_some() && latest.withdrawal.is_some()).then_some(*number)
+        let number = self.latest.or_else(|| self.versions.keys().next_back().copied())?;
+        let latest = self.versions.get(&number)?;
+        (latest.canary_since.is_some() && latest.withdrawal.is_some()).then_some(number)
     }
 
     /// Whether the file is meant as a release. `previous` is the file that the host had before, if it remembers one.
@@ -270,6 +273,7 @@ impl Release {
         if let Some(version) = self.versions.get_mut(&number).filter(|_| self.live != Some(number)) {
             version.replaced = self.live;
         }
+        self.latest = Some(number);
         self.switch(number, source, now);
     }
 
@@ -306,6 +310,7 @@ impl Release {
             version.canary_since.get_or_insert(now);
             version.withdrawal = None;
         }
+        self.latest = Some(number);
         self.trial = Some(trial);
         self.set_source(LiveSource::Command);
     }

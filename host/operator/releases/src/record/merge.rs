@@ -49,6 +49,7 @@ impl Release {
         let Some(live) = newer.live.and_then(renumber) else { return };
         self.switch(live, newer.source, now);
         self.is_retired = newer.is_retired;
+        self.latest = newer.latest.and_then(renumber);
         self.trial = newer.trial.and_then(|trial| Some(StoredTrial { version: renumber(trial.version)?, ..trial }));
         for (&number, decided) in &newer.versions {
             if let Some(version) = renumber(number).and_then(|number| self.versions.get_mut(&number)) {
