@@ -1,5 +1,6 @@
 //! What operators see. Each type is a JSON shape that stays (spec 9): unknown is null and never absent, times are RFC 3339.
 
+mod action;
 mod encoding;
 mod flow;
 mod limits;
@@ -14,6 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    action::Action,
     encoding::{base64, base64_decode, value_json},
     flow::{Flow, FlowKind, FlowNode, FlowState},
     limits::{Held, LimitKind, Limits},
@@ -28,7 +30,7 @@ pub use self::{
 };
 use super::{Part, time::Time};
 use sprag_core::{
-    action::{self, ActionKind},
+    action::ActionKind,
     effect::{HistoryLine, PublishedMessage},
     ids::{ActionId, EndpointName, EntityName, EventId, EventType, HandlerName, MessageId, SequenceNumber, SessionId},
     message::{Body, Message, Value},
@@ -655,58 +657,6 @@ pub struct Counted {
     pub failed: u64,
     pub parked: u64,
     pub duplicates: u64,
-}
-
-/// An operator's action.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Action {
-    pub id: ActionId,
-    pub kind: ActionKind,
-    pub endpoint: EndpointName,
-    pub event_id: Option<EventId>,
-    pub session: Option<SessionId>,
-    pub reason: Option<String>,
-    pub by: String,
-    pub at: Time,
-    /// `open`, `applied` or `conflict`.
-    pub state: String,
-    /// A resubmission was applied, but its event has failed again, was dead-lettered or had no handler.
-    #[serde(default)]
-    pub failed: bool,
-    pub text: Option<String>,
-    pub ended_at: Option<Time>,
-}
-
-impl Action {
-    pub fn is_open(&self) -> bool {
-        self.state == "open"
-    }
-}
-
-impl From<action::Action> for Action {
-    fn from(action: action::Action) -> Self {
-        use action::ActionState::{Applied, Conflict, Open};
-        let failed = action.has_failed();
-        let (state, text, ended_at) = match action.state {
-            Open => ("open", None, None),
-            Applied { text, at } => ("applied", Some(text), Some(at.into())),
-            Conflict { text, at } => ("conflict", Some(text), Some(at.into())),
-        };
-        Self {
-            failed,
-            id: action.id,
-            kind: action.kind,
-            endpoint: action.endpoint,
-            event_id: action.event_id,
-            session: action.session,
-            reason: action.reason,
-            by: action.by,
-            at: action.at.into(),
-            state: state.to_owned(),
-            text,
-            ended_at,
-        }
-    }
 }
 
 /// The result of a group action or its dry run.
