@@ -24,6 +24,8 @@ pub struct Request<'a> {
     pub skipped_endpoints: &'a [String],
     pub accepted: &'a [String],
     pub accepts_all: bool,
+    /// Whether to copy a file that another database already has.
+    pub again: bool,
 }
 
 pub enum Moved {
@@ -60,6 +62,11 @@ pub fn run(
     let import = Import::open(runtime.handle(), options).map_err(not_opened)?;
     if let Some(report) = import.check(&source).map_err(refused)? {
         return mark(source, store).map(|()| Moved::Before(report));
+    }
+    if let Some(earlier) = source.moved_to().filter(|_| !request.again) {
+        let text = format!("the embedded engine has already been moved to another database, as [store.{earlier}]");
+        let help = "both would run the same messages; if that database is no longer used, add --again";
+        return Err(Failure::failed(text).code("SPR0407").help(help));
     }
     check_history(config, &source)?;
     let plan = ImportPlan {

@@ -307,6 +307,11 @@ fn a_moved_engine_starts_only_with_a_flag() {
     run(&place, "move --config postgres.toml").done();
     assert!(run(&place, "move --config postgres.toml").done().stdout.starts_with("already moved"));
 
+    let second = runtime.block_on(migrated_database());
+    flow::set_url(&place, second.url());
+    assert_refused(&place, "move --config postgres.toml", 1, "--again");
+    run(&place, "move --config postgres.toml --again").done();
+
     let copy = orders_project(ORDERS);
     fs::create_dir(copy.path().join(".sprag")).unwrap();
     fs::copy(place.database(), copy.database()).unwrap();

@@ -46,6 +46,9 @@ pub(crate) struct MoveArgs {
     /// Accept the differences of all columns, and list them as warnings
     #[arg(long)]
     accept_all: bool,
+    /// Copy an engine that has already been moved to another database, which must no longer be used
+    #[arg(long)]
+    again: bool,
     /// Configuration file that names the PostgreSQL engine
     #[arg(long, env = "SPRAG_CONFIG", value_name = "FILE", default_value = "sprag.toml")]
     config: PathBuf,
@@ -71,6 +74,7 @@ pub(crate) fn run(args: &MoveArgs) -> Outcome {
         skipped_endpoints: &args.skip_endpoint,
         accepted: &args.accept,
         accepts_all: args.accept_all,
+        again: args.again,
     };
     let mut progress = MoveProgress::new();
     let moved = move_engine::run(&config, store, &request, &mut progress);

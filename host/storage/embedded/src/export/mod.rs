@@ -67,6 +67,11 @@ impl StoppedEngine {
         Ok(Self { connection, queries: Queries::new(&skipped), topology, file, fingerprint, moved_to, _lock: lock })
     }
 
+    /// The store to which an earlier move has copied the file.
+    pub fn moved_to(&self) -> Option<&str> {
+        self.moved_to.as_deref()
+    }
+
     /// Keeps engines from opening the file, once `store` has its data.
     pub fn mark_as_moved(self, store: &str) -> std::result::Result<(), OpenError> {
         if self.moved_to.as_deref() == Some(store) {
