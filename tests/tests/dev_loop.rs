@@ -93,7 +93,7 @@ fn configuration_changes_are_applied_or_reported() {
     let send = "sprag send work --session s --type Conformance --body {} --wait";
     let queue = host.items("/api/endpoints")[0]["source"].as_str().unwrap().to_owned();
     assert!(paste(&place, send, 1).stderr.contains(&format!("existing entities: {queue} [SPR0201]")));
-    let valid = format!("{WORK}{GRANTS}");
+    let valid = format!("{WORK}start_without = ['endpoint:{queue}']\n{GRANTS}");
     save(&host, &file, &valid, "ready in");
     paste(&place, send, 0);
 
