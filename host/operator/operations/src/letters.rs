@@ -256,6 +256,14 @@ impl DeadLetterService {
         }
         // Record the dead letter now, or the watcher could record it after the message has been replayed.
         dead_letters::note(endpoint, &self.seal, &self.signals, self.directory.now(), letter.clone(), false).await?;
+        // It may be a true duplicate whose payload differs, so only an action that names it may run it.
+        if arrival.reuse.is_some() {
+            let event = arrival.event_id.as_str();
+            return Ok(ReplayPlan::Keep(format!(
+                "another message has used the id of event {event:?}; resubmit it to run it as well, or drop its dead \
+                 letter"
+            )));
+        }
         // The event with the call's id is another caller's. On its queue, the message is seen as a repeat.
         let call = calls::read_for(endpoint, &arrival, &SessionState::default()).await?;
         if arrival.kind == MessageType::Event && call.is_some_and(|call| machine::is_other_request(&arrival, &call)) {

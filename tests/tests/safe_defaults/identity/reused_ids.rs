@@ -156,13 +156,14 @@ fn a_copy_with_its_own_event_id_is_compared_too() {
 }
 
 #[test]
-fn a_replayed_dead_letter_runs() {
+fn a_replay_leaves_the_dead_letter_alone() {
     let (host, place) = start("");
     send(&place, "wallet", "o17", "ada", &deposit(500)).done();
     let event = assert_reused(&send(&place, "wallet", "o17", "ada", &deposit(900)), "payload");
-    place.sprag(&["dead-letters", "replay", "wallet", "--all"]).done();
-    host.outcome(&event, "completed");
-    assert_eq!(balance(&place, "wallet"), "900");
+    let replay = place.sprag(&["dead-letters", "replay", "wallet", "--all"]);
+    assert!(replay.code == Some(1) && replay.stderr.contains(&event), "{replay:?}");
+    settle(&host, "marker");
+    assert_eq!((balance(&place, "wallet").as_str(), dead_letters(&host)), ("500", 1));
 }
 
 #[test]
