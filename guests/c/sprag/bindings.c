@@ -2616,7 +2616,7 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 d4e98396b66a62e1d6aaf725c79da8e183640485c27f399c6bab775ee41113c3
+// The component's type, of the contract with the SHA-256 bdff0683fe07807144398e7de1a5c70481282863963f25f49bee02bb7befbd49
 
 void __component_type_object_force_link_bindings(void) {}
 

@@ -201,6 +201,7 @@ fn a_queued_call_outlasts_refused_configurations_and_a_new_signing_key() {
             "{COMMON}queue = [{{ name = 'work', requires_session = true }}, {{ name = 'new', requires_session = true }}]\n\
              [[endpoint]]\nname = '{name}'\nsource.queue = '{source}'\nqueries = ['Progress']\n\
              inbox.mode = 'transaction'\npublish = ['callee']\nhandlers = ['work']\n\
+             start_without = ['endpoint:work']\n\
              [[endpoint]]\nname = 'callee'\nhandlers = ['work']\ninbox.mode = 'transaction'"
         );
         fs::write(place.path().join("sprag.toml"), config).unwrap();

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
     Requests,
+    handler::NAME_HEADER,
     plan::Request,
     record::{Location, Reading, Response},
 };
@@ -105,11 +106,12 @@ fn message(request: &Request) -> Message {
     let mut message = Message {
         message_id: Some(request.id.as_str().into()),
         session_id: Some(request.session.into()),
-        body: Body::Data(request.name.clone().into()),
+        body: Body::Data(request.id.clone().into()),
         time_to_live: request.expires.then_some(Duration::from_millis(1)),
         ..Message::default()
     };
     message.set_property(property::EVENT_TYPE_ID, Value::string(request.event_type));
+    message.set_property(NAME_HEADER, Value::string(request.name.as_str()));
     message
 }
 

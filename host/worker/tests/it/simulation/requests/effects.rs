@@ -12,7 +12,7 @@ use sprag_store::query::EventRow;
 use super::{
     Requests,
     handler::effect_key,
-    operator::{awaits_scheduled_message, is_resolved, note_closed_actions},
+    operator::{awaits_scheduled_message, is_resolved, is_reuse, note_closed_actions},
     plan::{Action, Event, Plan, Resolution, RunResult, message_id_of},
     record::{ActionEffect, EventRecord, RunRecord},
 };
@@ -44,7 +44,7 @@ pub(super) struct EventEnd<'a> {
 
 /// A colliding call can have a row of its own, which ends as a duplicate.
 fn find_row<'a>(rows: &'a [EventRow], event: &Event) -> Option<&'a EventRow> {
-    let rows = rows.iter().filter(|row| message_id_of(row.outcome.event_id.as_str()) == event.id);
+    let rows = rows.iter().filter(|row| message_id_of(row.outcome.event_id.as_str()) == event.id && !is_reuse(row));
     rows.min_by_key(|row| row.outcome.reason.as_deref() == Some(DUPLICATE))
 }
 

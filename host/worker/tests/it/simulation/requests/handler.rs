@@ -15,10 +15,10 @@ use super::{
     plan::{Request, Run, RunResult},
     record::RunRecord,
 };
-use crate::{
-    simulation::{faults::Process, storage::body_text},
-    world::OUT,
-};
+use crate::{simulation::faults::Process, world::OUT};
+
+/// Has the request's name. In the body, it would make each repeat a different message.
+pub(super) const NAME_HEADER: &str = "request";
 
 pub(super) const OCCURRENCES: [&str; 5] = ["Done", "Transient", "Failed", "DeadLetter", "Handoff"];
 /// The kind of the failures that the handler returns. Their text is the run's label.
@@ -62,7 +62,7 @@ pub(super) async fn run(
 ) -> (End, UnitOfWork) {
     let Requests { plan, record, trace, intervene, .. } = &*scenario;
     process.hang_if_crashed().await;
-    let request = plan.request(&body_text(&input.message));
+    let request = plan.request(input.message.text_property(NAME_HEADER).expect("the message names its request"));
     let event = plan.event(&request.id);
     let number = record.update(&event.id, |it| it.runs.len() + 1);
     let label = label(&request.name, number);

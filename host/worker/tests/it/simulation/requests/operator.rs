@@ -6,6 +6,7 @@ use sprag_core::{
     action::{ActionKind, ActionState},
     effect::HistoryLine,
     ids::{ActionId, SequenceNumber},
+    machine::without_suffix,
     message::property,
     outcome::{Outcome, kind},
 };
@@ -66,7 +67,7 @@ pub(super) async fn resolve(scenario: &Requests, cluster: &Cluster) {
 async fn decide(scenario: &Requests, storage: &Storage) -> Vec<(String, Action)> {
     let letters = storage.peek(SOURCE, Part::DeadLetters).await;
     let mut decisions = Vec::new();
-    for row in storage.events().await.iter().filter(|row| !is_resolved(row)) {
+    for row in storage.events().await.iter().filter(|row| !is_resolved(row) && !is_reuse(row)) {
         let event_id = row.outcome.event_id.as_str();
         let event = scenario.plan.event(message_id_of(event_id));
         let history = storage.history(event_id).await;
@@ -96,6 +97,11 @@ async fn may_be_cancelled(scenario: &Requests, storage: &Storage, event: &Event)
     let last = scenario.record.update(&event.id, |it| it.actions.last().copied());
     last.is_some_and(|it| it.action == Action::Cancel && matches!(it.effect, ActionEffect::Unknown))
         && !storage.peek(SOURCE, Part::Scheduled).await.iter().any(|it| is_about(it, event))
+}
+
+/// A different message under a used id. The operator leaves it alone, because a resubmission would run it as well.
+pub(super) fn is_reuse(row: &EventRow) -> bool {
+    row.outcome.source_id.as_ref().is_some_and(|id| without_suffix(id.as_str()).is_some())
 }
 
 pub(super) fn is_resolved(row: &EventRow) -> bool {
