@@ -24,7 +24,8 @@ pub enum WatchError {
 pub fn is_own_queue(endpoint: &EndpointConfig, entity: &EntityName) -> bool {
     let resolved = endpoint.destinations.resolve(entity).ok().filter(|it| it.prefix.is_none());
     let queue = resolved.as_ref().map_or(entity, |it| &it.entity);
-    endpoint.is_atomic() && !endpoint.has_connector && endpoint.source == *queue
+    let is_in_engine = endpoint.transport.call_support().is_some();
+    is_in_engine && endpoint.source.as_str().eq_ignore_ascii_case(queue.as_str())
 }
 
 #[derive(Debug, Clone)]

@@ -125,6 +125,24 @@ fn two_hosts_keep_one_run_open_and_share_a_pause() {
 }
 
 #[test]
+fn a_run_holds_times_back_with_another_store_and_without_sessions() {
+    let endpoints = "[store.scratch]\nkind = 'memory'\n[[queue]]\nname = 'clock'\n\
+                     [[queue]]\nname = 'unordered'\nrequires_session = false\n\
+                     [[endpoint]]\nname = 'unordered'\nhandlers = ['probe']\n\
+                     [[endpoint]]\nname = 'split'\nstore = 'scratch'\nhandlers = ['probe']\n";
+    let names = ["unordered", "split"];
+    let schedules = names.map(|name| schedule(name, name, "body = 'handoff import'")).concat();
+    let config = [EMBEDDED, endpoints, &schedule("clock", "clock", ""), &schedules].concat();
+    let place = Place::new(&config, &[("test-probe", "probe")]);
+    let host = place.run();
+    for name in names {
+        listed(&host, name, |it| !it["waits_for"].is_null() && it["last"]["events"][0]["outcome"] == "handoff");
+    }
+    await_three_times(&host);
+    assert_eq!(names.map(|name| events(&host, name, "handoff").len()), [1, 1]);
+}
+
+#[test]
 fn a_pause_survives_a_restart_and_its_times_are_skipped() {
     let place = project(EMBEDDED, &[schedule("report", "work", "body = 'ok'")]);
     let host = place.run();
