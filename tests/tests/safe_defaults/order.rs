@@ -215,6 +215,19 @@ fn an_unreadable_start_blocks_and_an_unreadable_signal_does_not() {
     assert_eq!(letter["reason"], "bad-body");
 }
 
+#[test]
+fn an_unreadable_cancellation_blocks_until_it_is_corrected() {
+    let place = workflows(&FakeService::start(), "");
+    let host = place.run();
+    let start = message("start", "s", "Script", json!({ "receive": ["Go"] }));
+    let cancel = message("cancel", "s", "sprag.CancelWorkflow", json!("{"));
+    host.send("work", &[start, cancel, message("go", "s", "Go", json!(1))]);
+    assert_fails_without_retry(&host, "cancel", "bad-body");
+    host.outcome("go", "deferred");
+    sprag(&place, r#"resubmit cancel --body {"force":true}"#).done();
+    until("the workflow is cancelled", PATIENCE, || host.items("/api/workflows?status=cancelled").pop());
+}
+
 /// Sends a request, writes, and is refused its second request.
 fn sweep(service: &FakeService) -> Value {
     let post = json!({ "post": service.origin() });

@@ -84,7 +84,7 @@ pub(super) fn interruption(rules: &Rules, arrival: &Arrival, known: &Known<'_>, 
         (None, Body::None) => &[],
         (None, _) => return None,
     };
-    // An invalid request becomes a dead letter when its turn comes.
+    // An invalid request fails as `bad-body` and blocks the session when its turn comes.
     let request = CancelRequest::read(&arrival.message, payload).ok()?;
     if !request.selects(workflow) || !(request.force || workflow.can_be_interrupted()) {
         return None;
