@@ -19,6 +19,8 @@ pub(super) struct Keys {
     pub source: EntityName,
     /// The source's `[servicebus.NAME]`.
     pub namespace: Option<String>,
+    /// In connector mode on Service Bus, the engine's queue that stores the source's messages.
+    pub inbound: Option<EntityName>,
     pub store: String,
     /// It reads Kafka, and its offsets are stored under its name.
     pub has_offsets: bool,
@@ -43,6 +45,21 @@ impl Keys {
         self.namespace == other.namespace && self.source.as_str().eq_ignore_ascii_case(other.source.as_str())
     }
 
+    /// Whether the timers that were set with the keys `before` still reach the endpoint. A change of mode on one Service
+    /// Bus entity has its own check (SPR0509), and a connector takes over the timers that direct mode has set there.
+    pub(super) fn keeps_timers_of(&self, before: &Self) -> bool {
+        let is_same = |(one, is_remote): (&EntityName, bool), (other, is_other_remote): (&EntityName, bool)| {
+            is_remote == is_other_remote && one.as_str().eq_ignore_ascii_case(other.as_str())
+        };
+        is_same(self.timer_queue(), before.timer_queue())
+            || is_same((&self.source, self.namespace.is_some()), (&before.source, before.namespace.is_some()))
+    }
+
+    /// The queue in which new timers are scheduled, and whether it is on Service Bus.
+    pub(super) fn timer_queue(&self) -> (&EntityName, bool) {
+        self.inbound.as_ref().map_or((&self.source, self.namespace.is_some()), |inbound| (inbound, false))
+    }
+
     pub(super) fn inbox_store(&self) -> &str {
         self.inbox.as_ref().and_then(|inbox| inbox.store.as_deref()).unwrap_or(&self.store)
     }
@@ -59,6 +76,7 @@ pub(super) fn of_all(config: &Config, known: &AllKeys) -> Result<AllKeys, Failur
         Keys {
             source: remote.map_or(&endpoint.source, |(entity, _)| entity).clone(),
             namespace: remote.map(|(_, remote)| remote.transport.clone()),
+            inbound: endpoint.servicebus.is_some().then(|| endpoint.source.clone()),
             store: endpoint.store.place().to_owned(),
             has_offsets: endpoint.kafka.is_some(),
             handlers: if listed.is_empty() { all_handlers.clone() } else { listed },
@@ -103,4 +121,42 @@ fn handler_names(config: &Config) -> io::Result<BTreeSet<String>> {
         names.extend(entry?.file_name().to_str().and_then(|name| name.strip_suffix(".wasm")).map(str::to_owned));
     }
     Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn local(source: &str) -> Keys {
+        Keys {
+            source: source.into(),
+            namespace: None,
+            inbound: None,
+            store: "embedded".into(),
+            has_offsets: false,
+            handlers: BTreeSet::new(),
+            inbox: None,
+        }
+    }
+
+    #[test]
+    fn timers_are_kept_while_their_queue_is_read() {
+        let direct = |source: &str| Keys { namespace: Some("prod".into()), ..local(source) };
+        let connector = |source: &str| Keys { inbound: Some("shop.inbound".into()), ..direct(source) };
+        for (before, now, is_kept) in [
+            // Release 0.6.0 recorded every connector by its inbound queue, as Kafka and RabbitMQ sources still are.
+            (local("shop.inbound"), connector("orders"), true),
+            (connector("orders"), local("shop.inbound"), true),
+            (connector("orders"), connector("sales"), true),
+            (direct("orders"), connector("orders"), true),
+            (connector("orders"), direct("orders"), true),
+            (direct("orders"), connector("sales"), false),
+            (connector("orders"), direct("sales"), false),
+            (connector("orders"), local("orders"), false),
+            (direct("orders"), local("orders"), false),
+            (local("orders"), local("sales"), false),
+        ] {
+            assert_eq!(now.keeps_timers_of(&before), is_kept, "{} to {}", before.source, now.source);
+        }
+    }
 }

@@ -63,6 +63,7 @@ impl Ledger {
                 Keys {
                     source: source.clone(),
                     namespace: None,
+                    inbound: None,
                     store,
                     has_offsets: false,
                     handlers: BTreeSet::new(),

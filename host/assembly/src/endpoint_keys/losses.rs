@@ -129,16 +129,16 @@ impl Comparison<'_> {
         }))
     }
 
-    /// A timer is a scheduled message in the source.
+    /// A timer is a scheduled message in the source, or in a connector's inbound queue.
     async fn timers(&self, now: &Keys, before: &Keys) -> Result<Option<Loss>, Error> {
         let (name, old) = (&self.endpoint.name, &before.source);
-        let is_same = old.as_str().eq_ignore_ascii_case(now.source.as_str())
-            && now.namespace.is_some() == before.namespace.is_some();
-        let is_lost = !is_same && self.stores.has_state(name, &now.store, timer::KEY_PREFIX).await?;
+        let (queue, _) = before.timer_queue();
+        let is_lost =
+            !now.keeps_timers_of(before) && self.stores.has_state(name, &now.store, timer::KEY_PREFIX).await?;
         Ok(is_lost.then(|| Loss {
             name: format!("source:{old}"),
             text: format!(
-                "endpoint {name} has timers in {old}, which would never fire, because its source has changed"
+                "endpoint {name} has timers in {queue}, which would never fire, because its source has changed"
             ),
             remedy: format!("keep the source {old} until they have fired, and forward the new queue to it meanwhile"),
         }))
