@@ -33,7 +33,7 @@ mod versions;
 pub(crate) use self::{
     cache::WorkflowCache,
     prefetch::PrefetchedRecords,
-    routing::{WorkflowFacts, may_concern, must_pass_block, route},
+    routing::{WorkflowFacts, is_unreadable_signal, may_concern, must_pass_block, route},
     services::WorkflowServices,
     signal_copies::drop_received_copies,
     tries::ClaimTries,

@@ -228,6 +228,24 @@ fn an_unreadable_cancellation_blocks_until_it_is_corrected() {
     until("the workflow is cancelled", PATIENCE, || host.items("/api/workflows?status=cancelled").pop());
 }
 
+#[test]
+fn a_malformed_envelope_blocks_for_a_start_and_not_for_a_signal() {
+    let place = workflows(&FakeService::start(), "");
+    let host = place.run();
+    let malformed = |id: &str, session: &str, event_type: &str| {
+        let mut sent = message(id, session, event_type, json!("{"));
+        sent["content_type"] = json!("application/cloudevents+json");
+        sent
+    };
+    let start = message("start", "s", "Script", json!({ "receive": ["Go"] }));
+    host.send("work", &[start, malformed("signal", "s", "Go"), message("go", "s", "Go", json!(1))]);
+    host.outcome("signal", "unsupported");
+    until("the workflow completes", PATIENCE, || host.items("/api/workflows?status=completed").pop());
+
+    host.send("work", &[malformed("other", "t", "Script")]);
+    assert_fails_without_retry(&host, "other", "bad-body");
+}
+
 /// Sends a request, writes, and is refused its second request.
 fn sweep(service: &FakeService) -> Value {
     let post = json!({ "post": service.origin() });

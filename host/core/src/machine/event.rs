@@ -140,7 +140,7 @@ pub(super) fn run_or(
     }
     let failure = match known.claim {
         Claim::NotReady => return Next::PutBack,
-        Claim::Nobody => return unsupported(rules, arrival, known),
+        Claim::Nobody | Claim::UnreadableSignal => return unsupported(rules, arrival, known),
         Claim::Handler if known.host_ended >= rules.host_ended_limit => {
             Failure::new(kind::HOST_ENDED, format!("the host crashed during {} runs of this event", known.host_ended))
         }

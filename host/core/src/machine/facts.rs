@@ -131,6 +131,8 @@ pub enum Claim {
     Handler,
     /// No configured handler claims the type (P27).
     Nobody,
+    /// No handler gets the message because it is malformed, and its type is a workflow's signal.
+    UnreadableSignal,
     /// A handler that the endpoint needs is not loaded: nothing runs, nothing is decided.
     NotReady,
 }

@@ -1,6 +1,6 @@
 //! Decides whether a session may continue without a message that no handler can process.
 
-use super::{Arrival, Known, Rules, facts::PassRule};
+use super::{Arrival, Claim, Known, Rules, facts::PassRule};
 use crate::{call::Ticket, outcome::kind};
 
 /// Whether a message that no handler claims fails and blocks its session. Otherwise it becomes `unsupported`.
@@ -19,5 +19,6 @@ pub(super) fn blocks_if_dead_lettered(rules: &Rules, arrival: &Arrival, known: &
 /// corrected one.
 fn is_exempt(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> bool {
     let is_call = known.call.is_some() && Ticket::of(&arrival.message).is_some();
-    !rules.sessions || rules.pass_rule == PassRule::Everything || is_call || arrival.message.is_for_workflow()
+    let is_for_workflow = known.claim == Claim::UnreadableSignal || arrival.message.is_for_workflow();
+    !rules.sessions || rules.pass_rule == PassRule::Everything || is_call || is_for_workflow
 }

@@ -28,7 +28,10 @@ mod unapplied;
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use sprag_core::{effect::Effect, machine::Concluded};
+use sprag_core::{
+    effect::Effect,
+    machine::{Claim, Concluded},
+};
 use sprag_engine::CommitError;
 use tokio::time::Instant;
 
@@ -82,6 +85,9 @@ pub(crate) async fn process<'a>(
     known.workflow = workflow.as_ref().and_then(WorkflowFacts::decided);
     known.claim =
         workflow.as_ref().and_then(|workflow| workflow.turn.as_ref()).map_or(known.claim, |turn| turn.claim());
+    if known.claim == Claim::Nobody && workflows::is_unreadable_signal(&endpoint.workflows, arrival) {
+        known.claim = Claim::UnreadableSignal;
+    }
     let mut context = DeliveryContext::new(claim, incoming, facts, known, &handler, live, batch);
     context.workflow = workflow.as_ref();
     let step = {

@@ -88,6 +88,20 @@ pub(crate) fn may_concern(
     own.iter().chain(stored.iter().flat_map(|stored| stored.iter())).any(takes)
 }
 
+/// Whether a message is malformed, and has the type of a signal that starts no workflow.
+pub(crate) fn is_unreadable_signal(services: &WorkflowServices, arrival: &Arrival) -> bool {
+    if arrival.decoded.malformed.is_none() {
+        return false;
+    }
+    let names = handlers::names(&services.config.formats, arrival);
+    let handler = services.handlers.resolve(&services.config.name, &names);
+    let own = own_definitions(&handler);
+    let stored = services.handlers.stored_workflows(&services.config.name);
+    let receives = |it: &Definition| names.iter().any(|name| it.receives.contains(name));
+    let is_start = own.iter().any(|it| names.contains(&it.event_type));
+    !is_start && own.iter().chain(stored.iter().flat_map(|stored| stored.iter())).any(receives)
+}
+
 fn own_definitions(handler: &Resolved) -> &[Definition] {
     match handler {
         Resolved::Handler(handler) => handler.workflows(),
