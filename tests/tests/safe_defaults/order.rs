@@ -246,6 +246,19 @@ fn a_malformed_envelope_blocks_for_a_start_and_not_for_a_signal() {
     assert_fails_without_retry(&host, "other", "bad-body");
 }
 
+#[test]
+fn a_start_with_the_running_ones_id_and_another_payload_is_a_dead_letter() {
+    let place = workflows(&FakeService::start(), "");
+    let host = place.run();
+    host.send("work", &[message("p1", "s", "Script", json!({ "receive": ["Go"] }))]);
+    host.outcome("p1", "completed");
+    sprag(&place, "purge-inbox work --before 2100-01-01T00:00:00Z --yes").done();
+    let second = sprag(&place, r#"send work --type Script --session s --id p1 --body {"receive":["Go","Go"]} --wait"#);
+    assert!(second.code == Some(1) && second.stdout.contains("still-running"), "{second:?}");
+    let letter = until("the start is a dead letter", PATIENCE, || host.items("/api/dead-letters").pop());
+    assert_eq!(letter["reason"], "still-running");
+}
+
 /// Sends a request, writes, and is refused its second request.
 fn sweep(service: &FakeService) -> Value {
     let post = json!({ "post": service.origin() });

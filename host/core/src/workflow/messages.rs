@@ -23,6 +23,8 @@ pub struct Start<'a> {
     pub message: StoredMessage,
     /// A text that the message's sender cannot predict.
     pub seed: &'a str,
+    /// The digest of its type and payload as they first arrived. `None` if that is unknown, or if true copies can differ.
+    pub payload_digest: Option<i64>,
     /// Its event has completed before, and the inbox is off or has forgotten it.
     pub is_repeated: bool,
     pub version: PinnedVersion,
@@ -35,10 +37,11 @@ pub struct Start<'a> {
 impl Workflow {
     /// Only a copy of the running start is a duplicate. Any other start becomes a dead letter, because a block would
     /// park the signals that the running workflow needs.
-    fn refuse_start(&self, origin: &str) -> End {
+    fn refuse_start(&self, origin: &str, payload_digest: Option<i64>) -> End {
         let Self { event_type, started_at, .. } = self;
         let running = format!("workflow {event_type} is already running in this session, since {started_at}");
-        if self.origin == origin {
+        let has_other_payload = self.start_digest.zip(payload_digest).is_some_and(|(first, second)| first != second);
+        if self.origin == origin && !has_other_payload {
             return End::Discard { reason: format!("{running}, and was started by a message with this id") };
         }
         let text = format!("{running}; resubmit this start after its end");
@@ -55,7 +58,7 @@ impl Turn {
         let mut secret = derived(&["start", start.seed, event_type.as_str(), start.session.as_str()]).to_string();
         let origin = derived(&["origin", &secret]).as_str()[..16].to_owned();
         if turn.workflow.is_running() {
-            return Err(turn.workflow.refuse_start(&origin));
+            return Err(turn.workflow.refuse_start(&origin, start.payload_digest));
         }
         turn.delete_journal();
         turn.clear_wake();
@@ -69,6 +72,7 @@ impl Turn {
             phase: Phase::Running,
             ids: turn.workflow.ids,
             origin,
+            start_digest: start.payload_digest,
             is_sole_recipient: !turn.workflow.may_share_signals(),
             signals: std::mem::take(&mut turn.workflow.signals),
             queues: std::mem::take(&mut turn.workflow.queues),

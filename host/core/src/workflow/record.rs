@@ -333,6 +333,9 @@ pub struct Workflow {
     /// A hash of the start message's identity.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) origin: String,
+    /// See [`Start::payload_digest`](super::Start::payload_digest). Absent up to release 0.6.0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) start_digest: Option<i64>,
     /// A step's key derives from its name. Otherwise it derives from its position, because the workflow began with
     /// the SDK of release 0.4.0.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -426,6 +429,7 @@ impl Workflow {
             secret,
             ids: 0,
             origin: String::new(),
+            start_digest: None,
             has_named_keys: true,
             restricts_random_bytes: true,
             read_settings: SettingsLog::default(),

@@ -34,6 +34,7 @@ fn start(stored: &StoredWorkflow) -> Result<Turn, End> {
         session: "s".into(),
         message: message("Order", 0),
         seed: "seed",
+        payload_digest: None,
         is_repeated: false,
         version,
         caller: None,

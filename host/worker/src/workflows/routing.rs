@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use sprag_core::{
+    format,
     ids::{Digest, EventType, SessionId},
     machine::{self, Arrival, Known},
     message::{MessageType, Origin},
@@ -301,6 +302,7 @@ impl Ordinary<'_> {
                 return Ok(Some(Role::Start(Box::new(StartRole {
                     handler: Arc::clone(handler),
                     event_type: definition.event_type.clone(),
+                    payload_digest: self.payload_digest(),
                     is_repeated: self.known.answer.outcome.as_ref().is_some_and(|it| it.outcome == Outcome::Completed),
                     caller: self.known.call.and_then(|call| machine::workflow_caller(self.arrival, call)),
                     limit_key: config.limiter.as_ref().and_then(|it| it.key_of(&self.arrival.message, &config.formats)),
@@ -326,6 +328,14 @@ impl Ordinary<'_> {
         let (concerned, recipients): (Vec<_>, Vec<_>) = recipients.into_iter().unzip();
         *records = concerned;
         Ok(Some(Role::Signal(recipients)))
+    }
+
+    /// A retry or a resubmission has the digest that is stored with its event.
+    fn payload_digest(&self) -> Option<i64> {
+        if !format::has_stable_payload(&self.arrival.message, &self.services.config.formats) {
+            return None;
+        }
+        self.arrival.payload_digest().or_else(|| self.known.answer.owner.as_ref()?.payload_digest)
     }
 
     async fn read(&self, session: &SessionId, event_type: &EventType) -> Result<StoredWorkflow, Error> {

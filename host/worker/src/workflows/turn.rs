@@ -54,6 +54,8 @@ pub(super) enum Role {
 pub(super) struct StartRole {
     pub(super) handler: Arc<dyn Handler>,
     pub(super) event_type: EventType,
+    /// As [`Start::payload_digest`].
+    pub(super) payload_digest: Option<i64>,
     /// As [`Start::is_repeated`].
     pub(super) is_repeated: bool,
     pub(super) caller: Option<Caller>,
@@ -191,6 +193,7 @@ impl PlannedTurn {
             session,
             message: inputs::store(delivery, &role.event_type)?,
             seed: &seed,
+            payload_digest: role.payload_digest,
             is_repeated: role.is_repeated,
             version,
             caller: role.caller.clone(),

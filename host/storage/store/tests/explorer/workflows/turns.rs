@@ -44,6 +44,7 @@ pub(super) fn take(state: State, arrival: &Arrival, seal: &Seal) -> Results {
             session: "s".into(),
             message,
             seed: "seed",
+            payload_digest: None,
             is_repeated: false,
             version: version(false),
             caller: None,
