@@ -35,4 +35,5 @@ pub mod sql_text;
 pub mod time;
 pub mod timer;
 pub mod typography;
+pub mod unreadable;
 pub mod workflow;

@@ -20,5 +20,6 @@ mod watermark;
 pub use broker::{BrokerConnection, BrokerProbe, BrokerSource, BrokerSubscription, SourceBatch};
 pub use connector::{Connector, ConnectorOptions, RECONNECT};
 pub use headers::{REPLY_SESSION_HEADER, is_reserved_header, redirects_reply};
+pub use sprag_core::unreadable::check_size;
 pub use status::ConnectorStatus;
-pub use unreadable::{TOO_LARGE, check_size, placeholder, push_in_order};
+pub use unreadable::{TOO_LARGE, placeholder, push_in_order};

@@ -3,26 +3,22 @@
 use std::sync::Arc;
 
 use sprag_core::{
-    limits::MAX_METADATA_BYTES,
-    message::{Body, Message, Value, property},
-    outcome::clip,
+    message::Message,
+    unreadable::{self, check_size, mark},
 };
 use sprag_engine::{Inbound, Rejection};
 
 /// The reason that the engines give for a message over a queue's `max_message_size`.
 pub const TOO_LARGE: &str = "MessageSizeExceeded";
-/// Covers the encoding of a message and of each property, so that an estimate is never below the queue's own count.
-const MESSAGE_MARGIN: usize = 128;
-const PROPERTY_MARGIN: usize = 8;
 
 /// Adds a converted message to a batch. If it was rejected and has a session, it is queued with a mark instead, so that
 /// it fails in its turn and blocks the session. One that the queue would refuse stays a dead letter, and a
-/// [`placeholder`] is queued for it.
+/// [`placeholder`] is queued for it. The engine does the same for a message without a rejection that its queue refuses.
 pub fn push_in_order(batch: &mut Vec<Inbound>, inbound: Inbound, max_size: u64) {
     let (Some(rejection), Some(_)) = (&inbound.rejection, &inbound.message.session_id) else {
         return batch.push(inbound);
     };
-    let marked = mark(Message::clone(&inbound.message), rejection);
+    let marked = mark(Message::clone(&inbound.message), &rejection.reason, &rejection.description);
     if rejection.reason != TOO_LARGE && check_size(&marked, max_size).is_ok() {
         batch.push(Inbound { message: Arc::new(marked), rejection: None });
     } else {
@@ -31,77 +27,15 @@ pub fn push_in_order(batch: &mut Vec<Inbound>, inbound: Inbound, max_size: u64) 
     }
 }
 
-/// Holds the place of an oversized message in its session. It has no body, and only the properties that fit. Its id is
-/// its own, so that the real message is no duplicate if it is sent again.
-pub fn placeholder(message: &Message, rejection: &Rejection, max_size: u64) -> Inbound {
-    let bare = Message {
-        message_id: message.message_id.as_ref().map(|id| format!("{id}:placeholder").into()),
-        session_id: message.session_id.clone(),
-        first_stored_at: message.first_stored_at,
-        ..Message::default()
-    };
-    let bare = mark(bare, rejection);
-    let with_fields = Message {
-        subject: message.subject.clone(),
-        content_type: message.content_type.clone(),
-        correlation_id: message.correlation_id.clone(),
-        reply_to: message.reply_to.clone(),
-        reply_to_session_id: message.reply_to_session_id.clone(),
-        ..bare.clone()
-    };
-    let mut placeholder = if check_size(&with_fields, max_size).is_ok() { with_fields } else { bare };
-
-    let limit = MAX_METADATA_BYTES.min(usize::try_from(max_size).unwrap_or(usize::MAX));
-    let mut size = metadata_size(&placeholder);
-    let mut properties = Vec::from_iter(&message.properties);
-    properties.retain(|(name, _)| ![property::EVENT_ID, property::UNREADABLE].contains(&name.as_ref()));
-    properties.sort_by_cached_key(|(name, value)| property_size(name, value));
-    for (name, value) in properties {
-        size += property_size(name, value);
-        if size > limit {
-            break;
-        }
-        placeholder.set_property(name, value.clone());
-    }
-    Inbound { message: Arc::new(placeholder), rejection: None }
-}
-
-/// Says why a queue with this `max_message_size` might refuse the message.
-pub fn check_size(message: &Message, max_size: u64) -> Result<(), String> {
-    let metadata = metadata_size(message);
-    sprag_core::limits::check_metadata(metadata)?;
-    let size = metadata + message.body.len();
-    if size as u64 > max_size {
-        return Err(format!("it has about {size} bytes; `max_message_size` is {max_size}"));
-    }
-    Ok(())
-}
-
-fn mark(mut message: Message, Rejection { reason, description }: &Rejection) -> Message {
-    message.set_property(property::UNREADABLE, Value::string(clip(&format!("{reason}: {description}")).as_str()));
-    message
-}
-
-fn metadata_size(message: &Message) -> usize {
-    let texts = [
-        &message.subject,
-        &message.content_type,
-        &message.correlation_id,
-        &message.reply_to,
-        &message.reply_to_session_id,
-    ];
-    let ids = message.message_id.iter().map(|id| id.as_str()).chain(message.session_id.iter().map(|id| id.as_str()));
-    let fields: usize = texts.into_iter().flatten().map(|text| &**text).chain(ids).map(str::len).sum();
-    let properties: usize = message.properties.iter().map(|(name, value)| property_size(name, value)).sum();
-    fields + properties + MESSAGE_MARGIN
-}
-
-fn property_size(name: &str, value: &Value) -> usize {
-    name.len() + Body::Value(value.clone()).len() + PROPERTY_MARGIN
+/// See [`unreadable::placeholder`].
+pub fn placeholder(message: &Message, Rejection { reason, description }: &Rejection, max_size: u64) -> Inbound {
+    Inbound { message: Arc::new(unreadable::placeholder(message, reason, description, max_size)), rejection: None }
 }
 
 #[cfg(test)]
 mod tests {
+    use sprag_core::message::{Body, Value, property};
+
     use super::*;
 
     const MAX_SIZE: u64 = 1_024;

@@ -27,7 +27,8 @@ pub trait Ingress: Send + Sync + 'static {
 #[async_trait]
 pub trait Feed: Send + Sync {
     /// Stores all messages durably and in order, or none. A message that the queue can never accept (no session id,
-    /// too large) becomes one of its dead letters, so every error is temporary.
+    /// too large) becomes one of its dead letters, so every error is temporary. If it has a valid session and no
+    /// rejection, a [placeholder](sprag_core::unreadable::placeholder) is queued in its place.
     async fn store(&self, batch: Vec<Inbound>) -> Result<(), Error>;
 
     /// Stores the messages and the position after them in one transaction. Returns false, and stores nothing, if the

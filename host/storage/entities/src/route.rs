@@ -8,10 +8,14 @@ use std::time::Duration;
 use sprag_core::{
     message::{Message, property},
     time::Timestamp,
+    unreadable,
 };
 use sprag_transport::Error;
 
-use crate::{EntityIndex, EntityKind, EntitySpec, MAX_HOPS, Prepared, Topology, Unmatched, filter, name_the_reason};
+use crate::{
+    EntityIndex, EntityKind, EntitySpec, MAX_HOPS, Prepared, Topology, Unmatched, check_session, filter,
+    name_the_reason,
+};
 
 /// Azure documents the reasons for hops and sessions; the others are the names of its errors.
 mod reason {
@@ -139,6 +143,29 @@ impl<'a> Router<'a> {
             sink.store(entity, message, Placement::Dead { is_transfer: false, reason, description })?;
         }
         Ok(())
+    }
+
+    /// Like [`Self::ingest`], for a connector's message. If `entity` refuses it, a placeholder keeps its session from
+    /// continuing without it. A connector that passes a `rejection` has made that decision itself.
+    pub fn ingest_in_order<S: Sink>(
+        self,
+        sink: &mut S,
+        entity: EntityIndex,
+        message: &Prepared,
+        rejection: Option<(&str, &str)>,
+    ) -> Result<(), S::Error> {
+        if rejection.is_some() {
+            return self.ingest(sink, entity, message, rejection);
+        }
+        let spec = self.spec(entity);
+        let Err((reason, description)) = validate(spec, message, reason::INVALID) else {
+            return self.send(sink, entity, message).map(drop);
+        };
+        if spec.requires_session && message.message.session_id.as_ref().is_some_and(|it| check_session(it).is_ok()) {
+            let placeholder = unreadable::placeholder(&message.message, reason, &description, spec.max_message_size);
+            self.send(sink, entity, &Prepared::new(placeholder)?)?;
+        }
+        self.ingest(sink, entity, message, Some((reason, description.as_str())))
     }
 
     fn place<S: Sink>(self, sink: &mut S, entity: EntityIndex, message: &Prepared, is_own: bool) -> Numbered<S> {

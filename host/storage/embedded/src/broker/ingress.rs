@@ -104,7 +104,7 @@ impl QueueFeed {
             }
             batch.iter().try_for_each(|(message, rejection)| {
                 let rejection = rejection.as_ref().map(|it| (it.reason.as_str(), it.description.as_str()));
-                tx.router().ingest(tx, queue, message, rejection)
+                tx.router().ingest_in_order(tx, queue, message, rejection)
             })
         });
         stored.await

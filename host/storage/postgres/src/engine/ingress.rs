@@ -52,7 +52,7 @@ impl QueueFeed {
             queue.spec.check_destination()?;
             // Any free space admits the batch, because one that exceeds the whole limit would be retried forever.
             catalog.check_room(queue.index(), 1).map_err(Error::Full)?;
-            batch.iter().map(|(message, rejection)| catalog.route_inbound(queue, message, rejection.as_ref())).collect()
+            batch.iter().map(|(message, rejection)| catalog.route_fed(queue, message, rejection.as_ref())).collect()
         };
         self.lease.queues.route_and_commit(&self.lease.entity.spec.name, &route, commit).await
     }

@@ -214,6 +214,17 @@ impl Catalog {
         self.route(|router, sink| router.ingest(sink, entity.index(), message, rejection))
     }
 
+    /// Routes a connector's message.
+    pub(super) fn route_fed(
+        &self,
+        entity: &Entity,
+        message: &Prepared,
+        rejection: Option<&Rejection>,
+    ) -> Result<Routed, Error> {
+        let rejection = rejection.map(|it| (it.reason.as_str(), it.description.as_str()));
+        self.route(|router, sink| router.ingest_in_order(sink, entity.index(), message, rejection))
+    }
+
     /// Routes one of the host's own messages. It carries what its original did, so its size is not checked. A
     /// concurrent declaration does not fail the settlement that it belongs to.
     pub(super) fn route_own(&self, entity: &Entity, message: Message) -> Result<Routed, Error> {

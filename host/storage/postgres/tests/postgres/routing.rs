@@ -366,7 +366,7 @@ async fn a_feed_is_exclusive_and_keeps_invalid_messages() {
         let feed = acquire("q").await.unwrap();
         assert!(acquire("q").await.is_none());
         feed.store(batch.clone()).await.unwrap();
-        assert_eq!(feed.backlog().await.unwrap(), 2);
+        assert_eq!(feed.backlog().await.unwrap(), 3);
         feed.renew().await.unwrap();
         feed.release().await.unwrap();
         assert!(acquire("q").await.is_some());
@@ -385,7 +385,27 @@ async fn a_feed_is_exclusive_and_keeps_invalid_messages() {
         let dead = Vec::from_iter(peek(engine, "q", Part::DeadLetters).await.iter().map(|it| it.sequence));
         assert_eq!(engine.replay_dead_letters(&"q".into(), &dead).await.unwrap(), 2);
         assert_eq!(ids(engine, "q", Part::DeadLetters).await, ["none", "nul"]);
-        assert_eq!(ids(engine, "q", Part::Active).await, ["a", "b", "large", "c"]);
+        assert_eq!(ids(engine, "q", Part::Active).await, ["a", "large:placeholder", "b", "large", "c"]);
+    }
+}
+
+#[tokio::test]
+async fn a_placeholder_keeps_the_place_of_a_fed_message_that_the_queue_refuses() {
+    let engines = Engines::new(vec![EntitySpec { max_message_size: 1_024, ..queue("q").with_sessions() }]).await;
+    let sized =
+        |id: &'static str, size: usize| Message { body: Body::Data(vec![0; size].into()), ..message(id, Some("s")) };
+    let messages = [sized("fits", 950), sized("large", 1_024), sized("line\nbreak", 1), sized("next", 1)];
+    let batch = messages.map(|message| Inbound { message: message.into(), rejection: None }).to_vec();
+    let store = async |engine: &dyn Ingress| {
+        let feed = engine.acquire(&"q".into()).await.unwrap().unwrap();
+        feed.store(batch.clone()).await.unwrap();
+    };
+    store(&engines.embedded).await;
+    store(&engines.postgres).await;
+    let hashed = format!("{}:placeholder", sprag_core::identity::derived(&["placeholder", "line\nbreak"]));
+    for engine in engines.both() {
+        assert_eq!(ids(engine, "q", Part::Active).await, ["fits", "large:placeholder", hashed.as_str(), "next"]);
+        assert_eq!(ids(engine, "q", Part::DeadLetters).await, ["large", "line\nbreak"]);
     }
 }
 
