@@ -83,6 +83,8 @@ pub(crate) struct DeliveryObserver<'a> {
     pub(crate) fence: Fence<'a>,
     pub(crate) arrival: &'a Arrival,
     pub(crate) provenance: Provenance,
+    /// The event had no row when the store was asked.
+    is_first: bool,
     span: Option<Box<dyn Trail>>,
     attempt: u32,
     run: Option<(HandlerName, Duration)>,
@@ -110,7 +112,19 @@ impl<'a> DeliveryObserver<'a> {
         let Identified { arrival, answer, .. } = identified;
         let span = endpoint.signals.tracer().and_then(|tracer| tracer.takes(&endpoint.traced, fence.delivery, arrival));
         let attempt = answer.outcome.as_ref().map_or(0, |stored| stored.attempts);
-        Self { endpoint, fence, arrival, provenance, span, attempt, run: None, failing_step: None, commit: None }
+        let is_first = machine::claims_event(arrival, answer);
+        Self {
+            endpoint,
+            fence,
+            arrival,
+            provenance,
+            is_first,
+            span,
+            attempt,
+            run: None,
+            failing_step: None,
+            commit: None,
+        }
     }
 
     /// Hands the span and the pending report over, for a commit that happens later.
@@ -260,7 +274,8 @@ impl<'a> DeliveryObserver<'a> {
         counters.progress.record_release(self.endpoint.subject(self.arrival), &text, config.back_off);
         warn!(endpoint = %config.name, event = %self.arrival.event_id, "the lock was lost before the commit: nothing changed, and the message will be redelivered unless it was erased");
         if self.needs_explanation()
-            && let Some(line) = machine::uncommitted_note(self.arrival, self.endpoint.now(), text).history
+            && let Some(line) =
+                machine::uncommitted_note(self.arrival, self.is_first, self.endpoint.now(), text).history
             && let Err(error) = self.fence.note(Note::LostLock(line)).await
         {
             gate.log(&config.name, &error);
@@ -292,8 +307,9 @@ impl<'a> DeliveryObserver<'a> {
             return self.lock_lost().await;
         }
         if self.needs_explanation()
-            && let Err(step) =
-                self.note(machine::uncommitted_note(arrival, self.endpoint.now(), error.to_string())).await
+            && let Err(step) = self
+                .note(machine::uncommitted_note(arrival, self.is_first, self.endpoint.now(), error.to_string()))
+                .await
         {
             return step;
         }

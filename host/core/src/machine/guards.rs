@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Arrival, Rules};
 use crate::{
-    effect::{HistoryKind, HistoryLine, StoreWrite},
+    effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
     message::{Message, MessageType, Value, property},
     outcome::{Failure, kind},
     run::End,
@@ -94,24 +94,34 @@ impl CrashEvidence {
     }
 }
 
-/// The evidence that the next host needs, should the try in isolation crash too.
-pub fn isolation_note(arrival: &Arrival, now: Timestamp) -> StoreWrite {
-    note(arrival, now, Some(ISOLATED.to_owned()), None)
+/// The evidence that the next host needs, should the try in isolation crash too. In all notes, `is_first` is
+/// the result of [`claims_event`](super::claims_event).
+pub fn isolation_note(arrival: &Arrival, is_first: bool, now: Timestamp) -> StoreWrite {
+    note(arrival, is_first, now, Some(ISOLATED.to_owned()), None)
 }
 
 /// Withdraws an [`isolation_note`].
-pub fn sharing_note(arrival: &Arrival, now: Timestamp) -> StoreWrite {
-    note(arrival, now, Some(SHARED.to_owned()), None)
+pub fn sharing_note(arrival: &Arrival, is_first: bool, now: Timestamp) -> StoreWrite {
+    note(arrival, is_first, now, Some(SHARED.to_owned()), None)
 }
 
 /// Explains a counted delivery whose commit failed, so that no host takes it for a crash.
-pub fn uncommitted_note(arrival: &Arrival, now: Timestamp, error: String) -> StoreWrite {
-    let note = note(arrival, now, None, Some(Failure::new("not-committed", error)));
+pub fn uncommitted_note(arrival: &Arrival, is_first: bool, now: Timestamp, error: String) -> StoreWrite {
+    let note = note(arrival, is_first, now, None, Some(Failure::new("not-committed", error)));
     StoreWrite { claims_event: arrival.kind == MessageType::Event, ..note }
 }
 
-fn note(arrival: &Arrival, now: Timestamp, reason: Option<String>, error: Option<Failure>) -> StoreWrite {
+fn note(
+    arrival: &Arrival,
+    is_first: bool,
+    now: Timestamp,
+    reason: Option<String>,
+    error: Option<Failure>,
+) -> StoreWrite {
     let line = HistoryLine::new(arrival.event_id.clone(), HistoryKind::Transient, now);
     let line = HistoryLine { message_id: arrival.message_id.clone(), reason, error, ..line };
-    StoreWrite { outcome: Some(arrival.undecided(now)), history: Some(line), ..Default::default() }
+    // Later writes find the row taken, and add no digest.
+    let payload_digest = is_first.then(|| arrival.payload_digest()).flatten();
+    let outcome = OutcomeWrite { payload_digest, ..arrival.undecided(now) };
+    StoreWrite { claims_event: is_first, outcome: Some(outcome), history: Some(line), ..Default::default() }
 }

@@ -5,7 +5,7 @@
 
 use std::{future::pending, pin::Pin, sync::Arc, time::Duration};
 
-use sprag_core::{effect::StoreWrite, machine};
+use sprag_core::machine;
 use sprag_runtime::{
     execution_gate::{Closed, ExecutionGate},
     waiting,
@@ -120,9 +120,9 @@ impl LastTry<'_> {
             return;
         }
         let arrival = self.facts.arrival();
-        let claims_event = machine::claims_event(arrival, &self.facts.identified.answer);
+        let is_first = machine::claims_event(arrival, &self.facts.identified.answer);
         let note = if is_alone { machine::isolation_note } else { machine::sharing_note };
-        match self.fence.track(StoreWrite { claims_event, ..note(arrival, self.endpoint.now()) }).await {
+        match self.fence.track(note(arrival, is_first, self.endpoint.now())).await {
             Ok(()) => self.is_marked_alone = is_alone,
             Err(error) => warn!(
                 endpoint = %self.endpoint.config.name,

@@ -36,7 +36,8 @@ pub(super) async fn record(
     let mut store_works = !is_in_outage && fence.claim.renew().await.is_ok();
     if store_works && dead_letters::is_of_event(arrival) {
         // The note shows operators the error, and tests the tables that the probe does not write.
-        let note = machine::uncommitted_note(arrival, endpoint.now(), error.clone());
+        let is_first = machine::claims_event(arrival, &facts.identified.answer);
+        let note = machine::uncommitted_note(arrival, is_first, endpoint.now(), error.clone());
         store_works = fence.track(note).await.is_ok();
     }
     let step = endpoint.store_faults.count(facts.provenance.key, error, took, store_works, is_in_outage);

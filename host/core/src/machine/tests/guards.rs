@@ -31,14 +31,25 @@ fn the_tenth_conflict_is_a_transient_result() {
 }
 
 #[test]
+fn a_note_that_creates_an_events_row_stores_the_payloads_digest() {
+    let (event, now) = (event(), Timestamp(1));
+    assert!(event.payload_digest().is_some());
+    for (is_first, digest) in [(true, event.payload_digest()), (false, None)] {
+        for note in [isolation_note(&event, is_first, now), uncommitted_note(&event, is_first, now, "outage".into())] {
+            assert_eq!(note.outcome.expect("a row").payload_digest, digest);
+        }
+    }
+}
+
+#[test]
 fn only_a_crash_in_isolation_or_the_last_delivery_reaches_the_crash_limit() {
-    let isolated = isolation_note(&event(), Timestamp(1));
-    let explained = uncommitted_note(&event(), Timestamp(1), "outage".into());
+    let isolated = isolation_note(&event(), false, Timestamp(1));
+    let explained = uncommitted_note(&event(), false, Timestamp(1), "outage".into());
     assert!(explained.claims_event && explained.outcome == Some(event().undecided(Timestamp(1))));
     let (isolated, explained) = (isolated.history.expect("a line"), explained.history.expect("a line"));
     assert_eq!(explained.error, Some(Failure::new("not-committed", "outage")));
     let crashed = HistoryLine { error: Some(Failure::new(kind::HOST_ENDED, "")), ..explained.clone() };
-    let shared = crate::machine::sharing_note(&event(), Timestamp(2)).history.expect("a line");
+    let shared = crate::machine::sharing_note(&event(), false, Timestamp(2)).history.expect("a line");
     let of_a_copy = HistoryLine::new("E1".into(), HistoryKind::Run, Timestamp(1));
     for (recorded, recorded_alone, deliveries, last_delivery, history, count, is_last_try) in [
         (1, false, None, false, vec![], 1, false),
