@@ -347,3 +347,19 @@ fn a_retry_after_is_limited_to_a_day_and_a_resubmission_ends_it() {
         host.outcome("next", "completed");
     });
 }
+
+#[test]
+fn a_long_wait_without_sessions_has_a_reason_and_a_remedy() {
+    let place = conformance("rust", &format!("{ENDPOINT}queue = [{{ name = 'work', requires_session = false }}]\n"));
+    let host = place.run();
+    let end = json!({ "as": "transient", "text": "busy", "retry_after": 1_800_000_000_000_u64 });
+    host.send("work", &[json!({ "id": "slow", "type": "Conformance", "body": { "end": end } })]);
+    let reason = host.outcome("slow", "pending")["reason"].to_string();
+    assert!(reason.contains("next attempt at") && reason.contains("was limited to 24 h: busy"), "{reason}");
+
+    let refused = sprag(&place, "resubmit slow");
+    assert!(refused.code == Some(1) && refused.stderr.contains("--again and --body"), "{refused:?}");
+    sprag(&place, "skip slow --reason test").done();
+    sprag(&place, "resubmit slow --again --body {}").done();
+    host.outcome("slow", "completed");
+}

@@ -68,10 +68,20 @@ pub(super) fn conclude(
         error: Some(Failure::new("transient", clip(text))),
         ..build::run_line(arrival, known, ended, None)
     };
+    let next_attempt = || {
+        let cause = if ended.is_outage {
+            "outage".to_owned()
+        } else {
+            format!("transient failure {failures} of {}", rules.max_deliveries)
+        };
+        format!("{cause}, next attempt at {until}: {text}")
+    };
+    // Without a session, the event stays pending during a delay of any length.
+    let long_wait = (!rules.sessions && delay > MAX_BACKOFF).then(|| clip(&next_attempt()));
     let note = StoreWrite {
         outcome: Some(OutcomeWrite {
             attempts: ended.attempt,
-            reason: ended.is_outage.then(|| clip(text)),
+            reason: ended.is_outage.then(|| clip(text)).or(long_wait),
             ..arrival.undecided(known.now)
         }),
         history: Some(line),
@@ -80,12 +90,7 @@ pub(super) fn conclude(
     let postpone = if is_blocker {
         Some(reschedule(rules, arrival, known, backoff))
     } else if parks {
-        let cause = if ended.is_outage {
-            "outage".to_owned()
-        } else {
-            format!("transient failure {failures} of {}", rules.max_deliveries)
-        };
-        Some(wait_parked(rules, arrival, known, backoff, &format!("{cause}, next attempt at {until}: {text}")))
+        Some(wait_parked(rules, arrival, known, backoff, &next_attempt()))
     } else {
         None
     };

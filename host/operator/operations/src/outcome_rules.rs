@@ -32,6 +32,12 @@ pub(super) fn check_state(
             Outcome::Completed | Outcome::Skipped => {
                 return Err(Error::Conflict(format!("{since}; to run it as a new event add --again")));
             }
+            // The store has no message for a pending event.
+            Outcome::Pending if row.outcome.source_id.is_some() => {
+                return Err(Error::Conflict(format!(
+                    "{since}; wait for its next try, or skip it and then resubmit it with --again and --body"
+                )));
+            }
             Outcome::Pending | Outcome::Deferred | Outcome::Handoff => false,
         },
         ActionKind::Skip if now == Outcome::DeadLettered => {
