@@ -115,6 +115,18 @@ fn start(more: &str) -> (Host, Place) {
 }
 
 #[test]
+fn a_copy_is_reported_under_its_own_event_after_a_reuse_was_resubmitted() {
+    let (_host, place) = start("");
+    send(&place, "wallet", "o17", "ada", &deposit(500)).done();
+    let reuse = assert_reused(&send(&place, "wallet", "o17", "ada", &deposit(900)), "payload");
+    place.sprag(&["resubmit", &reuse]).done();
+    for (cents, id) in [(500, "o17"), (900, reuse.as_str())] {
+        let event = &send(&place, "wallet", "o17", "ada", &deposit(cents)).done().json()["events"][0];
+        assert_eq!((&event["event_id"], &event["duplicate"]), (&json!(id), &json!(true)), "{event}");
+    }
+}
+
+#[test]
 fn a_batch_of_lines_reports_each_copy() {
     let (_host, place) = start("");
     let lines = [500, 900, 500].map(|cents| message("o17", "ada", &deposit(cents)).to_string());

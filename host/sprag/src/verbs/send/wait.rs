@@ -291,9 +291,8 @@ impl<'a> Waiter<'a> {
         }
         let Some(id) = machine::without_suffix(id).filter(|_| has_no_trace) else { return Ok(None) };
         let filter = json!({ "endpoint": endpoint.endpoint, "id": format!("{id}~"), "session": message.session });
-        let Some(event) = self.first_event(filter, is_reuse)? else { return Ok(None) };
-        let detail = self.event_by_id(endpoint, event.event_id.as_str())?;
-        Ok(detail.map(|detail| EndpointResult { detail, duplicate: false }))
+        let detail = self.first_event(endpoint, filter, true)?;
+        Ok(detail.map(|detail| EndpointResult { duplicate: detail.duplicates > 0, detail }))
     }
 
     /// The latest event with the message's id and session. If another message owns the id, that is `ID~SUFFIX`.
@@ -317,16 +316,26 @@ impl<'a> Waiter<'a> {
         let id = format!("{}~", owner.event.event_id);
         let since = is_same_session.then_some(owner.event.updated_at);
         let filter = json!({ "endpoint": endpoint.endpoint, "id": id, "session": message.session, "since": since });
-        let renamed = self.first_event(filter, |event| !is_reuse(event))?;
-        renamed.map_or(Ok(Some(owner)), |event| self.event_by_id(endpoint, event.event_id.as_str()))
+        Ok(self.first_event(endpoint, filter, false)?.or(Some(owner)))
     }
 
-    fn first_event(&self, mut filter: Value, is_wanted: fn(&Event) -> bool) -> Result<Option<Event>, Failure> {
+    /// The first listed event that began as the dead letter `id-reused`, or the first that did not.
+    fn first_event(
+        &self,
+        endpoint: &Endpoint,
+        mut filter: Value,
+        wants_reuse: bool,
+    ) -> Result<Option<EventDetail>, Failure> {
         loop {
             let page: Listing<Event> = self.get("events", &filter)?;
-            let event = page.items.into_iter().find(is_wanted);
-            if event.is_some() || page.next.is_none() {
-                return Ok(event);
+            for event in page.items.iter().filter(|event| wants_reuse || !is_reuse(event)) {
+                let detail = self.event_by_id(endpoint, event.event_id.as_str())?;
+                if detail.as_ref().is_some_and(|detail| began_as_reuse(detail) == wants_reuse) {
+                    return Ok(detail);
+                }
+            }
+            if page.next.is_none() {
+                return Ok(None);
             }
             filter["after"] = json!(page.next);
         }
@@ -362,6 +371,12 @@ fn lists(page: &Listing<PeekedMessage>, message: &Tracked) -> bool {
 
 fn is_reuse(event: &Event) -> bool {
     event.error.as_ref().is_some_and(|error| error.kind == kind::ID_REUSED)
+}
+
+/// A resubmission replaces the event's error, but not its history.
+fn began_as_reuse(detail: &EventDetail) -> bool {
+    let mut errors = detail.history.iter().filter_map(|entry| entry.error.as_ref());
+    is_reuse(&detail.event) || errors.any(|error| error.kind == kind::ID_REUSED)
 }
 
 fn has_no_handler(EventDetail { event, .. }: &EventDetail) -> bool {
