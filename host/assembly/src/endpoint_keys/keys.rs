@@ -45,8 +45,8 @@ impl Keys {
         self.namespace == other.namespace && self.source.as_str().eq_ignore_ascii_case(other.source.as_str())
     }
 
-    /// Whether the timers that were set with the keys `before` still reach the endpoint. A change of mode on one Service
-    /// Bus entity has its own check (SPR0509), and a connector takes over the timers that direct mode has set there.
+    /// Whether the timers that were set with the keys `before` still reach the endpoint. A change of mode on one
+    /// Service Bus entity has its own check (SPR0509), and a connector takes over direct mode's timers there.
     pub(super) fn keeps_timers_of(&self, before: &Self) -> bool {
         let is_same = |(one, is_remote): (&EntityName, bool), (other, is_other_remote): (&EntityName, bool)| {
             is_remote == is_other_remote && one.as_str().eq_ignore_ascii_case(other.as_str())

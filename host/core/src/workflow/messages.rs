@@ -23,7 +23,7 @@ pub struct Start<'a> {
     pub message: StoredMessage,
     /// A text that the message's sender cannot predict.
     pub seed: &'a str,
-    /// The digest of its type and payload as they first arrived. `None` if that is unknown, or if true copies can differ.
+    /// The digest of its type and payload as they first arrived. `None` if it is unknown, or if copies can differ.
     pub payload_digest: Option<i64>,
     /// Its event has completed before, and the inbox is off or has forgotten it.
     pub is_repeated: bool,
