@@ -215,6 +215,50 @@ fn an_unreadable_start_blocks_and_an_unreadable_signal_does_not() {
     assert_eq!(letter["reason"], "bad-body");
 }
 
+#[test]
+fn an_unreadable_cancellation_blocks_until_it_is_corrected() {
+    let place = workflows(&FakeService::start(), "");
+    let host = place.run();
+    let start = message("start", "s", "Script", json!({ "receive": ["Go"] }));
+    let cancel = message("cancel", "s", "sprag.CancelWorkflow", json!("{"));
+    host.send("work", &[start, cancel, message("go", "s", "Go", json!(1))]);
+    assert_fails_without_retry(&host, "cancel", "bad-body");
+    host.outcome("go", "deferred");
+    sprag(&place, r#"resubmit cancel --body {"force":true}"#).done();
+    until("the workflow is cancelled", PATIENCE, || host.items("/api/workflows?status=cancelled").pop());
+}
+
+#[test]
+fn a_malformed_envelope_blocks_for_a_start_and_not_for_a_signal() {
+    let place = workflows(&FakeService::start(), "");
+    let host = place.run();
+    let malformed = |id: &str, session: &str, event_type: &str| {
+        let mut sent = message(id, session, event_type, json!("{"));
+        sent["content_type"] = json!("application/cloudevents+json");
+        sent
+    };
+    let start = message("start", "s", "Script", json!({ "receive": ["Go"] }));
+    host.send("work", &[start, malformed("signal", "s", "Go"), message("go", "s", "Go", json!(1))]);
+    host.outcome("signal", "unsupported");
+    until("the workflow completes", PATIENCE, || host.items("/api/workflows?status=completed").pop());
+
+    host.send("work", &[malformed("other", "t", "Script")]);
+    assert_fails_without_retry(&host, "other", "bad-body");
+}
+
+#[test]
+fn a_start_with_the_running_ones_id_and_another_payload_is_a_dead_letter() {
+    let place = workflows(&FakeService::start(), "");
+    let host = place.run();
+    host.send("work", &[message("p1", "s", "Script", json!({ "receive": ["Go"] }))]);
+    host.outcome("p1", "completed");
+    sprag(&place, "purge-inbox work --before 2100-01-01T00:00:00Z --yes").done();
+    let second = sprag(&place, r#"send work --type Script --session s --id p1 --body {"receive":["Go","Go"]} --wait"#);
+    assert!(second.code == Some(1) && second.stdout.contains("still-running"), "{second:?}");
+    let letter = until("the start is a dead letter", PATIENCE, || host.items("/api/dead-letters").pop());
+    assert_eq!(letter["reason"], "still-running");
+}
+
 /// Sends a request, writes, and is refused its second request.
 fn sweep(service: &FakeService) -> Value {
     let post = json!({ "post": service.origin() });
@@ -302,4 +346,20 @@ fn a_retry_after_is_limited_to_a_day_and_a_resubmission_ends_it() {
         sprag(place, "skip slow --reason test").done();
         host.outcome("next", "completed");
     });
+}
+
+#[test]
+fn a_long_wait_without_sessions_has_a_reason_and_a_remedy() {
+    let place = conformance("rust", &format!("{ENDPOINT}queue = [{{ name = 'work', requires_session = false }}]\n"));
+    let host = place.run();
+    let end = json!({ "as": "transient", "text": "busy", "retry_after": 1_800_000_000_000_u64 });
+    host.send("work", &[json!({ "id": "slow", "type": "Conformance", "body": { "end": end } })]);
+    let reason = host.outcome("slow", "pending")["reason"].to_string();
+    assert!(reason.contains("next attempt at") && reason.contains("was limited to 24 h: busy"), "{reason}");
+
+    let refused = sprag(&place, "resubmit slow");
+    assert!(refused.code == Some(1) && refused.stderr.contains("--again and --body"), "{refused:?}");
+    sprag(&place, "skip slow --reason test").done();
+    sprag(&place, "resubmit slow --again --body {}").done();
+    host.outcome("slow", "completed");
 }
