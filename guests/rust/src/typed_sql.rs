@@ -64,13 +64,13 @@ impl Row {
     ///
     /// It also fails if several columns have this name. Read such columns with [`Row::get_at`].
     pub fn get<T: FromValue>(&self, column: &str) -> Result<T, Failure> {
-        let failed = |problem: String| Failure::failed("sql-column", format!("column {column:?} {problem}"));
+        let unreadable = |problem: String| Failure::failed("sql-column", format!("column {column:?} {problem}"));
         let mut found = self.columns.iter().zip(&self.values).filter(|(name, _)| *name == column);
-        let (_, value) = found.next().ok_or_else(|| failed(format!("is not one of {:?}", self.columns)))?;
+        let (_, value) = found.next().ok_or_else(|| unreadable(format!("is not one of {:?}", self.columns)))?;
         if found.next().is_some() {
-            return Err(failed("is the name of several columns; give them aliases, or use Row::get_at".to_owned()));
+            return Err(unreadable("is the name of several columns; give them aliases, or use Row::get_at".to_owned()));
         }
-        T::from_value(value).ok_or_else(|| failed(format!("cannot be read as {}", std::any::type_name::<T>())))
+        T::from_value(value).ok_or_else(|| unreadable(format!("cannot be read as {}", std::any::type_name::<T>())))
     }
 
     /// Like [`Row::get`], by position from 0.

@@ -207,8 +207,7 @@ def crop():
         let marked = (1..).zip(source.lines()).filter_map(|(line, code)| Some((line, code.split_once("# warns: ")?.1)));
         for (line, text) in marked.clone() {
             let is_match = |warning: &String| {
-                let (place, rest) =
-                    warning.split_once('\n').unwrap().0.split_once(&format!("handler.py:{line}")).unzip();
+                let (place, rest) = warning.lines().next().unwrap().split_once(&format!("handler.py:{line}")).unzip();
                 place == Some("snapshot: ")
                     && rest.is_some_and(|rest| rest.starts_with([':', ' ']) && rest.contains(text))
             };
