@@ -376,11 +376,13 @@ fn delayed_messages_can_be_listed_and_cancelled_also_without_their_destination()
     }
 
     let file = place.path().join("sprag.toml");
-    let removals =
-        [("name = 'out'", "no longer in `exchanges`"), ("name = 'work'", "not in this host's configuration")];
-    for (index, (name, warning)) in removals.into_iter().enumerate() {
+    let removals = [
+        ("name = 'out'", "name = 'new-0'", "no longer in `exchanges`"),
+        ("name = 'work'", "name = 'new-1'\nstart_without = ['endpoint:work']", "not in this host's configuration"),
+    ];
+    for (index, (name, replacement, warning)) in removals.into_iter().enumerate() {
         host.stop();
-        fs::write(&file, fs::read_to_string(&file).unwrap().replace(name, &format!("name = 'new-{index}'"))).unwrap();
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace(name, replacement)).unwrap();
         host = place.run();
         until(warning, PATIENCE, || host.log().contains(warning).then_some(()));
         let cancel = ["scheduled", "cancel", "out", &all[index]["sequence_number"].to_string()];

@@ -16,13 +16,14 @@ const POSTGRES: &str = "[host]\nconsole = '127.0.0.1:0'\nengine = 'db'\n\
                         [store.db]\nkind = 'postgres'\nurl = 'file:database.txt'\n";
 /// Nothing reads the queue `clock`, so its schedule shows that time has passed.
 const ENTITIES: &str = "[[endpoint]]\nname = 'work'\n[[queue]]\nname = 'clock'\n";
+const PROBE: &str = "[handler.probe]\nlimits.time = '1h'\ngrant = ['state', 'http:127.0.0.1']\nconfig = {}\n";
 
 fn schedule(name: &str, entity: &str, rest: &str) -> String {
     format!("[[schedule]]\nname = '{name}'\ncron = '* * * * * *'\nentity = '{entity}'\ntype = 'probe'\n{rest}\n")
 }
 
 fn project(engine: &str, schedules: &[String]) -> Place {
-    let config = [engine, ENTITIES, &schedule("clock", "clock", ""), &schedules.concat()].concat();
+    let config = [engine, ENTITIES, PROBE, &schedule("clock", "clock", ""), &schedules.concat()].concat();
     Place::new(&config, &[("test-probe", "probe")])
 }
 
@@ -132,7 +133,7 @@ fn a_run_holds_times_back_with_another_store_and_without_sessions() {
                      [[endpoint]]\nname = 'split'\nstore = 'scratch'\nhandlers = ['probe']\n";
     let names = ["unordered", "split"];
     let schedules = names.map(|name| schedule(name, name, "body = 'handoff import'")).concat();
-    let config = [EMBEDDED, endpoints, &schedule("clock", "clock", ""), &schedules].concat();
+    let config = [EMBEDDED, endpoints, PROBE, &schedule("clock", "clock", ""), &schedules].concat();
     let place = Place::new(&config, &[("test-probe", "probe")]);
     let host = place.run();
     for name in names {

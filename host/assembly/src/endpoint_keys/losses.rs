@@ -90,7 +90,7 @@ impl Comparison<'_> {
             return Ok(None);
         }
         if self.ledger.last_start.contains(other) {
-            return Ok(Some(format!("is new, and endpoint {other} is gone since the last start")));
+            return Ok(Some(format!("has appeared as endpoint {other} has disappeared")));
         }
         let as_other = EndpointConfig { name: other.clone(), ..self.endpoint.clone() };
         let is_served_elsewhere =

@@ -176,8 +176,8 @@ async fn migrates_with_its_data(version: i32, downgrade: &str) {
     let migrate = async {
         let downgrade = format!(
             "ALTER TABLE sprag_outbox DROP claimed_by; ALTER TABLE sprag_state DROP call_owner CASCADE; \
-             ALTER TABLE sprag_event DROP correlation_id, DROP correlation_key; {TO_VERSION_5}; {downgrade}; \
-             UPDATE sprag_schema SET version = {version}"
+             ALTER TABLE sprag_event DROP correlation_id, DROP correlation_key, DROP payload_digest; \
+             {TO_VERSION_5}; {downgrade}; UPDATE sprag_schema SET version = {version}"
         );
         database.client().await.batch_execute(&downgrade).await.expect("the schema is downgraded");
         assert!(matches!(refused(strict(&database)).await, OpenError::Older { found } if found == version));
