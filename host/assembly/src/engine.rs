@@ -58,14 +58,14 @@ impl HostEngine {
         })
     }
 
-    /// The queue of a Service Bus connector keeps its status, which fences the hosts of a previous mode.
     async fn declare_configured(&self, config: &Config) -> Result<(), DeclareError> {
-        let mut specs = entities::specs(config);
+        let (mut specs, kept) = (entities::specs(config), entities::KeptSettings::of(config));
+        if let Self::Postgres(engine, _) = self {
+            return engine.declare_inheriting(specs, &|spec, stored| kept.copy(spec, stored)).await;
+        }
         for spec in &mut specs {
-            if config.endpoints.iter().any(|endpoint| endpoint.servicebus.is_some() && endpoint.source == spec.name)
-                && let Some(stored) = self.find_entity(&spec.name).await?
-            {
-                spec.status = stored.status;
+            if let Some(stored) = self.find_entity(&spec.name).await? {
+                kept.copy(spec, &stored);
             }
         }
         self.declare_specs(specs).await

@@ -2,7 +2,10 @@
 //!
 //! The engine keeps them. What the file says is declared at every start; what it does not name stays as an administrator has left it.
 
+use std::collections::BTreeSet;
+
 use sprag_config::{Config, Queue};
+use sprag_core::ids::EntityName;
 use sprag_embedded::{EntityKind, EntitySpec, FilterSpec};
 
 use crate::reserved_ids;
@@ -31,6 +34,47 @@ pub(crate) fn specs(config: &Config) -> Vec<EntitySpec> {
     specs
 }
 
+/// The entities that keep a stored setting when they are declared again.
+///
+/// The defaults of `requires_session` and `max_message_size` follow from the endpoints and ingresses in one file. They
+/// never go back, because such a section may be removed while messages remain, or exist only on other hosts.
+pub(crate) struct KeptSettings {
+    sessions: BTreeSet<EntityName>,
+    size: BTreeSet<EntityName>,
+    /// The status of a Service Bus connector's queue fences the hosts of a previous mode.
+    status: BTreeSet<EntityName>,
+}
+
+impl KeptSettings {
+    pub(crate) fn of(config: &Config) -> Self {
+        let sessions = config.sources().filter(|it| !it.has_sessions_key && it.forward_to.is_none());
+        let mut size =
+            BTreeSet::from_iter(config.queues.iter().filter(|it| !it.has_size_key).map(|it| it.name.clone()));
+        for topic in config.topics.iter().filter(|it| !it.has_size_key) {
+            size.insert(topic.name.clone());
+            size.extend(topic.subscriptions.iter().map(|it| it.name.clone()));
+        }
+        let connected = config.endpoints.iter().filter(|it| it.servicebus.is_some());
+        Self {
+            sessions: sessions.map(|it| it.name.clone()).collect(),
+            size,
+            status: connected.map(|it| it.source.clone()).collect(),
+        }
+    }
+
+    pub(crate) fn copy(&self, spec: &mut EntitySpec, stored: &EntitySpec) {
+        if self.sessions.contains(&spec.name) {
+            spec.requires_session |= stored.requires_session;
+        }
+        if self.size.contains(&spec.name) {
+            spec.max_message_size = spec.max_message_size.max(stored.max_message_size);
+        }
+        if self.status.contains(&spec.name) {
+            spec.status = stored.status;
+        }
+    }
+}
+
 fn spec(queue: &Queue, kind: EntityKind, max_message_size: u64) -> EntitySpec {
     EntitySpec {
         kind,
@@ -55,7 +99,6 @@ fn spec(queue: &Queue, kind: EntityKind, max_message_size: u64) -> EntitySpec {
 mod tests {
     use std::path::Path;
 
-    use sprag_core::ids::EntityName;
     use sprag_embedded::{Engine, EntityStatus, Options, RuleSpec};
 
     use super::*;

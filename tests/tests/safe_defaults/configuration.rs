@@ -71,6 +71,26 @@ fn a_named_queue_or_subscription_has_order_and_deduplication() {
 }
 
 #[test]
+fn a_queue_keeps_its_sessions_and_size_without_its_endpoint_and_ingress() {
+    const QUEUE: &str = "queue = [{ name = 'builds' }]\n";
+    const READER: &str = "endpoint = [{ name = 'builds' }]\n\
+        ingress = [{ name = 'github', entity = 'builds', verify = 'github', secret = 'file:secret' }]";
+    on_each_engine(&format!("{QUEUE}{READER}"), &[("test-noop", "noop")], |place| {
+        write(place, "secret", "example");
+        let host = place.run();
+        place.sprag(&["endpoints", "pause", "builds", "--reason", "test"]).done();
+        host.send("builds", &[work("waiting", Some("ada"), "")]);
+        assert_eq!(host.stop(), Some(0));
+
+        let config = fs::read_to_string(place.path().join("sprag.toml")).expect("a configuration");
+        write(place, "sprag.toml", &config.replace(READER, ""));
+        let host = place.run();
+        host.send("builds", &[work("large", Some("ada"), &"x".repeat(2 << 20))]);
+        assert!(host.api().send("builds", &[work("none", None, "")]).expect("a response").status >= 400);
+    });
+}
+
+#[test]
 fn false_turns_the_sessions_and_the_inbox_off() {
     let config = "
         queue = [{ name = 'wallet', requires_session = false }, { name = 'tally' }]

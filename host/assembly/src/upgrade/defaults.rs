@@ -16,19 +16,26 @@ pub(super) struct OldData<'a> {
 }
 
 impl OldData<'_> {
+    /// Whether the entity requires sessions, if it is stored. The engines fall back to ignoring case.
+    fn find_entity(&self, name: &EntityName) -> Option<bool> {
+        let lower = name.as_str().to_lowercase();
+        let in_other_case = || self.entities.iter().find(|(other, _)| other.as_str().to_lowercase() == lower);
+        self.entities.get_key_value(name).or_else(in_other_case).map(|(_, has_sessions)| *has_sessions)
+    }
+
     /// A store keeps no list of its endpoints, and an idle one has no rows. Outside the engine, each therefore counts.
     fn has_endpoint(&self, endpoint: &Endpoint, config: &Config) -> bool {
         let is_separate_store = |store: &OutdatedStore| {
             store.server != config.host.engine && store.server.as_deref() == Some(endpoint.store.place())
         };
         endpoint.remote.is_some()
-            || self.entities.contains_key(&endpoint.source)
+            || self.find_entity(&endpoint.source).is_some()
             || self.stores.iter().any(is_separate_store)
     }
 
     /// Only the short form used to turn sessions on.
     fn would_get_sessions(&self, endpoint: &Endpoint, config: &Config) -> bool {
-        let had_sessions = self.entities.get(&endpoint.source).copied().unwrap_or(!endpoint.has_source_key);
+        let had_sessions = self.find_entity(&endpoint.source).unwrap_or(!endpoint.has_source_key);
         !had_sessions && config.source_of(endpoint).is_some_and(|queue| !queue.has_sessions_key)
     }
 }
@@ -50,7 +57,7 @@ pub(super) fn changed(config: &Config, old: &OldData<'_>) -> Vec<ChangedDefault>
     let topics = config.topics.iter().map(|it| (Section::Topic, &it.name, it.has_size_key, it.max_message_size));
     for (section, name, is_stated, size) in queues.chain(topics) {
         let previous = default_queue(name.as_str()).max_message_size;
-        if !is_stated && size != previous && old.entities.contains_key(name) {
+        if !is_stated && size != previous && old.find_entity(name).is_some() {
             let change = format!("accept webhooks of {} MiB", size >> 20);
             let line = format!("max_message_size = \"{}MiB\"", previous >> 20);
             changes.push(ChangedDefault { section, name: name.to_string(), change, line });

@@ -94,7 +94,7 @@ fn read_file(handler: &Node<'_>, file: &Path) -> Option<BTreeMap<String, String>
     let assignments = BTreeMap::from_iter(assignments);
     for (name, value) in values.iter().filter(|(name, _)| !handler.get("env").has(name)) {
         let written = assignments.get(name.as_str()).copied().unwrap_or_default();
-        if let Some(problem) = describe_ambiguity(written, value, &values) {
+        if let Some(problem) = describe_ambiguity(without_comment(written), value) {
             let fix = format!("write the final value in single quotes and without escapes, or set {name} in `env`");
             node.report(BAD_VALUE, format!("{name} in {} {problem}; {fix}", path.display()));
         }
@@ -102,9 +102,21 @@ fn read_file(handler: &Node<'_>, file: &Path) -> Option<BTreeMap<String, String>
     Some(values)
 }
 
+/// Cuts the text after `=` behind its first closing quote, even an escaped one, or else at the `#` of its comment.
+fn without_comment(written: &str) -> &str {
+    let end = match written.chars().next() {
+        Some(quote @ ('"' | '\'')) => written[1..].find(quote).map(|at| at + 2),
+        Some('#') => Some(0),
+        _ => [" #", "\t#"].into_iter().filter_map(|start| written.find(start)).min().map(|at| at + 1),
+    };
+    &written[..end.unwrap_or(written.len())]
+}
+
 /// Where the dotenv loaders of Node.js and Python read a value differently from each other or from this one.
-fn describe_ambiguity(written: &str, value: &str, variables: &BTreeMap<String, String>) -> Option<&'static str> {
-    if !written.starts_with('\'') && has_reference(value, variables) {
+fn describe_ambiguity(written: &str, value: &str) -> Option<&'static str> {
+    let is_expanded = |rest: &str| rest.starts_with(|it: char| it.is_ascii_alphabetic() || "_{(".contains(it));
+    let is_reference = value.split('$').skip(1).any(is_expanded) || has_reference(value, &BTreeMap::new());
+    if is_reference && !written.starts_with('\'') {
         return Some("refers to another value, which Sprag does not expand");
     }
     let is_quoted = written.starts_with(['"', '\'']);
@@ -172,7 +184,7 @@ mod tests {
 
     #[test]
     fn the_table_and_the_hosts_variables_replace_a_files_entries() {
-        let file = b"export A='x y' # note\nB=\"1\\n2\"\nC=file\nDB=file:./dev.db\nHASH=$2b$10$Abc\n";
+        let file = b"export A='x y' # note\nB=\"1\\n2\"\nC=file\nDB=file:./dev.db\nHASH='$2b$10$Abc'\n";
         let set = |name: &str, value: &str| Variable {
             name: format!("SPRAG_HANDLER__A__ENV__{name}"),
             value: Some(value.to_owned()),
@@ -210,6 +222,10 @@ mod tests {
         }
         let config = load("env_file = '.env'", br"KEY='a#b `c` d\e'", &[]).unwrap();
         assert_eq!(values(&config), [r"KEY=a#b `c` d\e"]);
+        let commented = br#"A="x" # say \"hi\" to $USER
+B=$5 # C:\\temp
+C=# \\"#;
+        assert_eq!(values(&load("env_file = '.env'", commented, &[]).unwrap()), ["A=x", "B=$5", "C="]);
     }
 
     #[test]
@@ -227,7 +243,8 @@ mod tests {
 
     #[test]
     fn a_reference_in_a_file_is_refused_unless_it_is_in_single_quotes_or_replaced() {
-        let values = ["pg://${DB_HOST}/hunter2", "${PORT:-80}", "pg://$HOST/hunter2", "$OTHER", "$(date)", "env:OTHER"];
+        let values =
+            ["pg://${DB_HOST}/hunter2", "${PORT:-80}", "pg://$user:$_a@db", "$HOME/data", "a$(date)", "env:OTHER"];
         for value in values {
             for written in [value.to_owned(), format!("\"{value}\""), format!("\"{value}\n${{HOST}}\"")] {
                 let file = format!("HOST=a\nURL='first'\nexport URL = {written}");

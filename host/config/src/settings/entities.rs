@@ -18,7 +18,7 @@ pub struct Queue {
     #[schemars(transform = name, example = &"orders")]
     pub name: EntityName,
     /// Require a session id on every message. Each session is processed in order. Default: true if an endpoint reads
-    /// it, otherwise false.
+    /// it; otherwise false for a new one, and unchanged for an existing one.
     #[serde(default)]
     #[schemars(with = "Option<bool>", example = false)]
     pub requires_session: bool,

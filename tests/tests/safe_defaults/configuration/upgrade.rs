@@ -79,6 +79,15 @@ fn the_printed_lines_keep_the_earlier_behaviour() {
 }
 
 #[test]
+fn a_queue_that_is_stored_in_another_case_is_recognised() {
+    let config = |name: &str, line: &str| {
+        format!("[[queue]]\nname = {name:?}\n{line}\n[[endpoint]]\nname = \"jobs\"\nsource.queue = {name:?}\n")
+    };
+    let place = outdated(&config("Jobs", "requires_session = false"), &config("jobs", ""));
+    assert_eq!(keep_defaults(&place), ["jobs: requires_session = false", "jobs: inbox = false"]);
+}
+
+#[test]
 fn stating_the_new_values_adopts_them() {
     let place = shop_without_statements();
     let stated = SHOP.replace("SESSIONS", "requires_session = true").replace("\"mail\" }", "\"mail\" }\ninbox = true");

@@ -23,14 +23,22 @@ const SAVE: &str = "INSERT INTO sprag_entity VALUES ($1, $2, $3, $4, $5, $6, $7,
      ON CONFLICT (id) DO UPDATE SET name = $2, version = $3, spec = $4, declared_name = $5, topic = $6, \
      accepts_sends = $7, requires_session = $8, max_message_size = $9, max_size = $10, forwards = $11";
 
+type Inherit<'a> = dyn Fn(&mut EntitySpec, &EntitySpec) + Sync + 'a;
+
 impl PostgresEngine {
     /// Adds or updates entities for all hosts, all or none. The latest declaration of an entity wins. Entities that it
     /// omits stay as they are.
     pub async fn declare(&self, specs: Vec<EntitySpec>) -> Result<(), DeclareError> {
+        self.declare_inheriting(specs, &|_, _| {}).await
+    }
+
+    /// As [`Self::declare`], but `inherit` can copy settings from an entity's stored spec, its second argument. No other
+    /// host changes the entity in between.
+    pub async fn declare_inheriting(&self, specs: Vec<EntitySpec>, inherit: &Inherit<'_>) -> Result<(), DeclareError> {
         specs.iter().try_for_each(EntitySpec::validate)?;
         loop {
             self.queues.load_catalog().await?;
-            match self.try_declare(&specs).await {
+            match self.try_declare(specs.clone(), inherit).await {
                 // Another host has made progress, so this ends.
                 Err(DeclareError::Store(sprag_store::Error::StateConflict)) => {}
                 result => return result,
@@ -45,9 +53,14 @@ impl PostgresEngine {
         Ok(catalog.topology.position(name).map(|index| catalog.all()[index].spec.clone()))
     }
 
-    async fn try_declare(&self, specs: &[EntitySpec]) -> Result<(), DeclareError> {
+    async fn try_declare(&self, mut specs: Vec<EntitySpec>, inherit: &Inherit<'_>) -> Result<(), DeclareError> {
         let current = self.queues.catalog();
-        let (merged, mut steps) = (current.merge(specs)?, Vec::new());
+        for spec in &mut specs {
+            if let Some(index) = current.topology.position(&spec.name) {
+                inherit(spec, &current.all()[index].spec);
+            }
+        }
+        let (merged, mut steps) = (current.merge(&specs)?, Vec::new());
         for entity in merged.all() {
             match current.all().get(entity.index()) {
                 Some(old) if old.spec == entity.spec => continue,
