@@ -52,6 +52,7 @@ function misuse(client, { url, token, entity }) {
     ["`retryFor`", () => client.queryRaw(entity, { ...message, retryFor: 1 })],
     ["`retry_for`", () => client.watch(entity, { ...message, retry_for: 1 })],
     ["`endpoint`", () => client.wait(reference, { endpoint: "e" })],
+    ["`endpont`", () => client.wait({ ...reference, endpont: "e" })],
     ["needs an object", () => client.wait(reference, 5000)],
     ["{ entity, messageId }", () => client.wait("misuse")],
     ["second argument", () => client.awaitWorkflow({ ...reference, timeout: 1 })],

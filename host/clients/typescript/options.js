@@ -4,6 +4,9 @@ const REQUEST = ["timeout", "signal", "traceparent"];
 const QUERY = ["type", "session", "body", "contentType", "headers"];
 const IDS = ["id", "correlationId"];
 const MESSAGE = [...QUERY, ...IDS, "at", "delay", "ttl"];
+const REFERENCE = ["entity", "messageId", "endpoint", "request"];
+/** What a copy of a `CallPending` error has beyond its reference. */
+const ERROR_MEMBERS = ["name", "message", "stack", "status", "httpStatus", "code", "messageIds"];
 
 /** The names that each kind of argument can have. */
 export const OPTIONS = {
@@ -39,7 +42,7 @@ export function checkOptions(where, options, known, surplus = []) {
 }
 
 /**
- * A reference may be an error or a stored copy with further members, but options there would be ignored.
+ * A reference may be a `CallPending` error, or a copy of one.
  * @param {string} where @param {any} call
  */
 export function checkReference(where, call) {
@@ -48,4 +51,7 @@ export function checkReference(where, call) {
   }
   const misplaced = OPTIONS.wait.find((name) => call[name] !== undefined);
   if (misplaced) throw new TypeError(`${where} takes \`${misplaced}\` in its second argument`);
+  if (call instanceof Error) return;
+  const own = Object.entries(call).filter(([name]) => !ERROR_MEMBERS.includes(name));
+  checkOptions(`the reference of ${where}`, Object.fromEntries(own), REFERENCE);
 }

@@ -111,6 +111,38 @@ fn check_waits_for_sent_messages(place: &Place, host: &Host) {
     });
     assert_eq!(wait("failed", "50s").json["outcome"], "skipped");
     assert_eq!(wait("never-sent", "0s").json["status"], "pending");
+
+    // A queued copy may be a duplicate, or a different message under the same id.
+    host.send("work", &[conformance("twice", &json!({})), conformance("moved", &json!({}))]);
+    assert_eq!(["twice", "moved"].map(|id| wait(id, "50s").status), [204, 204]);
+    place.sprag(&["endpoints", "pause", "work", "--reason", "copies stay queued"]).done();
+    let in_other_session = json!({ "id": "moved", "session": "other", "type": "Conformance", "body": {} });
+    host.send("work", &[conformance("twice", &json!({})), conformance("done", &failure), in_other_session]);
+    for id in ["done", "moved"] {
+        let answer = wait(id, "0s");
+        // A pause can take a moment to reach the endpoint.
+        assert!([202, 409].contains(&answer.status), "{answer:?}");
+    }
+    place.sprag(&["endpoints", "resume", "work"]).done();
+    assert_eq!(wait("twice", "50s").status, 204);
+    for id in ["done", "moved"] {
+        let answer = wait(id, "50s");
+        assert!(answer.status == 409 && answer.json.to_string().contains("several messages have it"), "{answer:?}");
+    }
+}
+
+#[test]
+fn a_wait_for_an_id_that_id_from_replaces_names_the_remedy() {
+    let endpoint = "endpoint = [{ name = 'work', id_from = 'x-event-id' }]\n";
+    let place = Place::new(&format!("{HOST}{endpoint}{}", guest_settings("")), &CONFORMANCE);
+    let host = place.run();
+    let mut message = conformance("own", &json!({}));
+    message["headers"] = json!({ "x-event-id": "selected" });
+    host.send("work", &[message]);
+    let wait = |id: &str| host.api().get(&format!("/api/call/work?id={id}&timeout=50s")).unwrap();
+    let refused = wait("own");
+    assert!(refused.status == 409 && refused.json.to_string().contains("`id_from`"), "{refused:?}");
+    assert_eq!(wait("selected").status, 204);
 }
 
 #[test]

@@ -137,20 +137,25 @@ impl Subscriber {
     pub(super) async fn prefetch(&mut self) -> Result<()> {
         self.only_waits = true;
         self.poll = self.request.is_none().then_some(POLL);
-        let mut state = self.state().await?;
+        let state = self.state().await?;
         // An accepted call may still run, whatever else has used its id. Only its record can refuse it.
         if state == PENDING
             && self.endpoint.call_records().read_acceptance(self.id.as_str()).await?.is_none()
-            && let Err(error) = self.read_unless_used().await
+            && let Err(error) = self.check_pending().await
         {
-            // A sent message may have ended between the reads.
-            state = self.state().await?;
-            if state == PENDING {
+            // A sent message may have ended between the reads, or has a copy in the queue.
+            if self.poll.is_none() || sent::find_event(&self.endpoint, &self.id).await?.is_none() {
                 return Err(error);
             }
         }
         self.initial = Some(state);
         Ok(())
+    }
+
+    /// Refuses an id that would stay pending for ever.
+    async fn check_pending(&self) -> Result<()> {
+        self.read_unless_used().await?;
+        if self.poll.is_some() { sent::check_id_from(&self.endpoint, &self.id).await } else { Ok(()) }
     }
 
     /// The state of an id without a record, for a request that does not name a call's request.
