@@ -37,7 +37,7 @@ pub struct Forget {
     #[arg(long = "endpoint", value_name = "NAME", value_parser = parse_id::<EndpointName>)]
     #[arg(help = "Erase only at this endpoint. Repeatable")]
     pub endpoints: Vec<EndpointName>,
-    /// Erase a session or key at every endpoint that has it.
+    /// Erase a session or key at every endpoint, and in every queue, that has it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long, conflicts_with = "endpoints")]
     pub all_endpoints: bool,

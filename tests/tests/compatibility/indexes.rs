@@ -44,7 +44,7 @@ fn compute(events: &[Value]) -> Answers {
 
 fn preview_erasure(host: &Host, sessions: &[&str]) -> Value {
     let key = format!("preview-{}", next_number());
-    let response = host.api().post("/api/forget", &key, &json!({ "sessions": sessions }));
+    let response = host.api().post("/api/forget", &key, &json!({ "sessions": sessions, "all_endpoints": true }));
     response.expect("the host responds").ok()["counts"].take()
 }
 

@@ -104,11 +104,20 @@ fn check_erasure_at_one_endpoint(place: &Place) {
     let mut later = message("18", "later", json!([]), "done");
     later["delay_ms"] = json!(3_600_000);
     host.send("orders", &[later]);
+    // Another program reads `mail`, where 19 may mean anything.
+    host.send("customers", &[message("19", "other", json!([]), "done")]);
+    host.outcome("other", "completed");
+    host.send("mail", &[json!({ "session": "19", "type": "Mail", "body": "foreign" })]);
+    assert_refused(place, "forget --session 19 --reason r --yes", 1, "(customers, the queue mail)");
     for selection in ["--session 17", "--session 18", "--session nobody --state-key note/17"] {
         assert_refused(place, &format!("forget {selection} --reason r --yes"), 1, "(customers, orders)");
     }
     assert_refused(place, "forget --session 17 --endpoint custmers --reason r --yes", 1, "there is no endpoint");
     assert!(host.items("/api/audit?verb=forget").is_empty());
+
+    run(place, "forget --session 19 --endpoint customers --reason r --yes").done();
+    assert_eq!(host.items("/api/peek?entity=mail").len(), 3);
+    run(place, "forget --session 19 --reason r --yes").done();
 
     let erase = "forget --session 17 --state-key note/17 --reason r --yes --json";
     let check_counts = |report: &Value| {

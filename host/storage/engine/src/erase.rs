@@ -106,7 +106,7 @@ pub trait Eraser: Send + Sync + 'static {
     /// Changes nothing.
     async fn count_messages(&self, selection: &Selection) -> Result<QueueCounts, Error>;
 
-    /// The entities in which each selected session has messages. An entry can repeat. Changes nothing.
+    /// The session and the entity of each selected message. Changes nothing.
     async fn locate_sessions(&self, selection: &Selection) -> Result<Vec<(SessionId, EntityName)>, Error>;
 
     /// Makes one pass. Once it returns, no message that it has found starts a run or commits, even if a worker has

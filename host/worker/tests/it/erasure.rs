@@ -202,6 +202,7 @@ impl Fixture {
             sessions: vec![ADA.into()],
             state_prefixes: state_prefixes.iter().map(ToString::to_string).collect(),
             reason: Some("requested".into()),
+            all_endpoints: true,
             confirm: true,
             ..Forget::default()
         };

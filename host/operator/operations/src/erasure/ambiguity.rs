@@ -2,21 +2,24 @@
 //!
 //! Session ids and state keys are unique only at one endpoint: customer 17 and order 17 have nothing in common.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use sprag_api::{
     Error, Result,
     erasure::{Forget, NotReached, UnfinishedWorkflow},
 };
 use sprag_core::{
-    ids::{EndpointName, SessionId},
+    ids::{EndpointName, EntityName, SessionId},
     session_keys, timer,
     workflow::{Workflow, keys},
 };
-use sprag_engine::Selection;
+use sprag_engine::{Caused, Selection};
 use sprag_store::{
     Store,
-    query::{EventFilter, Page},
+    query::{EventFilter, EventRow, Page},
 };
 
 use super::Job;
@@ -40,11 +43,28 @@ impl Selector {
     }
 }
 
-/// The endpoints at which each selector finds data.
-type Locations = BTreeMap<Selector, BTreeSet<EndpointName>>;
+/// Where an id has one meaning.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Endpoint(EndpointName),
+    /// A queue, topic or subscription that no endpoint reads.
+    Entity(EntityName),
+}
 
-fn list<'a>(endpoints: impl IntoIterator<Item = &'a EndpointName>) -> String {
-    Vec::from_iter(endpoints.into_iter().map(EndpointName::as_str)).join(", ")
+impl fmt::Display for Place {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Endpoint(name) => write!(formatter, "{name}"),
+            Self::Entity(name) => write!(formatter, "the queue {name}"),
+        }
+    }
+}
+
+/// The places in which each selector finds data.
+type Locations = BTreeMap<Selector, BTreeSet<Place>>;
+
+fn list(items: impl IntoIterator<Item = impl fmt::Display>) -> String {
+    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(", ")
 }
 
 impl Job<'_> {
@@ -55,29 +75,30 @@ impl Job<'_> {
         }
         let (locations, known) = self.locate().await?;
         if request.endpoints.is_empty() {
-            let Some((selector, endpoints)) = locations.iter().find(|(_, it)| it.len() > 1) else { return Ok(None) };
+            let Some((selector, places)) = locations.iter().find(|(_, it)| it.len() > 1) else { return Ok(None) };
             return Err(Error::Conflict(format!(
-                "{} exists at several endpoints ({}), where it may belong to different people. Choose with --endpoint \
-                 NAME, or add --all-endpoints",
+                "{} exists at several endpoints or queues ({}), where it may belong to different people. Choose with \
+                 --endpoint NAME, or add --all-endpoints to erase it everywhere",
                 selector.describe(),
-                list(endpoints)
+                list(places)
             )));
         }
         if let Some(name) = request.endpoints.iter().find(|name| !known.contains(*name)) {
             let text = format!("there is no endpoint {:?}; the endpoints are {}", name.as_str(), list(&known));
             return Err(Error::NotFound(text));
         }
-        for (selector, endpoints) in &locations {
+        let is_covered = |place: &Place| matches!(place, Place::Endpoint(it) if self.selection.covers_endpoint(it));
+        for (selector, places) in &locations {
             let is_called = matches!(selector, Selector::Session(session) if !request.sessions.contains(session));
-            if is_called && !endpoints.iter().any(|it| self.selection.covers_endpoint(it)) {
+            if is_called && !places.iter().any(is_covered) {
                 return Err(Error::Conflict(format!(
                     "--follow-calls leads to {} at {}; add that endpoint with --endpoint",
                     selector.describe(),
-                    list(endpoints)
+                    list(places)
                 )));
             }
         }
-        let others = BTreeSet::from_iter(locations.values().flatten().filter(|it| !self.selection.covers_endpoint(it)));
+        let others = BTreeSet::from_iter(locations.values().flatten().filter(|place| !is_covered(place)));
         let found = if others.is_empty() { String::new() } else { format!(" (found at: {})", list(others)) };
         let text = format!("Data with the same session ids or keys at other endpoints{found}, and in other queues.");
         Ok(Some(NotReached::new("other-endpoints", text)))
@@ -85,23 +106,15 @@ impl Job<'_> {
 
     /// Also returns all endpoints that an erasure could visit.
     async fn locate(&self) -> Result<(Locations, BTreeSet<EndpointName>)> {
-        let mut locations = Locations::new();
+        let mut locations = self.locate_messages().await?;
         let mut known = BTreeSet::new();
         let mut add = |selector, endpoint: &EndpointName| {
-            locations.entry(selector).or_default().insert(endpoint.clone());
+            locations.entry(selector).or_default().insert(Place::Endpoint(endpoint.clone()));
         };
-        if self.sources.len() > 1 {
-            let everywhere = Selection { scope: None, ..self.selection.clone() };
-            for (session, entity) in BTreeSet::from_iter(self.config.queues.locate_sessions(&everywhere).await?) {
-                for (endpoint, _) in self.sources.iter().filter(|(_, source)| is_same(source, &entity)) {
-                    add(Selector::Session(session.clone()), endpoint);
-                }
-            }
-        }
         for store in &self.stores {
             let mut endpoints = self.endpoints_in(store).await?;
             for session in &self.selection.sessions {
-                for endpoint in endpoints_with_events(&**store, session).await? {
+                for endpoint in read_events(&**store, session).await?.into_iter().map(|row| row.endpoint) {
                     add(Selector::Session(session.clone()), &endpoint);
                     endpoints.insert(endpoint);
                 }
@@ -114,6 +127,52 @@ impl Job<'_> {
             known.extend(endpoints);
         }
         Ok((locations, known))
+    }
+
+    /// The places of the sessions' queued messages. Those that a session has published belong to their sender's place.
+    async fn locate_messages(&self) -> Result<Locations> {
+        let mut locations = Locations::new();
+        // For each session, the entity of each message that no endpoint will read.
+        let mut unread = BTreeMap::<SessionId, Vec<EntityName>>::new();
+        let everywhere = Selection { scope: None, ..self.selection.clone() };
+        for (session, entity) in self.config.queues.locate_sessions(&everywhere).await? {
+            let readers = self.sources.iter().filter(|(_, source)| receives_from(source, &entity));
+            let readers = Vec::from_iter(readers.map(|(endpoint, _)| Place::Endpoint(endpoint.clone())));
+            if readers.is_empty() {
+                unread.entry(session).or_default().push(entity);
+            } else {
+                locations.entry(Selector::Session(session)).or_default().extend(readers);
+            }
+        }
+        for (session, entities) in unread {
+            if entities.len() as u64 > self.count_published(&session).await? {
+                let places = entities.into_iter().map(Place::Entity);
+                locations.entry(Selector::Session(session)).or_default().extend(places);
+            }
+        }
+        Ok(locations)
+    }
+
+    /// Counts the messages that the session's runs have published under its own id, and that no endpoint will read.
+    async fn count_published(&self, session: &SessionId) -> Result<u64> {
+        let mut sources = Vec::from_iter(self.sources.values().cloned());
+        sources.extend(self.sources.values().filter_map(topic_of));
+        let mut selection = Selection { sources, ..Selection::default() };
+        for store in &self.stores {
+            for row in read_events(&**store, session).await? {
+                for line in store.history(&row.endpoint, &row.outcome.event_id).await? {
+                    let Some(published) = &line.published else { continue };
+                    for message in published.first.iter().filter(|it| it.session.as_ref() == Some(session)) {
+                        let caused = Caused { session: message.session.clone(), parent: line.message_id.clone() };
+                        selection.caused.extend(message.message_id.clone().map(|id| (id, caused)));
+                    }
+                }
+            }
+        }
+        if selection.caused.is_empty() {
+            return Ok(0);
+        }
+        Ok(self.config.queues.count_messages(&selection).await?.caused)
     }
 
     /// The selectors that find something in the endpoint's state.
@@ -162,16 +221,26 @@ impl Job<'_> {
     }
 }
 
-async fn endpoints_with_events(store: &dyn Store, session: &SessionId) -> Result<BTreeSet<EndpointName>> {
+/// `None` unless the source is a subscription.
+fn topic_of(source: &EntityName) -> Option<EntityName> {
+    source.as_str().rsplit_once('/').map(|(topic, _)| topic.into())
+}
+
+/// A scheduled message waits in its topic.
+fn receives_from(source: &EntityName, entity: &EntityName) -> bool {
+    is_same(source, entity) || topic_of(source).is_some_and(|topic| is_same(&topic, entity))
+}
+
+async fn read_events(store: &dyn Store, session: &SessionId) -> Result<Vec<EventRow>> {
     let filter = EventFilter { session: Some(session.clone()), ..EventFilter::default() };
     let mut page = Page { after: None, limit: 1_000 };
-    let mut endpoints = BTreeSet::new();
+    let mut rows = Vec::new();
     loop {
         let listing = store.events(&filter, &page).await?;
-        endpoints.extend(listing.items.into_iter().map(|row| row.endpoint));
+        rows.extend(listing.items);
         page.after = listing.next;
         if page.after.is_none() {
-            return Ok(endpoints);
+            return Ok(rows);
         }
     }
 }

@@ -53,7 +53,7 @@ macro_rules! staged {
 }
 
 const COUNT_STAGED: &str = concat!("SELECT count(*) ", staged!());
-const LOCATE_STAGED: &str = concat!("SELECT DISTINCT entity, (", staged_session!(), ")::json #>> '{}' ", staged!());
+const LOCATE_STAGED: &str = concat!("SELECT entity, (", staged_session!(), ")::json #>> '{}' ", staged!());
 const ERASE_STAGED: &str = concat!("WITH erased AS (DELETE ", staged!(), " RETURNING 1) SELECT count(*) FROM erased");
 /// Only lanes of single messages are marked. Their keys start with one of `$2`, and eight bytes follow.
 const FIND_LANES: &str = concat!(

@@ -106,6 +106,7 @@ impl Scenario for Erasure {
                 sessions: vec![SESSION.into()],
                 state_prefixes: vec![format!("{SESSION}/")],
                 reason: Some("planned".to_owned()),
+                all_endpoints: true,
                 confirm: true,
                 ..Forget::default()
             };
