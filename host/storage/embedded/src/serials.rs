@@ -2,7 +2,7 @@
 //!
 //! As in PostgreSQL, neither a deletion nor a rollback returns a number. So the writer collects the numbers that
 //! statements draw, and saves them with its next commit, outside the run's savepoint. Unlike a sequence, a counter also
-//! skips the ids that were inserted explicitly.
+//! continues after the column's highest id, which may have been inserted explicitly.
 
 use std::collections::BTreeMap;
 
