@@ -10,7 +10,7 @@ import { promisify } from "node:util";
 
 import { runCases } from "./test_fetch_cases.js";
 import { listen } from "./test_fetch_server.js";
-import { effects, unawaited } from "./test_run_cases.js";
+import { delayedEffects, effects, unawaited } from "./test_run_cases.js";
 import { createCases as createScopeCases } from "./test_scope_cases.js";
 import { errors as topLevelErrors, files as topLevelFiles } from "./test_top_level_cases.js";
 
@@ -153,6 +153,8 @@ test("a run finishes its work, or fails and names the place", async (t) => {
   await check("Late", "refused: a timer of 50 ms .* would send a request");
   const harmless = JSON.parse(await invoke("Harmless", "--json"));
   assert.deepEqual([harmless.result.status, harmless.published.length, harmless.logs], ["completed", 1, []]);
+  for (const name of delayedEffects) await check(name, "refused: a timer .* would publish a message");
+  await check("Polling", `a timer of 5000 ms .*${place("repeating")}.* kept repeating[^]*result +completed`);
   await check("Published", "first[^]*last[^]*result +completed");
   await check("Rejected", "exception: SyntaxError");
   await check("Ungranted", "failed.*http-denied");

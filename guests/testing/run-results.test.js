@@ -10,7 +10,7 @@ import { handler, publish, transient } from "./sprag/index.js";
 import * as state from "./sprag/state.js";
 import { TestHost } from "./sprag/testing/index.js";
 import { workflow } from "./sprag/workflow.js";
-import { cases, unawaited } from "./test_run_cases.js";
+import { cases, delayedEffects, unawaited } from "./test_run_cases.js";
 
 const deliver = (run, options) => new TestHost(handler({ Run: run }), options).deliver("Run");
 
@@ -39,6 +39,13 @@ test("a later timer fails the run only if it would have an effect", async () => 
   assert.deepEqual([late.kind, late.requests], ["refused", []]);
   const harmless = await deliverCase("Harmless");
   assert.deepEqual([harmless.result, harmless.published.length, harmless.logs], ["done", 1, []]);
+});
+
+test("the trial follows intervals and debounces, and warns of timers that keep repeating", async () => {
+  for (const name of delayedEffects) assert.match((await deliverCase(name)).text, /would publish a message/, name);
+  const { result, logs } = await deliverCase("Polling");
+  assert.equal(result, "done");
+  assert.match(logs.map(({ text }) => text).join(), /a timer of 5000 ms kept repeating/);
 });
 
 test("a later timer does not change the result of a step", async () => {

@@ -71,6 +71,16 @@ async function acquire() {
 
 const recurse = (depth) => [depth].map(recurse); // recurse
 
+/** Starts another timer until the clock shows that an hour has passed, as Lodash does. */
+function debounce(now, note) {
+  const due = now() + 3_600_000;
+  const check = () => (now() >= due ? note("debounced") : setTimeout(check, due - now()));
+  setTimeout(check, 50);
+}
+
+/** Their effects need more than one callback. */
+export const delayedEffects = ["SecondTick", "DebouncedByNow", "DebouncedByDate", "DebouncedByPerformance"];
+
 export const cases = {
   Unawaited: unawaited.run,
   // The handler's result is the id of a message that is not the last one.
@@ -84,9 +94,21 @@ export const cases = {
     await Promise.race([note("won"), timeout]);
     setTimeout(() => console.log("late"), 50);
     setTimeout(() => note("unreferenced"), 50).unref();
+    let ticks = 0;
+    const interval = setInterval(() => ++ticks === 3 && clearInterval(interval), 2);
+  },
+  Polling() {
     const poll = () => setTimeout(() => setImmediate(poll), 2);
     poll();
+    setInterval(() => {}, 5000); // repeating
   },
+  SecondTick(note) {
+    let ticks = 0;
+    setInterval(() => ++ticks === 2 && note("tick"), 50);
+  },
+  DebouncedByNow: (note) => debounce(() => Date.now(), note),
+  DebouncedByDate: (note) => debounce(() => new Date().getTime(), note),
+  DebouncedByPerformance: (note) => debounce(() => performance.now(), note),
   Rejected: (note, origin) => void post(`${origin}/echo`).then(() => JSON.parse("{")),
   Abandoning(note, origin) {
     setTimeout(() => post(`${origin}/echo`));

@@ -216,7 +216,7 @@ def test_a_later_timer_that_would_have_an_effect_fails_the_run(tmp_path: Path) -
 
 def test_a_later_timer_without_effects_is_harmless() -> None:
     async def poll() -> None:
-        while True:
+        for _ in range(3):
             await asyncio.sleep(60)
             sprag.log.warn("polled")
 
@@ -227,6 +227,33 @@ def test_a_later_timer_without_effects_is_harmless() -> None:
     for work in (poll, fail):
         result = deliver(starting(work))
         assert (result.result, result.logs) == ("done", [])
+
+
+@pytest.mark.parametrize("clock", ["time", "monotonic", "perf_counter", "time_ns", "monotonic_ns"])
+def test_a_debounce_reaches_its_effect(clock: str) -> None:
+    def now() -> float:
+        return getattr(time, clock)() / (1e9 if clock.endswith("_ns") else 1)
+
+    async def debounce() -> None:
+        due = now() + 3600
+        while now() < due:
+            await asyncio.sleep(due - now())
+        sprag.publish("out", "Debounced")
+
+    original = getattr(time, clock)
+    assert deliver(starting(debounce)).kind == "refused"
+    assert getattr(time, clock) is original
+
+
+def test_a_task_that_keeps_polling_gives_a_warning() -> None:
+    async def poll() -> None:
+        while True:
+            await asyncio.sleep(60)
+
+    result = deliver(starting(poll))
+    assert result.result == "done"
+    assert "kept repeating" in get_warnings(result)
+    assert f":{poll.__code__.co_firstlineno + 2} in poll" in get_warnings(result)
 
 
 def test_a_later_timer_does_not_change_the_result_of_a_step() -> None:

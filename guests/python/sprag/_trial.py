@@ -1,8 +1,10 @@
 """Refuses the effects of the tasks and timers that a run has left behind, while `_unawaited` tries them."""
 
 import io
+import math
 import os
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from functools import cache
@@ -12,6 +14,8 @@ from typing import Any
 from . import _refusals
 
 _FILE_EVENTS = {f"os.{name}" for name in ("link", "mkdir", "remove", "rename", "rmdir", "symlink", "truncate")}
+#: The clocks that a trial moves forward. Each also has a form with `_ns`.
+_CLOCKS = ("time", "monotonic", "perf_counter")
 
 #: By thread, as a unit test's other threads are not part of the run.
 _active: dict[int, "Trial"] = {}
@@ -25,6 +29,8 @@ class Trial:
     def __init__(self, find_timer: Callable[[], str]) -> None:
         """`find_timer` names the running timer, for an effect that has no line of the handler in its stack."""
         self.has_refused = False
+        #: The seconds by which the clocks are ahead while it runs.
+        self.skipped = 0.0
         self._find_timer = find_timer
 
     @contextmanager
@@ -32,7 +38,7 @@ class Trial:
         _watch_files()
         _active[get_ident()] = self
         try:
-            with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):
+            with _shifted_clocks(), redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):
                 yield
         finally:
             del _active[get_ident()]
@@ -54,6 +60,27 @@ def check(effect: str) -> None:
     """Precedes each effect."""
     if is_active():
         _active[get_ident()].refuse(effect)
+
+
+@contextmanager
+def _shifted_clocks() -> Iterator[None]:
+    """A debounce starts another timer until the clock shows that its delay has passed."""
+    clocks = {name: getattr(time, name) for clock in _CLOCKS for name in (clock, f"{clock}_ns")}
+    for name, clock in clocks.items():
+        setattr(time, name, _shift(clock, is_nanoseconds=name.endswith("_ns")))
+    try:
+        yield
+    finally:
+        for name, clock in clocks.items():
+            setattr(time, name, clock)
+
+
+def _shift(clock: Callable[[], float], *, is_nanoseconds: bool) -> Callable[[], float]:
+    def read() -> float:
+        seconds = _active[get_ident()].skipped if is_active() else 0.0
+        return clock() + (math.ceil(seconds * 1e9) if is_nanoseconds else seconds)
+
+    return read
 
 
 @cache

@@ -23,6 +23,7 @@ from ._trial import Trial
 #: How many of the timers that the trial itself starts are followed. A task that polls would never end.
 _MAX_FURTHER_TIMERS = 100
 
+_end_sleep = asyncio.futures._set_result_unless_cancelled  # type: ignore[attr-defined]
 _GatheringFuture = asyncio.tasks._GatheringFuture  # type: ignore[attr-defined]
 _initialize_gathering = _GatheringFuture.__init__
 
@@ -64,7 +65,7 @@ class _HandlerLoop(Loop):
         self._drops_timers = False
         self._is_finishing = False
         self._is_trying = False
-        #: The seconds by which the trial has moved the clock forward.
+        #: The seconds by which the trial had moved the clocks forward when it ended.
         self._skipped = 0.0
         self._dropped_timers: list[_Timer] = []
         self._dropped_places: list[str] = []
@@ -118,7 +119,7 @@ class _HandlerLoop(Loop):
         return result
 
     def finish(self, take_result: Callable[[], Any]) -> Any:
-        """Runs the remaining work, tries the later timers, and warns of the tasks that nothing can wake."""
+        """Runs the remaining work, tries the later timers, and warns of the tasks and timers that are left."""
         try:
             if self._ready or self._scheduled or self._tasks:
                 self._run_remaining_work()
@@ -127,7 +128,7 @@ class _HandlerLoop(Loop):
                 return None
             result = take_result()
             if self._try_later_timers():
-                self._warn_of_stuck_tasks()
+                self._warn_of_dropped_work()
             return result
         finally:
             # The tasks are cancelled next, and their clean-up may sleep.
@@ -146,7 +147,7 @@ class _HandlerLoop(Loop):
             self._is_finishing = False
 
     def _try_later_timers(self) -> bool:
-        """Returns whether all of them have run to their end."""
+        """Returns whether none of them has attempted an effect."""
         if not self._scheduled and not self._dropped_timers:
             return True
         self._is_trying = True
@@ -168,17 +169,18 @@ class _HandlerLoop(Loop):
                     break
                 timer = min(timers)
                 further += id(timer) not in first_ids
-                self._fire_early(timer)
+                self._fire_early(timer, trial)
             self._take_unread_errors()
             self.errors.clear()
-        return not trial.has_refused and not self._list_later_timers()
+        self._skipped = trial.skipped
+        return not trial.has_refused
 
     def _list_later_timers(self) -> list[_Timer]:
         return [timer for timer in self._dropped_timers if not timer.cancelled()]
 
-    def _fire_early(self, timer: _Timer) -> None:
+    def _fire_early(self, timer: _Timer, trial: Trial) -> None:
         self._dropped_timers = [it for it in self._dropped_timers if it is not timer]
-        self._skipped += max(0.0, timer.when() - self.time())
+        trial.skipped += max(0.0, timer.when() - self.time())
         self._ready.append(timer)
         self._run_remaining_work()
 
@@ -206,11 +208,15 @@ class _HandlerLoop(Loop):
             return True
         return bool(self._ready) or any(timer.is_due and not timer.cancelled() for timer in self._scheduled)
 
-    def _warn_of_stuck_tasks(self) -> None:
+    def _warn_of_dropped_work(self) -> None:
         tasks = [task for task in self._tasks if not task.done() and not task.cancelling()]
-        if places := [*self._dropped_places, *map(_places.describe_task, tasks)]:
+        timers = self._list_later_timers()
+        # A sleep is named with its task.
+        callbacks = [timer.describe() for timer in timers if timer._callback is not _end_sleep]
+        if places := [*self._dropped_places, *map(_places.describe_task, tasks), *callbacks]:
+            cause = "these tasks or timers kept repeating" if timers else "nothing could wake these tasks"
             log.warn(
-                "the handler returned while nothing could wake these tasks, so they were cancelled: "
+                f"the handler returned while {cause}, so they were cancelled: "
                 f"{', '.join(dict.fromkeys(places))}. Await them or cancel them"
             )
 

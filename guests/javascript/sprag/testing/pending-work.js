@@ -12,7 +12,7 @@ import { Run } from "./run.js";
  */
 
 const DUE_MILLISECONDS = 1;
-/** How many of the timers that the callbacks of dropped timers start are followed. */
+/** How many new timers and further ticks of intervals the trial of dropped timers follows. */
 const MAX_FURTHER_TIMERS = 100;
 
 // Kept here because they are replaced below, and a test may mock them.
@@ -98,6 +98,7 @@ export function installTimers() {
       return clear(timer);
     });
   }
+  intercept(performance, "now", (now) => now() + (Run.isolated()?.trial?.skipped ?? 0));
   // Node.js emits this event in the promise's asynchronous context. A listener would not keep it from the test runner.
   intercept(process, "emit", (emit, values) => {
     const run = values[0] === "unhandledRejection" ? Run.isolated() : undefined;
@@ -108,26 +109,27 @@ export function installTimers() {
 }
 
 /**
- * Runs each dropped timer's callback once, in the order of the delays, and refuses the run if one attempts an effect.
+ * Runs the callbacks of dropped timers in the order of the delays, and refuses the run if one attempts an effect.
  * @type {(run: Run, work: Work) => Promise<void>}
  */
 async function tryDroppedTimers(run, { delayed }) {
   const pending = new Set(delayed.keys());
   const logCount = run.logs.length;
   /** @type {NonNullable<Run["trial"]>} */
-  const trial = (run.trial = {});
-  let now = 0;
+  const trial = (run.trial = { skipped: 0 });
   let further = 0;
   while (!trial.effect) {
-    for (const entry of delayed.values()) entry.time ??= now + entry.delay;
+    for (const entry of delayed.values()) entry.time ??= trial.skipped + Math.max(entry.delay, DUE_MILLISECONDS);
     const [next] = [...delayed]
       .filter(([timer]) => timer.hasRef() && (pending.has(timer) || further < MAX_FURTHER_TIMERS))
       .sort(([, a], [, b]) => Number(a.time) - Number(b.time));
     if (!next) break;
-    const [timer, { delay, fire, time }] = next;
-    if (!pending.has(timer)) further++;
-    now = Number(time);
-    delayed.delete(timer);
+    const [timer, entry] = next;
+    const { delay, fire } = entry;
+    if (!pending.delete(timer)) further++;
+    trial.skipped = Number(entry.time);
+    // An interval stays, and gets the time of its next tick.
+    entry.time = undefined;
     fire();
     await new Promise((resolve) => node.setImmediate(resolve));
     if (trial.effect) {
@@ -137,6 +139,10 @@ async function tryDroppedTimers(run, { delayed }) {
   }
   run.trial = undefined;
   run.logs.length = logCount;
+  const left = trial.effect ? [] : [...delayed].filter(([timer]) => timer.hasRef());
+  for (const timer of new Set(left.map(([, { delay }]) => `a timer of ${delay} ms`))) {
+    console.warn(`${timer} kept repeating after the handler had returned, and was dropped; clear it, or call unref()`);
+  }
 }
 
 /** @type {(takeErrors: () => unknown[], callback: (errors: unknown[]) => void, keepResult?: () => void) => void} */

@@ -65,11 +65,12 @@ installTimers();
 installWorkflowGlobals();
 
 const NodeDate = Date;
-const now = () => Run.active()?.options.now?.getTime() ?? NodeDate.now();
+const now = () => (Run.active()?.options.now?.getTime() ?? NodeDate.now()) + (Run.isolated()?.trial?.skipped ?? 0);
+const isChanged = () => Run.active()?.options.now ?? Run.isolated()?.trial;
 globalThis.Date = new Proxy(NodeDate, {
   apply: () => new NodeDate(now()).toString(),
   construct: (target, values, subclass) => Reflect.construct(target, values.length ? values : [now()], subclass),
-  get: (target, key) => (key === "now" && Run.active()?.options.now ? now : Reflect.get(target, key)),
+  get: (target, key) => (key === "now" && isChanged() ? now : Reflect.get(target, key)),
 });
 
 for (const method of /** @type {const} */ (["debug", "log", "info", "warn", "error"])) {

@@ -55,7 +55,10 @@ export class Run {
   getProgress = () => undefined;
   /** As in a component's event loop. The `pg` driver sets and reads it. */
   turn = { origin: 0 };
-  /** @type {{ effect?: string } | undefined} Set while the callbacks of the run's dropped timers are tried. */
+  /**
+   * Set while the callbacks of the run's dropped timers are tried. The clocks are `skipped` milliseconds ahead.
+   * @type {{ effect?: string, skipped: number } | undefined}
+   */
   trial;
   /** @type {unknown[]} */
   testErrors = [];

@@ -1,7 +1,11 @@
 // Reads the dates that Node.js accepts and the engine does not: RFC 3339 in lower case, and a month without a day.
+// Also moves the clocks forward while dropped timers are tried.
 
 const { getTime, setTime } = Date.prototype;
 const engineParse = Date.parse;
+
+/** @type {(() => number) | undefined} Set while the clocks are shifted. */
+let getShift;
 
 /** @type {(text: string) => number} */
 function parseOtherForms(text) {
@@ -25,9 +29,24 @@ const CorrectedDate = new Proxy(Date, {
     if (typeof values[0] === "string" && values.length === 1 && Number.isNaN(getTime.call(date))) {
       setTime.call(date, parseOtherForms(values[0]));
     }
+    if (getShift && values.length === 0) setTime.call(date, getTime.call(date) + getShift());
     return date;
   },
 });
+
+/**
+ * Adds milliseconds to `new Date()`, `Date.now()` and `performance.now()`, until the returned function is called.
+ * @type {(getMilliseconds: () => number) => () => void}
+ */
+export function shiftClocks(getMilliseconds) {
+  getShift = getMilliseconds;
+  const clocks = [Date, performance].map((owner) => ({ owner, now: owner.now }));
+  for (const { owner, now } of clocks) Reflect.set(owner, "now", () => now.call(owner) + (getShift?.() ?? 0));
+  return () => {
+    getShift = undefined;
+    for (const { owner, now } of clocks) Reflect.set(owner, "now", now);
+  };
+}
 
 Object.assign(Date, { parse });
 Object.assign(Date.prototype, { constructor: CorrectedDate });

@@ -1,15 +1,17 @@
 // Finds out whether the timers that a run leaves behind would have had an effect, and refuses the run if so.
 //
-// Each callback runs once, in the order of the delays and without waiting. Its effects throw, and its log lines and
-// errors are dropped. The timeout that has lost a `Promise.race` therefore changes nothing.
+// The callbacks run in the order of the delays and without waiting, and the clocks show each one's time. Their effects
+// throw, and their log lines and errors are dropped. The timeout that has lost a `Promise.race` therefore changes
+// nothing.
 
+import { shiftClocks } from "./dates.mjs";
 import { countTasks, holdTimers, queueTask } from "./event-loop.mjs";
 import { forgetUnhandledRejections } from "./rejections.mjs";
 import { listSuspendedTimers } from "./timers.mjs";
 
 /** @import { DelayedTimer } from "./timers.mjs" */
 
-/** How many of the timers that these callbacks start are followed. A loop that polls would never end. */
+/** How many new timers and further ticks of intervals are followed. A loop that polls would never end. */
 const MAX_FURTHER_TIMERS = 100;
 
 const host = Reflect.get(globalThis, Symbol.for("sprag.host"));
@@ -42,9 +44,19 @@ function replaceImport(api) {
 }
 
 /** @param {DelayedTimer} timer */
-function refuse({ delay, trace }) {
-  const place = Reflect.get(globalThis, Symbol.for("sprag.runtime")).describePlace(trace);
-  const text = `a timer of ${delay} ms${place} would ${effect} after the handler has returned`;
+const describe = ({ delay, trace }) =>
+  `a timer of ${delay} ms${Reflect.get(globalThis, Symbol.for("sprag.runtime")).describePlace(trace)}`;
+
+/** @param {DelayedTimer[]} timers Those that the trial has not followed to their end, so they may have an effect. */
+function warn(timers) {
+  for (const timer of new Set(timers.map(describe))) {
+    console.warn(`${timer} kept repeating after the handler had returned, and was dropped; clear it, or call unref()`);
+  }
+}
+
+/** @param {DelayedTimer} timer */
+function refuse(timer) {
+  const text = `${describe(timer)} would ${effect} after the handler has returned`;
   host.imports["sprag:handler/context"].refuse("timer", `${text}; await it, or schedule a message`);
 }
 
@@ -57,8 +69,7 @@ export function tryDroppedTimers(callback) {
   if (pending.size === 0) return callback(true);
   /** @type {Map<DelayedTimer, number>} When each timer is due, in milliseconds after the run's end. */
   const times = new Map();
-  /** @type {Set<DelayedTimer>} An interval stays suspended after its callback. */
-  const fired = new Set();
+  let now = 0;
   let further = 0;
   /** @type {DelayedTimer | undefined} */
   let current;
@@ -68,31 +79,36 @@ export function tryDroppedTimers(callback) {
 
   function fireNext() {
     if (countTasks() > 0) return queueTask(fireNext);
-    const left = listSuspendedTimers().filter((timer) => !fired.has(timer));
-    const now = current ? timeOf(current) : 0;
-    for (const timer of left) if (!times.has(timer)) times.set(timer, now + timer.delay);
+    const left = listSuspendedTimers();
+    // As in Node.js, every timer takes a millisecond, so a debounce that waits for a fraction of one ends.
+    for (const timer of left) if (!times.has(timer)) times.set(timer, now + Math.max(timer.delay, 1));
     const candidates = further < MAX_FURTHER_TIMERS ? left : left.filter((timer) => pending.has(timer));
-    if (effect || candidates.length === 0) return finish(!effect && left.length === 0);
+    if (effect || candidates.length === 0) return finish(left);
     current = candidates.reduce((first, timer) => (timeOf(timer) < timeOf(first) ? timer : first));
-    if (!pending.has(current)) further++;
-    fired.add(current);
+    now = timeOf(current);
+    if (!pending.delete(current)) further++;
+    // An interval stays suspended, and gets the time of its next tick.
+    times.delete(current);
     current.fire?.();
     queueTask(fireNext);
   }
 
-  /** @param {boolean} hasFinished */
-  function finish(hasFinished) {
+  /** @param {DelayedTimer[]} left */
+  function finish(left) {
     host.isTryingTimers = false;
+    restoreClocks();
     restoreImports();
     holdTimers(false);
     forgetUnhandledRejections();
     if (effect && current) refuse(current);
-    callback(hasFinished);
+    else warn(left);
+    callback(!effect && left.length === 0);
   }
 
   effect = undefined;
   host.isTryingTimers = true;
   const restoreImports = host.replaceImports(replaceImport);
+  const restoreClocks = shiftClocks(() => now);
   // The timers of top-level code may have effects.
   holdTimers(true);
   fireNext();

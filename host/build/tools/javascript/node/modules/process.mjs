@@ -21,8 +21,10 @@ let latestTime = 0;
 
 // Packages take a reference time while they load, which is during the build. Only the wall clock spans both.
 function nanoseconds() {
-  latestTime = Math.max(latestTime, Date.now());
-  return BigInt(latestTime) * 1_000_000n;
+  const time = Math.max(latestTime, Date.now());
+  // While dropped timers are tried, the clock is ahead.
+  if (!host.isTryingTimers) latestTime = time;
+  return BigInt(time) * 1_000_000n;
 }
 
 /** @type {(previous?: number[]) => number[]} */
