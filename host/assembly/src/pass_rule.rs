@@ -16,7 +16,10 @@ pub fn pass_rule(config: &Config, endpoint: &Endpoint) -> PassRule {
     let mut shared_sources = (config.endpoints.iter().filter(is_fed_remotely).map(|endpoint| &endpoint.source))
         .chain(config.topics.iter().map(|topic| &topic.name))
         .chain(config.ingresses.iter().map(|ingress| &ingress.entity));
-    if shared_sources.any(|start| reaches(config, start, &endpoint.source)) {
+    let mut webhook_destinations = config.ingresses.iter().filter_map(|it| config.destination(&it.entity).ok());
+    let reads_webhooks_remotely =
+        webhook_destinations.any(|it| config.remote_readers(&it).iter().any(|reader| reader.name == endpoint.name));
+    if reads_webhooks_remotely || shared_sources.any(|start| reaches(config, start, &endpoint.source)) {
         PassRule::UnknownTypes
     } else {
         PassRule::Nothing

@@ -226,7 +226,7 @@ impl Config {
     }
 
     /// The endpoints that are known to receive the messages of a destination on a remote broker.
-    pub(crate) fn remote_readers(&self, destination: &Destination) -> Vec<&Endpoint> {
+    pub fn remote_readers(&self, destination: &Destination) -> Vec<&Endpoint> {
         let reads = |endpoint: &&Endpoint| match destination {
             Destination::Engine(_) => false,
             Destination::ServiceBus { namespace, entity } => {

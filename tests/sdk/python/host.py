@@ -44,7 +44,8 @@ with tempfile.TemporaryDirectory() as parent:
         assert host.end(signal.SIGKILL) == -signal.SIGKILL
         host = Host(folder)
         send(host, ids)
-        send(host, ["last"] * 3)
+        for _ in range(3):
+            send(host, ["last"])
         until("the last one is completed", lambda: "last" in host.completed())
         assert sorted(host.completed()) == sorted([*ids, "last"])
         assert all(event["attempts"] == 1 for event in host.events()), host.events()

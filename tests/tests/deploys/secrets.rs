@@ -189,17 +189,18 @@ fn sighup_reloads_handler_webhook_and_telemetry_secrets() {
     reload(&host, "cannot read");
     assert!(token("1").contains("first"));
 
-    write(&place, "token", "second");
+    // The event's reason would hide a secret of six bytes.
+    write(&place, "token", "later");
     write(&place, "signing", SECRET);
     // Without `watch`, a reload must not depend on the handler's file.
     fs::remove_file(place.handler("probe")).unwrap();
     write(&place, "sprag.toml", &config.replace("32\n", "8\n"));
     reload(&host, RELOADED);
     assert!(host.log().contains("sprag.toml has changed; restart"));
-    assert!(token("2").contains("second"));
+    assert!(token("2").contains("later"));
     process(&host, "3");
     until("a webhook with a valid signature", PATIENCE, || webhook.taken().pop());
-    let header = "x-token: second".to_owned();
+    let header = "x-token: later".to_owned();
     until("spans with the new token", PATIENCE, || collector.received().headers.contains(&header).then_some(()));
     assert_eq!(host.stop(), Some(0));
 }

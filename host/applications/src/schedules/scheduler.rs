@@ -183,14 +183,15 @@ impl Scheduler {
         loop {
             let (stored, version) = self.cursor(schedule).await?;
             let mut cursor = stored.unwrap_or_default();
-            if pause.is_some() {
+            let is_stored = if pause.is_some() {
                 cursor.paused.clone_from(&pause);
-                if state.compare_and_set(&key, version, &cursor, None).await? {
-                    return Ok(());
-                }
-            } else if cursor.paused.is_none() {
-                return Ok(());
-            } else if self.commit_step(schedule, &cursor.resume(schedule, state.store().now().await?), version).await? {
+                state.compare_and_set(&key, version, &cursor, None).await?
+            } else if cursor.paused.is_some() {
+                self.commit_step(schedule, &cursor.resume(schedule, state.store().now().await?), version).await?
+            } else {
+                true
+            };
+            if is_stored {
                 return Ok(());
             }
         }

@@ -37,8 +37,9 @@ OptionsT = TypeVar("OptionsT", bound=Options)
 
 def checked(options: OptionsT, declared: type[Options] | type[CallOptions]) -> OptionsT:
     """Refuses the keyword arguments that an operation would otherwise ignore."""
-    if unknown := sorted(options.keys() - declared.__optional_keys__):
-        known = ", ".join(sorted(declared.__optional_keys__))
+    names = declared.__annotations__.keys()
+    if unknown := sorted(options.keys() - names):
+        known = ", ".join(sorted(names))
         raise TypeError(f"this operation does not take `{unknown[0]}`; it takes {known}, and a Message has the rest")
     return options
 

@@ -7,7 +7,9 @@ use wasmtime_wasi_http::{
     p2::bindings::http::{outgoing_handler::Host as _, types},
 };
 
-use crate::{bindings::sprag::handler::http as wit, ends::Stop, input::PendingRequest, memo::Memo, run_state::RunState};
+use crate::{
+    bindings::sprag::handler::http as wit, ends::Stop, input::PendingRequest, memo::Memo, run_state::RunState,
+};
 
 /// The hooks of `wasi:http` cannot trap, so its `handle` is wrapped.
 pub(crate) fn add_to_linker(linker: &mut Linker<RunState>) -> wasmtime::Result<()> {
