@@ -196,7 +196,8 @@ fn sighup_reloads_handler_webhook_and_telemetry_secrets() {
     write(&place, "sprag.toml", &config.replace("32\n", "8\n"));
     reload(&host, RELOADED);
     assert!(host.log().contains("sprag.toml has changed; restart"));
-    assert!(token("2").contains("second"));
+    // The old value is too short to be hidden, so only the new one becomes this placeholder.
+    assert_eq!(token("2"), r#""[config:token]""#);
     process(&host, "3");
     until("a webhook with a valid signature", PATIENCE, || webhook.taken().pop());
     let header = "x-token: second".to_owned();

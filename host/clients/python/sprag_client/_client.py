@@ -35,10 +35,10 @@ class CallOptions(Options, total=False):
 OptionsT = TypeVar("OptionsT", bound=Options)
 
 
-def checked(options: OptionsT, declared: type[Options] | type[CallOptions]) -> OptionsT:
+def checked(options: OptionsT, declared: type[OptionsT]) -> OptionsT:
     """Refuses the keyword arguments that an operation would otherwise ignore."""
-    if unknown := sorted(options.keys() - declared.__optional_keys__):
-        known = ", ".join(sorted(declared.__optional_keys__))
+    if unknown := sorted(options.keys() - declared.__annotations__):
+        known = ", ".join(sorted(declared.__annotations__))
         raise TypeError(f"this operation does not take `{unknown[0]}`; it takes {known}, and a Message has the rest")
     return options
 

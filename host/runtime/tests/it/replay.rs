@@ -434,10 +434,19 @@ async fn configuration_values_are_replaced_and_uploads_never_get_secrets() {
         ("[config:key]", "[config:]key]"),
     ] {
         let recording = record(&probe, RunInput { state: Map::of(&[("a", stored)]), ..input("get a") }).await;
-        assert_eq!(recording.matches(&format!("\"{placeholder}\"")).count(), 2, "{recording}");
+        // The probe's result repeats what it has read. No run reads a result, so it names a secret without its
+        // encoding, and needs no escape.
+        let detail = match placeholder {
+            "[config:key|json]" | "[config:key|url]" | "[config:key|form]" | "[config:]key]" => "[config:key]",
+            "[config:key|base64]=" => "[config:key]=",
+            other => other,
+        };
+        let count = |text: &str| recording.matches(&format!("\"{text}\"")).count();
+        let each = if detail == placeholder { 2 } else { 1 };
+        assert_eq!([count(placeholder), count(detail)], [each, each], "{recording}");
         let report = replay(&probe, &recording, "get a").await;
         assert_reproduced(&report);
-        assert_eq!(report.after.detail, placeholder);
+        assert_eq!(report.after.detail, detail);
     }
 
     let state = Map::of(&[("a", "p@ss \"w/rd\"")]);
