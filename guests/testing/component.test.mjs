@@ -131,7 +131,7 @@ test("a run finishes its work, or fails and names the place", async (t) => {
   const built = await build(
     `import { cases } from "./cases.js"; ${connecting}
      const note = (eventType) => sdk.publish({ entity: "q", eventType });
-     const bind = (run) => (run.length < 2 ? run : (message) => run(note, message.text()));`,
+     const bind = (run) => (run.length === 0 ? run : (message) => run(note, message.text()));`,
     `...Object.fromEntries(Object.entries(cases).map(([name, run]) => [name, bind(run)])),
      Lazy: async () => void (await import("./lazy.js")),`,
   );

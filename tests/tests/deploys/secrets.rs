@@ -189,8 +189,7 @@ fn sighup_reloads_handler_webhook_and_telemetry_secrets() {
     reload(&host, "cannot read");
     assert!(token("1").contains("first"));
 
-    // The event's reason would hide a secret of six bytes.
-    write(&place, "token", "later");
+    write(&place, "token", "second");
     write(&place, "signing", SECRET);
     // Without `watch`, a reload must not depend on the handler's file.
     fs::remove_file(place.handler("probe")).unwrap();
@@ -201,7 +200,7 @@ fn sighup_reloads_handler_webhook_and_telemetry_secrets() {
     assert_eq!(token("2"), r#""[config:token]""#);
     process(&host, "3");
     until("a webhook with a valid signature", PATIENCE, || webhook.taken().pop());
-    let header = "x-token: later".to_owned();
+    let header = "x-token: second".to_owned();
     until("spans with the new token", PATIENCE, || collector.received().headers.contains(&header).then_some(()));
     assert_eq!(host.stop(), Some(0));
 }
