@@ -130,7 +130,7 @@ fn a_run_holds_times_back_with_another_store_and_without_sessions() {
     let endpoints = "[store.scratch]\nkind = 'memory'\n[[queue]]\nname = 'clock'\n\
                      [[queue]]\nname = 'unordered'\nrequires_session = false\n\
                      [[endpoint]]\nname = 'unordered'\nhandlers = ['probe']\n\
-                     [[endpoint]]\nname = 'split'\nstore = 'scratch'\nhandlers = ['probe']\n";
+                     [[endpoint]]\nname = 'split'\nstore = 'scratch'\nallow_volatile = true\nhandlers = ['probe']\n";
     let names = ["unordered", "split"];
     let schedules = names.map(|name| schedule(name, name, "body = 'handoff import'")).concat();
     let config = [EMBEDDED, endpoints, PROBE, &schedule("clock", "clock", ""), &schedules].concat();

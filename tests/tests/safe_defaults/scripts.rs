@@ -77,6 +77,7 @@ fn a_javascript_timer_that_would_have_an_effect_fails_the_run() {
         ("setTimeout(() => http.get('https://api.invalid/'), 50)", "would send a request"),
         ("sleep(50).then(() => sleep(0)).then(() => sleep(9000)).then(save)", "a timer of 9000 ms"),
         ("(async () => { for (;;) await sleep(5) })(); setTimeout(save, 60000)", "a timer of 60000 ms"),
+        ("let ticks = 0; setInterval(() => ++ticks > 1 && save(), 50)", "would write state"),
     ];
     let harmless = [
         "Promise.race([null, new Promise((_, reject) => setTimeout(reject, 5000, new Error('LATE')))])",
@@ -84,7 +85,7 @@ fn a_javascript_timer_that_would_have_an_effect_fails_the_run() {
         "clearTimeout(setTimeout(save, 50))",
         "const late = setTimeout(save, 5000); setTimeout(() => clearTimeout(late), 50)",
         "(async () => { for (;;) await sleep(5) })()",
-        "let ticks = 0; setInterval(() => ++ticks > 1 && save(), 50)",
+        "let ticks = 0; setInterval(() => ++ticks, 50)",
     ];
     check_timers("conformance-javascript", wrap, &effects, &harmless);
 }
