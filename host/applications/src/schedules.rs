@@ -86,7 +86,7 @@ impl ScheduleService {
             }),
             blocked: self.schedule_blocks(schedule, only).await?,
             error: status.error,
-            waits_for: status.waits_for,
+            waits_for: status.waits_for.filter(|_| cursor.paused.is_none()),
             paused: cursor.paused,
         })
     }
