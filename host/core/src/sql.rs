@@ -148,6 +148,19 @@ pub struct Rows {
     pub affected: u64,
     /// The database has executed it as a write, even if no row matched. Locking rows is not a write.
     pub is_write: bool,
+    pub tables: Tables,
+    /// The query has drawn a random value, a sequence's number or the time. It depends on no table or setting, and has
+    /// no other effect, so a repeat of the run can have this result again without executing it.
+    pub is_drawn: bool,
+}
+
+/// The tables of a statement, by their names without a schema. A view stands for its tables. Both lists are empty if
+/// the database cannot tell.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Tables {
+    /// Only for a query that writes nothing and takes no lock of its own.
+    pub read: Vec<String>,
+    pub written: Vec<String>,
 }
 
 impl Rows {

@@ -73,7 +73,7 @@ pub struct RecordedRows<'a> {
 impl SqlCall {
     pub(super) fn new(statement: SqlStatement, result: Result<Rows, StatementError>) -> Self {
         let result = match result {
-            Ok(Rows { columns, column_types, rows, affected, is_write }) => {
+            Ok(Rows { columns, column_types, rows, affected, is_write, .. }) => {
                 let rows = rows.iter().map(|row| statement.scalars(row)).collect();
                 let column_types = column_types.iter().map(|ty| (ty.oid, ty.modifier)).collect();
                 SqlResult::Rows { columns, column_types, rows, affected, is_write }
@@ -149,7 +149,7 @@ impl SqlCall {
                 let rows = rows.iter().map(|row| row.iter().map(Scalar::to_sql).collect()).collect::<Option<_>>()?;
                 let column_types =
                     column_types.into_iter().map(|(oid, modifier)| ColumnType { oid, modifier }).collect();
-                Ok(Rows { columns, column_types, rows, affected, is_write })
+                Ok(Rows { columns, column_types, rows, affected, is_write, ..Rows::default() })
             }
             SqlResult::Refused(text) => Err(StatementError::Refused(text)),
             SqlResult::Failed { code, constraint, text, fields } => {

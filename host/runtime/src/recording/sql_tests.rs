@@ -29,7 +29,7 @@ fn cell(column: &str, text: &str) -> Rows {
         column_types,
         rows: vec![vec![Value::Text(text.to_owned())]],
         affected: 1,
-        is_write: false,
+        ..Rows::default()
     }
 }
 

@@ -29,6 +29,7 @@ mod paging;
 mod pauses;
 mod purge;
 pub mod race;
+pub mod read_set;
 mod records;
 pub mod rules;
 pub mod shared;

@@ -38,7 +38,7 @@ pub(super) fn collect(
         }
         rows.push(values);
     }
-    Ok(Rows { affected: rows.len() as u64, columns, column_types: Vec::new(), rows, is_write: false })
+    Ok(Rows { affected: rows.len() as u64, columns, rows, ..Rows::default() })
 }
 
 /// Classifies a statement's error by SQLite's extended result code.

@@ -35,7 +35,11 @@ use tokio::{
     time::Sleep,
 };
 
-use super::{guard::Guard, read_set::ReadSet, statement, timeout};
+use super::{
+    guard::Guard,
+    read_set::{self, ReadSet},
+    statement, timeout,
+};
 use crate::{
     error::Stop,
     index::Pin,
@@ -143,7 +147,7 @@ impl Transactions {
         };
         match transaction.stage {
             Stage::Suspended(_) => {}
-            Stage::Reading(_) if transaction.reads.allows_suspension() => {
+            Stage::Reading(_) if read_set::allows_suspension(&transaction.reads) => {
                 transaction.stage = Stage::Suspended(self.writers.load(Relaxed));
             }
             _ => return Suspension::Refused,
@@ -163,7 +167,7 @@ impl Transactions {
         let reads = std::mem::take(&mut transaction.reads);
         let validation = tokio::task::spawn_blocking(move || {
             let reader = Reader::begin(&shared)?;
-            reads.validate(|statement, now| reader.read(statement, now))?;
+            read_set::validate(&reads, |statement, now| reader.read(statement, now))?;
             Ok((reader, reads))
         });
         match validation.await.unwrap_or_else(|error| Err(aborted(error))) {
@@ -250,7 +254,7 @@ impl Transactions {
             });
             if let Some((reader, result)) = read.await.map_err(aborted)?? {
                 transaction.stage = Stage::Reading(Some(reader));
-                transaction.reads.add(statement, now, &result);
+                transaction.reads.add(&statement, now, result.as_ref());
                 return result;
             }
             self.writers.fetch_add(1, Relaxed);
