@@ -16,7 +16,7 @@ use rusqlite::{
     hooks::{AuthAction, AuthContext, Authorization},
 };
 
-use super::results::REFUSED;
+use super::{access, results::REFUSED};
 use crate::schema;
 
 /// Virtual machine instructions between two looks at the clock: well under a millisecond.
@@ -37,6 +37,7 @@ impl Guard {
             if !guard.watches.load(Relaxed) {
                 return Authorization::Allow;
             }
+            access::note(&context.action);
             match why_not(&context.action) {
                 None => Authorization::Allow,
                 Some(why) => {
@@ -55,6 +56,7 @@ impl Guard {
     /// What is prepared and run in here is a handler's, and is stopped when its time is over. The connection belongs to this thread.
     pub(crate) fn during<T>(&self, until: Instant, work: impl FnOnce() -> T) -> T {
         *self.until.lock() = Some(until);
+        access::begin();
         self.watches.store(true, Relaxed);
         let result = work();
         self.watches.store(false, Relaxed);

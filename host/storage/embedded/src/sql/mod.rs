@@ -2,6 +2,7 @@
 //!
 //! `typed` translates PostgreSQL's SQL for SQLite.
 
+mod access;
 mod guard;
 mod handlers;
 mod migration_hint;

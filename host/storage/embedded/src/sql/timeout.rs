@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use sprag_clock::real;
 use sprag_core::sql::{Rows, Statement, StatementError};
 
-use super::{guard::Guard, statement};
+use super::{access, guard::Guard, statement};
 
 const QUERY_CANCELED: &str = "57014";
 
@@ -32,6 +32,6 @@ pub(super) fn read(
         Err(StatementError::Failed { code, .. }) if code == QUERY_CANCELED && timeout.is_some() => {
             Some(Err(StatementError::failed(QUERY_CANCELED, "canceling statement due to statement timeout")))
         }
-        result => Some(result),
+        result => Some(result.and_then(|rows| access::describe(connection, statement, rows))),
     }
 }
