@@ -152,7 +152,12 @@ pub struct Rows {
     /// The query has drawn a random value, a sequence's number or the time. It depends on no table or setting, and has
     /// no other effect, so a repeat of the run can have this result again without executing it.
     pub is_drawn: bool,
+    /// The drawn query has called `nextval`. A repeat executes [`FORGET_SEQUENCES`] in its place.
+    pub uses_sequence: bool,
 }
+
+/// Makes `currval` and `lastval` fail until the next `nextval`, so that they cannot return an outdated number.
+pub const FORGET_SEQUENCES: &str = "DISCARD SEQUENCES";
 
 /// The tables of a statement, by their names without a schema. A view stands for its tables. Both lists are empty if
 /// the database cannot tell.
