@@ -1,19 +1,21 @@
 //! What a run has received from outside, for its repeat after a conflict.
 //!
 //! The repeat gets the earlier response to each identical request. So that its requests are identical, it also gets the
-//! same random seed, and the same readings of the wall clock up to the last request.
+//! same random seed, and up to the last request the same readings of the wall clock and the same values drawn with SQL.
 
+mod draws;
 mod exchange;
 
 use std::{sync::Arc, time::Duration};
 
 use hyper::Request;
 use parking_lot::Mutex;
+use sprag_core::sql::Rows;
 use tokio::time::Instant;
 use wasmtime_wasi_http::WasiBody;
 
-pub(crate) use self::exchange::Exchange;
-use self::exchange::RequestHead;
+use self::{draws::Draws, exchange::RequestHead};
+pub(crate) use self::{draws::QueryKey, exchange::Exchange};
 
 /// Later readings are not kept, so a repeat gets the current time for them.
 const MAX_READINGS: usize = 10_000;
@@ -36,7 +38,7 @@ impl RunMemos {
         self.0.lock().iter().all(|(_, memo)| memo.is_repeatable())
     }
 
-    /// Whether a repeat has diverged since the last call, and has to run again with new random numbers.
+    /// Whether a repeat has diverged since the last call, and has to run again with new random or sequence numbers.
     pub fn take_divergence(&self) -> bool {
         let mut has_diverged = false;
         for (_, memo) in self.0.lock().iter() {
@@ -50,7 +52,7 @@ impl RunMemos {
         self.0.lock().clear();
     }
 
-    /// The memo for a run that begins. It keeps up to `budget` bytes of responses.
+    /// The memo for a run that begins. It keeps up to `budget` bytes of responses and drawn results.
     pub(crate) fn begin(&self, id: RunId, budget: usize) -> Arc<Memo> {
         let earlier = self.take(&id).map(|memo| std::mem::take(&mut *memo.0.lock()));
         let content = match earlier.filter(Content::has_requests) {
@@ -83,8 +85,10 @@ struct Content {
     /// `None` once the run has ended.
     started: Option<Instant>,
     seed: Option<[u8; 32]>,
-    is_seed_reused: bool,
-    /// The most requests that an earlier run with this seed has made.
+    draws: Draws,
+    /// This run has the seed or the drawn results of an earlier one.
+    reuses_values: bool,
+    /// The most requests that an earlier run with these values has made.
     last_requests: usize,
     has_diverged: bool,
     needs_restart: bool,
@@ -109,11 +113,12 @@ impl Content {
 
     fn rewind(mut self) -> Self {
         self.last_requests = self.last_requests.max(self.current.len());
+        self.draws.rewind(self.has_diverged, &mut self.budget.lock());
         if std::mem::take(&mut self.has_diverged) {
             self.last_requests = 0;
             self.seed = None;
         }
-        self.is_seed_reused = self.seed.is_some();
+        self.reuses_values = self.seed.is_some() || !self.draws.is_empty();
         self.readings.truncate(self.readings_before_request);
         self.current.append(&mut self.earlier);
         Self { next_reading: 0, pending: 0, earlier: self.current, current: Vec::new(), ..self }
@@ -160,16 +165,37 @@ impl Memo {
         content.readings[index]
     }
 
+    /// Each earlier result of a drawn query is used once, in the order of its executions.
+    pub(crate) fn repeat_draw(&self, key: QueryKey) -> Option<Rows> {
+        self.0.lock().draws.repeat(key)
+    }
+
+    pub(crate) fn keep_draw(&self, key: QueryKey, rows: &Rows) {
+        let Content { draws, budget, .. } = &mut *self.0.lock();
+        draws.keep(key, rows, &mut budget.lock());
+    }
+
+    /// If the run has got an earlier number of a sequence, returns true. It must then end, and its repeats call `nextval`.
+    pub(crate) fn restart_with_sequences(&self) -> bool {
+        let mut content = self.0.lock();
+        let has_earlier_number = content.draws.require_sequences();
+        content.needs_restart |= has_earlier_number;
+        has_earlier_number
+    }
+
     /// Whether the run can end now without its repeat sending a request again.
     pub(crate) fn is_repeatable(&self) -> bool {
         let content = self.0.lock();
-        content.pending == 0 && content.current.iter().all(|exchange| exchange.is_repeatable())
+        content.pending == 0
+            && content.draws.is_repeatable()
+            && content.current.iter().all(|exchange| exchange.is_repeatable())
     }
 
     /// Must be followed by [`Self::end_request`] once the result is known or the request is cancelled.
     pub(crate) fn begin_request(&self) {
         let mut content = self.0.lock();
         content.pending += 1;
+        content.draws.note_request();
         content.readings_before_request = content.readings_before_request.max(content.next_reading);
     }
 
@@ -204,7 +230,7 @@ impl Memo {
             }
             return Lookup::New(Box::new(Request::from_parts(parts, body)), exchange);
         }
-        if content.has_diverged || content.is_seed_reused && content.current.len() < content.last_requests {
+        if content.has_diverged || content.reuses_values && content.current.len() < content.last_requests {
             content.has_diverged = true;
             content.needs_restart = true;
             return Lookup::Diverged;

@@ -2,6 +2,7 @@
 //!
 //! Nothing is carried out here; what a statement may be is for the database that carries it out to say (P37).
 
+mod draws;
 mod drivers;
 
 use std::sync::Arc;
@@ -179,8 +180,11 @@ impl RunState {
                 && !self.work.sql.has_written,
         };
         let recorded = self.recorder.statement(&statement);
+        // An earlier result must not hide that the transaction is over.
+        let memo = self.memo().filter(|_| self.faults.transaction.is_none());
+        let (time, execution) = (statement.time, draws::execute_once(&*sql, memo, statement));
         // The database ends a statement that takes longer than its time; what has not come a while after that is silence, and no slow statement.
-        let (answer, is_late) = self.clock.call_store(statement.time, sql.statement(statement)).await;
+        let (answer, is_late) = self.clock.call_store(time, execution).await;
         let answer = match answer {
             // A database that wakes up ends what had waited for it as if it had been slow.
             Err(error @ (StatementError::Failed { .. } | StatementError::Over(_))) if is_late => {

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failing helper fails its test")]
 
-use std::fs;
+use std::{collections::BTreeSet, fs};
 
 use serde_json::{Value, json};
 use sprag_tests::{
@@ -160,6 +160,102 @@ fn a_small_pool_on_postgresql() {
         let checked = sprag(&project, "check");
         assert!(format!("{}{}", checked.stdout, checked.stderr).contains(advice), "{advice}");
     }
+}
+
+/// Reads the leading decimal digits of a new UUID, because a request's key is a number.
+fn select_uuid() -> Value {
+    let remove = |text, character| format!("replace({text}, '{character}', '')");
+    let digits = "-abcdef".chars().fold("gen_random_uuid()::text".to_owned(), remove);
+    json!({ "select": [format!("SELECT left('1' || {digits}, 18)::bigint"), []] })
+}
+
+/// Twenty orders each draw a payment's key, send it, and count themselves.
+fn assert_each_order_pays_once(project: &Project, host: &Host, name: &str, draw: &Value) {
+    send_runs(host, name, &json!([draw, { "post": project.provider.url(name) }, { "get": name }, { "set": name }]));
+    wait_for_runs(host, name);
+    let keys = project.provider.keys(name);
+    assert_eq!((count(host, name), keys.len(), BTreeSet::from_iter(&keys).len()), (RUNS as u64, RUNS, RUNS), "{name}");
+}
+
+/// Runs a message or a step that conflicts after its request, and returns the keys of its requests.
+fn repeat_once(
+    project: &Project,
+    host: &Host,
+    name: &str,
+    is_step: bool,
+    [before, after]: [&[Value]; 2],
+) -> Vec<String> {
+    let (get, post) = (json!({ "get": name }), json!({ "post": project.provider.url(name) }));
+    let actions = Value::Array(
+        [std::slice::from_ref(&get), before, &[post], after, &[get.clone(), json!({ "set": name })]].concat(),
+    );
+    project.provider.hold(name);
+    match is_step {
+        true => host.send("work", &[message(name, "Script", json!({ "step": name, "actions": actions }))]),
+        false => call_plain(host, "work", name, &actions),
+    }
+    project.provider.wait_for_requests(name, 1);
+    sprag(project, &format!("state set {name} 10 --endpoint work")).done();
+    project.provider.accept(name);
+    match is_step {
+        true => until_status(host, name, "completed"),
+        false => wait_for_message(host, name),
+    }
+    assert_eq!(count(host, name), 11, "{name} has been repeated");
+    project.provider.keys(name)
+}
+
+fn assert_draw_is_repeated(project: &Project, host: &Host, name: &str, draw: &Value) {
+    assert_each_order_pays_once(project, host, name, draw);
+    for (kind, is_step) in [("message", false), ("step", true)] {
+        let keys = repeat_once(project, host, &format!("{name}_{kind}"), is_step, [std::slice::from_ref(draw), &[]]);
+        assert_eq!(keys.len(), 1, "{name} in a {kind}");
+    }
+}
+
+#[test]
+fn drawn_keys_on_the_embedded_engine() {
+    let project = Project::new(Engine::Embedded, RUST, "");
+    let host = project.run();
+    assert_draw_is_repeated(&project, &host, "uuid", &select_uuid());
+    assert_draw_is_repeated(&project, &host, "random", &json!({ "query": "SELECT random() >> 1" }));
+}
+
+#[test]
+fn drawn_keys_on_postgresql() {
+    let project = Project::new(Engine::Postgres, RUST, "");
+    execute(&project, "CREATE SEQUENCE ids; GRANT ALL ON ids TO PUBLIC");
+    let host = project.run();
+    assert_draw_is_repeated(&project, &host, "uuid", &select_uuid());
+    assert_draw_is_repeated(&project, &host, "number", &json!({ "query": "SELECT nextval('ids')" }));
+}
+
+#[test]
+fn a_repeat_that_reads_a_sequences_current_value_draws_its_own_number() {
+    let project = Project::new(Engine::Postgres, RUST, "");
+    execute(
+        &project,
+        "CREATE SEQUENCE ids; GRANT ALL ON ids TO PUBLIC; \
+         CREATE TABLE paid (sent bigint, stored bigint DEFAULT currval('ids')); GRANT ALL ON paid TO PUBLIC",
+    );
+    let host = project.run();
+    let next = json!({ "query": "SELECT nextval('ids')" });
+    let insert = |columns: &str| json!({ "execute": format!("INSERT INTO paid {columns}") });
+
+    // The number after the insert leaves another current value on the connection.
+    let after = [insert("(sent) VALUES (LAST)"), next.clone()];
+    assert_eq!(repeat_once(&project, &host, "default", false, [std::slice::from_ref(&next), &after]), ["1", "3"]);
+    let after = [insert("VALUES (LAST, lastval())"), next.clone()];
+    assert_eq!(repeat_once(&project, &host, "last", true, [std::slice::from_ref(&next), &after]), ["5", "7"]);
+    // A request without the number keeps its drawn key and its random body, and is not sent again.
+    let after = [insert("(sent) VALUES (0)")];
+    assert_eq!(repeat_once(&project, &host, "other", false, [&[next, select_uuid()], &after]).len(), 1);
+
+    let rows = project.runtime.block_on(async {
+        project.database.as_ref().unwrap().client().await.query("SELECT * FROM paid ORDER BY stored", &[]).await
+    });
+    let rows: Vec<(i64, i64)> = rows.unwrap().iter().map(|row| (row.get(0), row.get(1))).collect();
+    assert_eq!(rows, [(3, 3), (7, 7), (0, 10)]);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 mod cache;
 mod capabilities;
 mod contract;
+mod draws;
 mod ends;
 mod fake_network;
 mod features;

@@ -14,6 +14,7 @@ mod failures;
 mod folder;
 mod idle;
 mod inline;
+mod sql_access;
 mod sql_conformance;
 mod store_conformance;
 mod transport_conformance;

@@ -6,11 +6,12 @@ use hyper::{
     HeaderMap, Response,
     header::{ETAG, HeaderValue},
 };
+use sprag_core::sql::{Mode, Rows, Statement, Value};
 use tokio::time::{sleep, timeout};
 use wasmtime_wasi_http::Error;
 
 use super::*;
-use crate::memo::RunMemos;
+use crate::memo::{QueryKey, RunMemos};
 
 const LATENCY: Duration = Duration::from_secs(60);
 const BUDGET: usize = 1 << 20;
@@ -69,6 +70,75 @@ async fn a_changed_request_is_sent_only_after_a_restart_with_a_new_seed() {
         assert_eq!(run.take_difference(), number == 3, "only this run sends a changed request");
     }
     assert_eq!(fixture.sent.get(), 3, "the request with the time is sent once");
+}
+
+/// The result of a drawn query with one parameter, which is `fresh` unless the memo has one.
+fn draw(run: &Memo, parameter: i64, fresh: &str) -> String {
+    let key = QueryKey::of(&Statement {
+        text: "SELECT random() * $1".to_owned(),
+        parameters: vec![Value::Integer(parameter)],
+        mode: Mode::Typed,
+        max_rows: 1,
+        max_bytes: usize::MAX,
+        time: LATENCY,
+        run_time: LATENCY,
+        in_savepoint: false,
+        finds_indirect_writes: false,
+    });
+    let rows = run.repeat_draw(key).unwrap_or_else(|| {
+        let rows = Rows { rows: vec![vec![Value::Text(fresh.to_owned())]], is_drawn: true, ..Rows::default() };
+        run.keep_draw(key, &rows);
+        rows
+    });
+    rows.rows[0][0].to_literal().unwrap().into_owned()
+}
+
+#[tokio::test(start_paused = true)]
+async fn drawn_results_are_repeated_in_order_up_to_the_last_request() {
+    let fixture = Fixture::new();
+    let run = fixture.begin_run();
+    assert_eq!([draw(&run, 1, "a"), draw(&run, 2, "b"), draw(&run, 1, "c")], ["a", "b", "c"]);
+    fixture.post(&run, "abc").await.unwrap();
+    draw(&run, 1, "after");
+
+    // A repeat that is stopped early loses none of them.
+    assert_eq!(draw(&fixture.begin_run(), 1, "new"), "a");
+    let run = fixture.begin_run();
+    assert_eq!([2, 1, 3, 1, 1].map(|parameter| draw(&run, parameter, "new")), ["b", "a", "new", "c", "new"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_changed_request_is_sent_only_after_a_restart_with_new_drawn_results() {
+    let fixture = Fixture::new();
+    for (fresh, key, amount, diverges) in
+        [("a", "a", 1, false), ("b", "a", 2, true), ("c", "c", 2, false), ("d", "c", 2, false)]
+    {
+        let run = fixture.begin_run();
+        assert_eq!(draw(&run, 1, fresh), key);
+        assert_eq!(fixture.post(&run, &format!("{key} {amount}")).await.is_err(), diverges);
+        assert_eq!(fixture.memos.take_divergence(), diverges);
+    }
+    assert_eq!(fixture.sent.get(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drawn_results_share_the_budget_and_return_it_when_they_are_dropped() {
+    let fixture = Fixture::new();
+    let large = "x".repeat(BUDGET * 2 / 3);
+    let run = fixture.begin_run();
+    fixture.post(&run, "first").await.unwrap();
+    draw(&run, 1, &large);
+
+    let run = fixture.begin_run();
+    draw(&run, 1, &large);
+    fixture.post(&run, "first").await.unwrap();
+    draw(&run, 2, &large);
+    assert!(fixture.memos.are_repeatable(), "no request depends on the lost result");
+    fixture.post(&run, "second").await.unwrap();
+    assert!(!fixture.memos.are_repeatable());
+
+    let run = fixture.begin_run();
+    assert_eq!([1, 2].map(|parameter| draw(&run, parameter, "new") == large), [true, false]);
 }
 
 #[tokio::test(start_paused = true)]
