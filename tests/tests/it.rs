@@ -32,6 +32,7 @@ mod scenario_sql;
 mod schedules;
 mod service_handlers;
 mod session_detail;
+mod shared_rows;
 mod short_form;
 mod stalls;
 mod state;

@@ -40,6 +40,8 @@ struct Plain {
     #[serde(default)]
     actions: Vec<actions::Action>,
     #[serde(default)]
+    silent: bool,
+    #[serde(default)]
     value: Value,
 }
 
@@ -65,7 +67,7 @@ fn plain(request: Plain) -> Result<Success, Failure> {
         Outgoing::new("work", "Plain").json(&json!({ "value": "pong" }))?.session("asked").reply_to(queue).publish()?;
         return Ok(Success::Done);
     }
-    reply(&request.value)
+    if request.silent { Ok(Success::Done) } else { reply(&request.value) }
 }
 
 fn progress(query: &Message) -> Result<Value, Failure> {
