@@ -47,6 +47,7 @@ mod session_messages;
 mod session_tests;
 mod shared;
 mod sql;
+mod sql_clock;
 mod state;
 mod stats;
 mod store;

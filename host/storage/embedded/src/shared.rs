@@ -13,6 +13,7 @@ use crate::{
     index::{Index, Pin},
     memory::Memory,
     messages,
+    sql_clock::Clock,
     stats::Counters,
     wal::Wal,
     writer::{Queue, Queued, Tx},
@@ -31,6 +32,7 @@ pub(crate) struct Shared {
     /// The row ids of endpoints, for readers.
     pub(crate) endpoints: RwLock<HashMap<EndpointName, i64>>,
     pub(crate) snapshots: Arc<Semaphore>,
+    pub(crate) sql_clock: Clock,
     readers: Mutex<Vec<Connection>>,
     next_tick: Mutex<Option<Instant>>,
     next_tick_changed: Notify,
@@ -47,8 +49,8 @@ impl Deref for Shared {
 impl Shared {
     pub(crate) fn new(memory: Memory, file: PathBuf, wal: Wal) -> Self {
         let (queue, snapshots) = (Queue::new(memory.options.queue.max(1)), Arc::new(Semaphore::new(MAX_SNAPSHOTS)));
-        let (stats, endpoints, readers, next_tick, next_tick_changed) = Default::default();
-        Self { memory, file, wal, queue, stats, endpoints, snapshots, readers, next_tick, next_tick_changed }
+        let (stats, endpoints, sql_clock, readers, next_tick, next_tick_changed) = Default::default();
+        Self { memory, file, wal, queue, stats, endpoints, snapshots, sql_clock, readers, next_tick, next_tick_changed }
     }
 
     /// Gives the index the current time and runs `work`. Then plans the next tick and queues the index's maintenance.

@@ -4,15 +4,23 @@ use std::{fmt::Display, path::Path, sync::Arc};
 
 use parking_lot::Mutex;
 use rusqlite::{
-    Batch, Connection, Error, OpenFlags, OptionalExtension as _, TransactionBehavior,
+    Batch, Connection, Error, OpenFlags, OptionalExtension as _, Statement, TransactionBehavior,
     fallible_iterator::FallibleIterator as _,
     hooks::{AuthAction, AuthContext, Authorization},
 };
 use sprag_migrations::{History, Migration, MigrationError, pending};
 use sprag_store::Sql;
 
-use super::{guard::why_not, migration_hint::migration_hint};
-use crate::{Engine, FILE, schema, serials, shared::Shared};
+use super::{
+    guard::why_not,
+    migration_hint::migration_hint,
+    typed::{self, Draws, migration::Division},
+};
+use crate::{
+    Engine, FILE, schema,
+    serials::{self, SerialColumn},
+    shared::Shared,
+};
 
 const HISTORY: &str = "CREATE TABLE IF NOT EXISTS sprag_migration \
     (name TEXT PRIMARY KEY, checksum TEXT NOT NULL, applied_at INTEGER NOT NULL)";
@@ -124,11 +132,12 @@ fn apply(shared: &Shared, migrations: &[Migration]) -> Result<Vec<usize>, Migrat
 
     transaction.execute_batch(HISTORY).map_err(unavailable)?;
     let sql = &migration.script()?.sql;
-    let executed = execute(&transaction, sql, &authorizer);
+    let times = shared.sql_clock.start_statement(None);
+    let executed = times.during(|| execute(&transaction, migration, sql, &authorizer));
     if let Some(refusal) = std::mem::take(&mut *authorizer.lock()).refusal {
         return Err(migration.failed(None, format!("migrations have the same restrictions as handlers: {refusal}")));
     }
-    executed.map_err(|error| describe(migration, sql, error))?;
+    executed?;
     let orphan = transaction.query_row("PRAGMA foreign_key_check", [], |row| row.get::<_, String>(0)).optional();
     if let Some(table) = orphan.map_err(|error| migration.failed(None, error))? {
         return Err(migration.failed(None, format!("a row of {table} violates a foreign key")));
@@ -147,6 +156,7 @@ fn connect(shared: &Shared, authorizer: Arc<Mutex<Authorizer>>) -> rusqlite::Res
     connection.busy_timeout(shared.options.busy_timeout)?;
     connection.pragma_update(None, "foreign_keys", false)?;
     shared.options.set_durability(&connection)?;
+    typed::register(&connection)?;
     connection.authorizer(Some(move |context: AuthContext<'_>| authorizer.lock().check(&context.action)))?;
     Ok(connection)
 }
@@ -159,19 +169,62 @@ pub(crate) fn history(connection: &Connection) -> rusqlite::Result<History> {
     statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
 }
 
-fn execute(connection: &Connection, sql: &str, authorizer: &Mutex<Authorizer>) -> rusqlite::Result<()> {
-    let mut statements = Batch::new(connection, sql);
+fn execute(
+    connection: &Connection,
+    migration: &Migration,
+    script: &str,
+    authorizer: &Mutex<Authorizer>,
+) -> Result<(), MigrationError> {
+    let failed = |error| describe(migration, script, error);
+    let (mut statements, mut end) = (Batch::new(connection, script), 0);
     loop {
         *authorizer.lock() = Authorizer { is_active: true, ..Authorizer::default() };
-        let Some(mut statement) = statements.next()? else { return Ok(()) };
-        let may_rename = authorizer.lock().may_rename;
-        let before = may_rename.then(|| as_host(authorizer, || serials::columns(connection))).transpose()?;
-        let mut rows = statement.query([])?;
-        while rows.next()?.is_some() {}
-        if let Some(before) = before {
-            as_host(authorizer, || serials::follow_rename(connection, &before))?;
+        let Some(mut statement) = statements.next().map_err(failed)? else { return Ok(()) };
+        let text = statement.expanded_sql().ok_or_else(|| migration.failed(None, "a statement is too long"))?;
+        let start = script[end..].find(&text).map(|offset| end + offset);
+        end = start.map_or(end, |start| start + text.len());
+        let refused = |error| migration.failed(start.map(|start| first_line(script, start)), error);
+
+        let division = Division::find(connection, &text).map_err(refused)?;
+        if let Some(division) = &division {
+            let as_host_batch = |sql| as_host(authorizer, || connection.execute_batch(sql)).map_err(failed);
+            let last_value = |column: &SerialColumn| as_host(authorizer, || column.last_value(connection));
+            as_host_batch("SAVEPOINT translation")?;
+            if division.execute_translated(&Draws::new(&last_value)).map_err(refused)? {
+                as_host_batch("RELEASE translation")?;
+                continue;
+            }
+            as_host_batch("ROLLBACK TO translation; RELEASE translation")?;
         }
+        let executed = execute_as_written(connection, &mut statement, authorizer);
+        // A dropped fraction can be the reason why a constraint has failed, so it is reported first.
+        if let Some(division) = division {
+            division.refuse_truncation(&schema::handler_tables(connection).map_err(failed)?).map_err(refused)?;
+        }
+        executed.map_err(failed)?;
     }
+}
+
+fn execute_as_written(
+    connection: &Connection,
+    statement: &mut Statement<'_>,
+    authorizer: &Mutex<Authorizer>,
+) -> rusqlite::Result<()> {
+    let may_rename = authorizer.lock().may_rename;
+    let before = may_rename.then(|| as_host(authorizer, || serials::columns(connection))).transpose()?;
+    let mut rows = statement.query([])?;
+    while rows.next()?.is_some() {}
+    if let Some(before) = before {
+        as_host(authorizer, || serials::follow_rename(connection, &before))?;
+    }
+    Ok(())
+}
+
+/// The line of a statement whose text starts at an offset, with any blank lines and comments before it.
+fn first_line(script: &str, start: usize) -> usize {
+    let (before, text) = script.split_at(start);
+    let skipped = text.lines().map(str::trim).take_while(|line| line.is_empty() || line.starts_with("--")).count();
+    before.split('\n').count() + skipped
 }
 
 fn as_host<T>(authorizer: &Mutex<Authorizer>, work: impl FnOnce() -> T) -> T {

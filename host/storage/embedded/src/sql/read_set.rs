@@ -1,11 +1,10 @@
 //! The queries of a transaction that has not written. After a suspension, they are executed again and compared.
 
-use std::time::Duration;
-
 use sprag_core::sql::{Mode, Rows, Statement, StatementError};
 
-/// Each query has the value of its `now()`, since 1970.
-pub(super) type ReadSet = sprag_store::read_set::ReadSet<Duration>;
+use crate::sql_clock::Times;
+
+pub(super) type ReadSet = sprag_store::read_set::ReadSet<Times>;
 
 pub(super) fn allows_suspension(reads: &ReadSet) -> bool {
     reads.iter().all(|read| read.statement().is_some_and(|statement| !locks_rows_or_is_volatile(statement)))
@@ -14,10 +13,10 @@ pub(super) fn allows_suspension(reads: &ReadSet) -> bool {
 /// Fails as a conflict unless `execute` gives the same results.
 pub(super) fn validate(
     reads: &ReadSet,
-    execute: impl Fn(&Statement, Duration) -> Option<Result<Rows, StatementError>>,
+    execute: impl Fn(&Statement, &Times) -> Option<Result<Rows, StatementError>>,
 ) -> Result<(), StatementError> {
     reads.iter().try_for_each(|read| {
-        let result = read.statement().and_then(|statement| execute(statement, read.context));
+        let result = read.statement().and_then(|statement| execute(statement, &read.context));
         read.confirm(&result.ok_or(StatementError::Conflict)?)
     })
 }
@@ -31,7 +30,7 @@ fn locks_rows_or_is_volatile(statement: &Statement) -> bool {
         match word {
             "update" | "share" | "no" | "key" => follows_for,
             "random" | "randomblob" | "gen_random_uuid" => true,
-            "now" | "current_timestamp" | "current_time" | "unixepoch" => statement.mode == Mode::Untyped,
+            "now" | "unixepoch" => statement.mode == Mode::Untyped,
             _ => word.contains("advisory_xact_lock"),
         }
     })

@@ -27,6 +27,8 @@ struct ReadTransaction {
     /// `None`: nothing has been written for the endpoint.
     endpoint: Option<i64>,
     now: Timestamp,
+    /// The value of `now()`.
+    start: i64,
     /// Only their names matter, because there are no writes to undo.
     savepoints: Savepoints,
     _permit: OwnedSemaphorePermit,
@@ -50,12 +52,14 @@ impl ReadTransaction {
         connection.prepare_cached("BEGIN")?.execute([])?;
         // This first read fixes the snapshot.
         let endpoint = tracking::endpoint_id(&connection, name)?;
+        let start = shared.sql_clock.start_statement(None).transaction;
         let (shared, now) = (Arc::clone(shared), sprag_clock::now());
         Ok(Self {
             shared,
             connection: Some(connection),
             endpoint,
             now,
+            start,
             savepoints: Savepoints::default(),
             _permit: permit,
         })
@@ -77,8 +81,8 @@ impl ReadTransaction {
         // The guard stays on the pooled connection, where it is inactive outside `during`.
         let guard = Guard::default();
         guard.watch(connection).map_err(|error| StatementError::Unavailable(error.to_string()))?;
-        let now = sprag_clock::since_epoch();
-        timeout::read(&guard, connection, statement, now, statement.time).transpose()
+        let times = self.shared.sql_clock.start_statement(Some(self.start));
+        times.during(|| timeout::read(&guard, connection, statement, statement.time)).transpose()
     }
 }
 

@@ -1,7 +1,5 @@
 //! One statement of a handler's on one connection.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use rusqlite::{
     Connection, Error,
@@ -19,9 +17,9 @@ use crate::{serials::SerialColumn, writer::Tx};
 type Answer = Result<Rows, StatementError>;
 
 /// Carries out a statement that only reads. None: it writes, and was not carried out.
-pub(super) fn read(connection: &Connection, statement: &Statement, now: Duration) -> Option<Answer> {
+pub(super) fn read(connection: &Connection, statement: &Statement) -> Option<Answer> {
     if statement.mode != Mode::Untyped {
-        return typed::read(connection, statement, now);
+        return typed::read(connection, statement);
     }
     match connection.prepare(&statement.text) {
         Ok(prepared) if prepared.readonly() => Some(run(prepared, statement)),

@@ -22,12 +22,11 @@ pub(super) fn read(
     guard: &Guard,
     connection: &Connection,
     statement: &Statement,
-    now: Duration,
     limit: Duration,
 ) -> Option<Result<Rows, StatementError>> {
     let timeout = of(statement).filter(|timeout| *timeout < limit);
     let deadline = real::instant() + timeout.unwrap_or(limit);
-    match guard.during(deadline, || statement::read(connection, statement, now))? {
+    match guard.during(deadline, || statement::read(connection, statement))? {
         // The usual text names `limits.sql_time`, which would fail the run.
         Err(StatementError::Failed { code, .. }) if code == QUERY_CANCELED && timeout.is_some() => {
             Some(Err(StatementError::failed(QUERY_CANCELED, "canceling statement due to statement timeout")))

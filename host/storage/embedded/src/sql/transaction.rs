@@ -36,6 +36,7 @@ use tokio::{
 };
 
 use super::{
+    access,
     guard::Guard,
     read_set::{self, ReadSet},
     statement, timeout,
@@ -44,6 +45,7 @@ use crate::{
     error::Stop,
     index::Pin,
     shared::Shared,
+    sql_clock::Times,
     writer::{LatePin, Queued, Tx},
 };
 
@@ -64,6 +66,8 @@ struct Transaction {
     endpoint: EndpointName,
     stage: Stage,
     reads: ReadSet,
+    /// The value of `now()`, from the first statement on.
+    start: Option<i64>,
     /// SQLite gets them only once the transaction writes.
     savepoints: Savepoints,
     /// `None` while it is suspended.
@@ -103,6 +107,7 @@ impl Writing {
 enum Order {
     Statement {
         statement: Statement,
+        times: Times,
         reply: oneshot::Sender<Result<Rows, StatementError>>,
     },
     /// Needs no reply: its failure ends the turn, so the run cannot commit.
@@ -124,6 +129,7 @@ impl Transactions {
             endpoint: endpoint.clone(),
             stage,
             reads: ReadSet::default(),
+            start: None,
             savepoints: Savepoints::default(),
             room: None,
         };
@@ -149,6 +155,8 @@ impl Transactions {
             Stage::Suspended(_) => {}
             Stage::Reading(_) if read_set::allows_suspension(&transaction.reads) => {
                 transaction.stage = Stage::Suspended(self.writers.load(Relaxed));
+                // On PostgreSQL, the run returns its connection, and its next statement begins a new transaction.
+                transaction.start = None;
             }
             _ => return Suspension::Refused,
         }
@@ -167,7 +175,7 @@ impl Transactions {
         let reads = std::mem::take(&mut transaction.reads);
         let validation = tokio::task::spawn_blocking(move || {
             let reader = Reader::begin(&shared)?;
-            read_set::validate(&reads, |statement, now| reader.read(statement, now))?;
+            read_set::validate(&reads, |statement, times| reader.read(statement, times))?;
             Ok((reader, reads))
         });
         match validation.await.unwrap_or_else(|error| Err(aborted(error))) {
@@ -221,6 +229,11 @@ impl Transactions {
     }
 
     async fn advance(&self, transaction: &mut Transaction, statement: Statement) -> Result<Rows, StatementError> {
+        let times = self.shared.sql_clock.start_statement(transaction.start);
+        // A savepoint statement alone does not reach PostgreSQL.
+        if Command::of(&statement).is_none() {
+            transaction.start = Some(times.transaction);
+        }
         loop {
             let reader = match &mut transaction.stage {
                 Stage::Over(error) => return Err(error.clone()),
@@ -240,21 +253,20 @@ impl Transactions {
                     writing.send_savepoints(transaction.savepoints.establish());
                     let (time, (reply, result)) = (statement.time, oneshot::channel());
                     // If the turn is over, this drops `reply`.
-                    let _ = writing.orders.send(Order::Statement { statement, reply });
+                    let _ = writing.orders.send(Order::Statement { statement, times, reply });
                     return result.await.unwrap_or_else(|_| Err(StatementError::Over(too_long(time))));
                 }
             };
-            let (shared, copy) = (Arc::clone(&self.shared), statement.clone());
-            let now = sprag_clock::since_epoch();
+            let (shared, copy, copied_times) = (Arc::clone(&self.shared), statement.clone(), times.clone());
             let read = tokio::task::spawn_blocking(move || {
                 let reader = reader.map_or_else(|| Reader::begin(&shared), Ok)?;
-                let result = reader.read(&copy, now);
+                let result = reader.read(&copy, &copied_times);
                 // No result means that the statement writes.
                 Ok::<_, StatementError>(result.map(|result| (reader, result)))
             });
             if let Some((reader, result)) = read.await.map_err(aborted)?? {
                 transaction.stage = Stage::Reading(Some(reader));
-                transaction.reads.add(&statement, now, result.as_ref());
+                transaction.reads.add(&statement, times, result.as_ref());
                 return result;
             }
             self.writers.fetch_add(1, Relaxed);
@@ -332,8 +344,8 @@ impl Reader {
         Ok(Self { connection, guard })
     }
 
-    fn read(&self, statement: &Statement, now: Duration) -> Option<Result<Rows, StatementError>> {
-        timeout::read(&self.guard, &self.connection, statement, now, statement.time)
+    fn read(&self, statement: &Statement, times: &Times) -> Option<Result<Rows, StatementError>> {
+        times.during(|| timeout::read(&self.guard, &self.connection, statement, statement.time))
     }
 }
 
@@ -372,8 +384,8 @@ impl Turn {
         let deadline = *self.deadline.get_or_insert_with(|| Instant::now() + self.time);
         let finish = loop {
             match self.orders.poll_recv(context) {
-                Poll::Ready(Some(Order::Statement { statement, reply })) => {
-                    self.execute(tx, &statement, reply, deadline - Instant::now())?;
+                Poll::Ready(Some(Order::Statement { statement, times, reply })) => {
+                    times.during(|| self.execute(tx, &statement, reply, deadline - Instant::now()))?;
                 }
                 Poll::Ready(Some(Order::Savepoint(operation))) => {
                     tx.connection.execute_batch(&operation.to_string())?
@@ -417,8 +429,11 @@ impl Turn {
         }
         let deadline = real::instant() + remaining;
         let result = timeout::of(statement)
-            .and_then(|_| timeout::read(&self.guard, tx.connection, statement, sprag_clock::since_epoch(), remaining))
-            .unwrap_or_else(|| self.guard.during(deadline, || statement::write(tx, &self.guard, statement)));
+            .and_then(|_| timeout::read(&self.guard, tx.connection, statement, remaining))
+            .unwrap_or_else(|| {
+                let rows = self.guard.during(deadline, || statement::write(tx, &self.guard, statement))?;
+                access::describe(tx.connection, statement, rows)
+            });
         // SQLite rolls the whole group back to stop a statement that takes too long, or when the disk is full.
         let is_rolled_back = tx.connection.is_autocommit();
         if statement.mode != Mode::Untyped && !is_rolled_back {

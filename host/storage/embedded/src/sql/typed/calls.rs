@@ -1,6 +1,5 @@
 //! Translates calls of scalar, aggregate and window functions.
 
-use sprag_core::sql::Value;
 use sqlparser::ast::{
     self, DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, WindowType,
 };
@@ -14,6 +13,7 @@ use super::{
     translator::{Operand, Translator, fold, join, quote},
     types::{Kind, Type},
 };
+use crate::{sql::access, sql_clock};
 
 /// The clauses of an aggregate or window call.
 #[derive(Default)]
@@ -55,6 +55,7 @@ fn arguments_of(function: &ast::Function) -> Result<Vec<&ast::Expr>> {
 impl Translator<'_> {
     /// Runs that use SQL are serialised, so every lock is free, and a key's hash need not be computed.
     fn advisory_lock(&mut self, function: &ast::Function, result: Kind) -> Result<Operand> {
+        access::note_lock();
         let mut keys = Vec::new();
         for key in arguments_of(function)? {
             if let ast::Expr::Function(hash) = key
@@ -299,11 +300,16 @@ impl Translator<'_> {
                 Operand::call("uuid", Kind::Uuid, [&Operand::new("randomblob(16)".to_owned(), Bytes)])
             }
 
-            ("now" | "current_timestamp" | "statement_timestamp" | "transaction_timestamp" | "clock_timestamp", []) => {
-                self.bind(Value::Timestamp(self.now), TimestampTz)
+            ("now" | "current_timestamp" | "transaction_timestamp", []) => {
+                self.current_time(sql_clock::transaction_start(), TimestampTz)?
             }
-            ("localtimestamp", []) => self.bind(Value::Timestamp(self.now), Timestamp),
-            ("current_date", []) => self.bind(time::to_value(self.now, Date)?, Date),
+            ("localtimestamp", []) => self.current_time(sql_clock::transaction_start(), Timestamp)?,
+            ("current_date", []) => self.current_time(sql_clock::transaction_start(), Date)?,
+            ("statement_timestamp", []) => self.current_time(sql_clock::statement_start(), TimestampTz)?,
+            ("clock_timestamp", []) => {
+                access::note_time();
+                Operand::new("sprag_clock()".to_owned(), TimestampTz)
+            }
             ("timezone", [_, ty]) if ty.is(Kind::is_time) => {
                 let (from, to) = if ty.kind == Timestamp { (Timestamp, TimestampTz) } else { (TimestampTz, Timestamp) };
                 Operand::call(name, to, &self.expect_all(arguments, &[Text, from])?)
@@ -366,6 +372,11 @@ impl Translator<'_> {
                 )));
             }
         })
+    }
+
+    fn current_time(&mut self, micros: i64, kind: Kind) -> Result<Operand> {
+        access::note_time();
+        Ok(self.bind(time::to_value(micros, kind)?, kind))
     }
 
     fn resolve_all(&mut self, arguments: Vec<Operand>) -> Result<Vec<Operand>> {

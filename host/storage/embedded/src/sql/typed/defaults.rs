@@ -1,6 +1,6 @@
 //! Evaluates column defaults as PostgreSQL does.
 //!
-//! SQLite's `CURRENT_TIMESTAMP` has no fractional seconds, and it lacks `now()` and `gen_random_uuid()`. Defaults are
+//! SQLite writes `CURRENT_TIMESTAMP` in another form, and lacks `now()` and `gen_random_uuid()`. Defaults are
 //! read from the table's definition, because the guard denies `PRAGMA table_info`.
 
 use std::collections::HashMap;

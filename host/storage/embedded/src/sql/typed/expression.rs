@@ -443,6 +443,7 @@ impl Translator<'_> {
                 }
             },
         };
+        self.divides_decimals |= matches!(operator, "/" | "%") && !result.is_integer();
         Ok(Operand::call(operator, result, &[self.coerce(left, left_type)?, self.coerce(right, right_type)?]))
     }
 

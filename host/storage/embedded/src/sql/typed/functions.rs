@@ -28,6 +28,7 @@ pub(in crate::sql) fn register(connection: &Connection) -> rusqlite::Result<()> 
     connection.create_window_function("sprag_sum_real", 1, flags, Sum(Kind::Real))?;
     connection.create_window_function("sprag_sum_double", 1, flags, Sum(Kind::Double))?;
     draws::register(connection)?;
+    crate::sql_clock::register(connection)?;
     connection.create_scalar_function("sprag_call", -1, flags, |context| call(context).map_err(to_sqlite))
 }
 

@@ -12,12 +12,14 @@ mod constraints;
 mod convert;
 mod decimal;
 mod defaults;
+mod division;
 mod draws;
 mod error;
 mod expression;
 mod functions;
 mod json;
 mod literal;
+pub(super) mod migration;
 mod query;
 mod rows;
 mod scope;
@@ -27,8 +29,6 @@ mod translator;
 mod types;
 mod violation;
 mod write;
-
-use std::time::Duration;
 
 use rusqlite::Connection;
 use sprag_core::sql::{Mode, Rows, Statement, StatementError};
@@ -59,16 +59,16 @@ const MAX_WORDS_AND_OPERATORS: usize = 10_000;
 const STACK: usize = 8 << 20;
 
 /// Executes a statement that only reads. `None`: it writes, and was not executed.
-pub(super) fn read(connection: &Connection, statement: &Statement, now: Duration) -> Option<Result<Rows>> {
+pub(super) fn read(connection: &Connection, statement: &Statement) -> Option<Result<Rows>> {
     with_tree(statement, |tree| match write::is_write(tree) {
         true => Ok(None),
-        false => execute(connection, statement, tree, now, None).map(Some),
+        false => execute(connection, statement, tree, None).map(Some),
     })
     .transpose()
 }
 
 pub(super) fn write(connection: &Connection, statement: &Statement, draws: &Draws<'_>) -> Result<Rows> {
-    with_tree(statement, |tree| execute(connection, statement, tree, sprag_clock::since_epoch(), Some(draws)))
+    with_tree(statement, |tree| execute(connection, statement, tree, Some(draws)))
 }
 
 fn with_tree<T>(statement: &Statement, work: impl FnOnce(&ast::Statement) -> Result<T>) -> Result<T> {
@@ -141,12 +141,10 @@ fn execute(
     connection: &Connection,
     statement: &Statement,
     tree: &ast::Statement,
-    now: Duration,
     draws: Option<&Draws<'_>>,
 ) -> Result<Rows> {
     let mut translator = Translator::new(connection, &statement.parameters);
     translator.draws = draws;
-    translator.now = i64::try_from(now.as_micros()).unwrap_or(i64::MAX);
     if let Mode::Text { parameter_types } = &statement.mode {
         translator.declare_parameters(parameter_types)?;
         translator.keeps_attempt = true;

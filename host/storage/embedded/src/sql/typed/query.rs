@@ -66,10 +66,10 @@ fn sort_key(key: &str, term: &ast::OrderByExpr) -> Result<String> {
     Ok(format!("{key} {} NULLS {nulls}", if is_descending { "DESC" } else { "ASC" }))
 }
 
-/// SQLite would otherwise draw a new random value for each use of a column.
+/// SQLite would otherwise draw a new random value or time for each use of a column.
 fn common_table(name: &str, columns: &str, sql: &str) -> String {
-    let is_random = sql.contains("random(") || sql.contains("randomblob(");
-    format!("{name}({columns}) AS {}({sql})", if is_random { "MATERIALIZED " } else { "" })
+    let is_volatile = ["random(", "randomblob(", "sprag_clock("].iter().any(|call| sql.contains(call));
+    format!("{name}({columns}) AS {}({sql})", if is_volatile { "MATERIALIZED " } else { "" })
 }
 
 impl Translator<'_> {

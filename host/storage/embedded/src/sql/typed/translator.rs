@@ -35,8 +35,8 @@ pub(super) struct Translator<'a> {
     pub(super) common_tables: Vec<Relation>,
     /// While `RETURNING` is translated, the table that the statement changes.
     pub(super) changed_table: Option<String>,
-    /// Microseconds since 1970.
-    pub(super) now: i64,
+    /// Whether the statement has a `/`, a `%` or an average whose result is not an integer.
+    pub(super) divides_decimals: bool,
     /// Whether a write sets `attempt`.
     pub(super) keeps_attempt: bool,
     pub(super) attempt: Option<Attempt>,
@@ -118,7 +118,7 @@ impl<'a> Translator<'a> {
             scopes: Vec::new(),
             common_tables: Vec::new(),
             changed_table: None,
-            now: i64::try_from(sprag_clock::since_epoch().as_micros()).unwrap_or(i64::MAX),
+            divides_decimals: false,
             keeps_attempt: false,
             attempt: None,
             has_binary_parameters: false,

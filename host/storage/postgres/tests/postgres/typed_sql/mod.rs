@@ -1,14 +1,22 @@
 //! Runs the same migration and typed statements on PostgreSQL and on the embedded engine, and compares the results.
 
+mod clock;
+mod division;
+
 use std::{fs, path::Path};
 
 use serde_json::Value as Json;
 use sprag_core::sql::{Mode, Rows, Statement, StatementError, TransactionId, Value};
 use sprag_embedded::Engine;
-use sprag_migrations::{self as migrations, Dialect};
+use sprag_migrations::{self as migrations, Dialect, Migration, MigrationError};
 use sprag_postgres::{Options, PostgresStore};
+use sprag_sql::SqlStore;
 use sprag_store::{Records as _, Sql};
-use sprag_testkit::{databases::migrated_database, store::sample};
+use sprag_testkit::{
+    databases::{Database, migrated_database},
+    store::sample,
+};
+use tempfile::TempDir;
 
 use crate::support::{HANG_GUARD, options};
 
@@ -85,6 +93,35 @@ fn violation(result: &Result<Rows, StatementError>, case: &Case<'_>) -> Option<S
     (code.starts_with("23") && case.statement.mode.is_text()).then_some(described)
 }
 
+async fn open_postgres(migration: &str) -> (SqlStore, Database) {
+    let database = migrated_database().await;
+    let role = database.role().await;
+    let setup = format!(
+        "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET timezone = UTC', current_database()); END $$;
+         ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO {role};
+         ALTER DEFAULT PRIVILEGES GRANT ALL ON SEQUENCES TO {role};
+         SET timezone = UTC; {migration}"
+    );
+    database.client().await.batch_execute(&setup).await.expect("the tables are created");
+    let store = PostgresStore::open(Options { sql_role: Some(role), ..options(database.url()) }).await;
+    (store.expect("the store opens"), database)
+}
+
+/// Applies a migration to a new embedded engine.
+async fn migrate_embedded(migration: &str) -> Result<(Engine, TempDir), MigrationError> {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let engine = Engine::open(sprag_embedded::Options::new(directory.path().join("data"))).expect("the engine opens");
+    engine.migrate_next(&only_migration(directory.path(), migration)).await?;
+    Ok((engine, directory))
+}
+
+fn only_migration(project: &Path, text: &str) -> Vec<Migration> {
+    let directory = project.join("migrations");
+    fs::create_dir_all(&directory).expect("the directory is created");
+    fs::write(directory.join("001_test.sql"), text).expect("the migration is written");
+    migrations::load(&directory, Dialect::Sqlite, &[]).expect("the migration loads").migrations
+}
+
 async fn open_embedded(data: &Path, migrations: &Path) -> (Engine, TransactionId) {
     let engine = Engine::open(sprag_embedded::Options::new(data)).expect("the engine opens");
     let loaded = migrations::load(migrations, Dialect::Sqlite, &[]).expect("the migrations load");
@@ -105,23 +142,11 @@ async fn the_embedded_engine_gives_the_text_types_and_error_fields_of_postgresql
 
 async fn compare_engines(as_text: bool) {
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/postgres/typed_sql");
-    let database = migrated_database().await;
-    let role = database.role().await;
     let migration = fs::read_to_string(files.join("migrations/001_shop.sql")).expect("the migration is readable");
-    let setup = format!(
-        "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET timezone = UTC', current_database()); END $$;
-         ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO {role};
-         ALTER DEFAULT PRIVILEGES GRANT ALL ON SEQUENCES TO {role};
-         CREATE TYPE \"Plan\" AS ENUM ('FREE', 'PRO');
-         SET timezone = UTC; {migration}"
-    );
+    let (store, database) = open_postgres(&format!("CREATE TYPE \"Plan\" AS ENUM ('FREE', 'PRO'); {migration}")).await;
     let client = database.client().await;
-    client.batch_execute(&setup).await.expect("the tables are created");
     let major_version = "SELECT current_setting('server_version_num')::int / 10000";
     let version: i32 = client.query_one(major_version, &[]).await.expect("the version is readable").get(0);
-    let store = PostgresStore::open(Options { sql_role: Some(role), ..options(database.url()) })
-        .await
-        .expect("the store opens");
     let postgres = store.sql().expect("the store has SQL");
     let on_postgres = postgres.begin(&sample::endpoint()).await.expect("a transaction begins");
     let data = tempfile::tempdir().expect("a temporary directory");
