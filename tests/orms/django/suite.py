@@ -19,6 +19,7 @@ from first_use import check_invisible, forbid_compiling
 os.environ["DJANGO_SETTINGS_MODULE"] = "shop.settings"
 django.setup()
 
+from jobs import jobs  # noqa: E402, F401
 from shop import tracing  # noqa: E402, F401
 from shop.models import Customer, Order, Sample  # noqa: E402
 from shop.observers import seen  # noqa: E402

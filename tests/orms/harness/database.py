@@ -4,7 +4,6 @@ import json
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from urllib.parse import urlsplit
 
 from postgres import find_programs
@@ -36,12 +35,12 @@ WRITERS_AT_GATE = """
 
 
 class Database:
-    def __init__(self, psql: subprocess.Popen[str], port: int | None, name: str, schema: Path) -> None:
+    def __init__(self, psql: subprocess.Popen[str], port: int | None, name: str, schema: str) -> None:
         self.psql = psql
         self.port = port
         self.name = name
         self.query(f'{ROLES}; CREATE DATABASE "{name}" OWNER host;\n\\connect "{name}"\n')
-        self.query(f"SET client_min_messages = warning; {schema.read_text()}\n; {GRANTS}")
+        self.query(f"SET client_min_messages = warning; {schema}\n; {GRANTS}")
         self.tables = self.query("SELECT format('public.%I', tablename) FROM pg_tables WHERE schemaname = 'public'")
         dump = [find_programs() / "pg_dump", "--data-only", "--schema=public", self.url("postgres")]
         self.rows = subprocess.run(dump, check=True, capture_output=True, text=True).stdout
@@ -89,7 +88,7 @@ class Database:
 
 
 @contextmanager
-def create_database(server_url: str, name: str, schema: Path) -> Iterator[Database]:
+def create_database(server_url: str, name: str, schema: str) -> Iterator[Database]:
     options = ["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1"]
     command = [find_programs() / "psql", *options, server_url]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as psql:

@@ -1,10 +1,26 @@
 import inspect
 import json
 import traceback
+from functools import partial
+from urllib.request import urlopen
 
+import suite
 from sprag import WitWorld, failed, on, reply, sql  # noqa: F401
 from sprag.workflow import workflow
-from suite import cases
+
+jobs = getattr(suite, "jobs", {})
+
+
+def send(url: str, body: dict[str, object]) -> None:
+    urlopen(url, json.dumps(body).encode()).close()
+
+
+def perform(request: dict) -> object:
+    if "statements" in request:
+        return [sql.database("embedded").tuples(text) for text in request["statements"]][-1]
+    if "job" in request:
+        return jobs[request["job"]](request["id"], partial(send, request.get("url")))
+    return suite.cases[request["case"]]()
 
 
 def finish(request, result):
@@ -26,7 +42,7 @@ async def finish_async(request, awaitable):
 def run(_key, request):
     """Not a coroutine, because Django refuses synchronous queries in one."""
     try:
-        result = cases[request["case"]]()
+        result = perform(request)
     except Exception as error:
         # A step would be retried.
         raise failed("exception", traceback.format_exc()[-3000:]) from error
@@ -37,7 +53,6 @@ async def reply_async(awaitable):
     reply("Result", json=await awaitable)
 
 
-@on("handler")
 def run_in_handler(message):
     result = run(None, message.json())
     if inspect.isawaitable(result):
@@ -46,6 +61,11 @@ def run_in_handler(message):
     return None
 
 
-@workflow("step")
 async def run_in_step(w, message):
     return await w.step("case", run, message.json())
+
+
+# Each job has its own event types, because the host learns from the earlier runs of a type.
+for prefix in ("", *(f"{name}-" for name in jobs)):
+    on(f"{prefix}handler")(run_in_handler)
+    workflow(f"{prefix}step")(run_in_step)

@@ -22,10 +22,17 @@ MAKE_VENV = HERE.parents[1] / "scripts/make-venv"
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("PG", "DATABASE_URL"))}
 ENVIRONMENT |= LOOPBACK_IDENTITY | {"TZ": "UTC", "LC_ALL": "C.UTF-8"}
 RESULT_PREFIX = "result: "
-CONFIG = """
+JOB_TABLES = HERE / "jobs.sql"
+POSTGRES_STORE = """
 host.engine = "main"
-store.main = {{ kind = "postgres", url = "env:STORE_URL", sql_role = "application" }}
-endpoint = [{{ name = "probe", inbox = {{ mode = "transaction" }} }}]
+store.main = { kind = "postgres", url = "env:STORE_URL", sql_role = "application" }
+"""
+EMBEDDED_STORE = """
+host.migrations = "migrations"
+store.main = { kind = "embedded" }
+"""
+CONFIG = """
+endpoint = [{{ name = "probe", store = "main", inbox = {{ mode = "transaction" }} }}]
 
 [handler.probe]
 grant = {grants}
@@ -43,15 +50,15 @@ class SuiteHost:
     # The hosts of all passes share an inbox, which would answer a repeated id with its earlier result.
     ids = count()
 
-    def __init__(self, sprag: Path, directory: Path, url: str) -> None:
-        self.url = f"{url}?sslmode=disable"
+    def __init__(self, sprag: Path, directory: Path, **variables: str) -> None:
+        self.variables = variables
         self.command: list[object] = [sprag, "run", "--config", directory / "sprag.toml"]
         self.directory = directory
         self.stack = ExitStack()
 
     def start(self) -> None:
         (self.directory / ".sprag/host.json").unlink(missing_ok=True)
-        self.host = self.stack.enter_context(start_host(self.command, self.directory, STORE_URL=self.url))
+        self.host = self.stack.enter_context(start_host(self.command, self.directory, **self.variables))
         self.host.wait_for_handler("step")
 
     def kill(self) -> None:
@@ -81,7 +88,7 @@ class SuiteHost:
 
 
 class Project:
-    def __init__(self, sprag: Path, suite: Path, parent: Path) -> None:
+    def __init__(self, sprag: Path, suite: Path, parent: Path, is_ci: bool) -> None:
         self.sprag = sprag
         self.build_output = ""
         self.suite = suite
@@ -90,6 +97,11 @@ class Project:
         self.reference = parent / "reference"
         self.settings = tomllib.loads((suite / "suite.toml").read_text())
         self.is_python = self.settings["language"] == "python"
+        self.is_ci = is_ci
+        self.has_jobs = any(suite.glob("jobs.*"))
+        # With HTTP, the build would have to prepare another interpreter, for which CI has no time.
+        self.jobs_send_requests = self.has_jobs and not is_ci
+        self.has_http = self.settings.get("http") or self.jobs_send_requests
         inherited = {name: os.environ[name] for name in ("SPRAG_SEED", "SPRAG_SOAK") if name in os.environ}
         self.variables = self.settings.get("env", {}) | inherited
 
@@ -104,7 +116,7 @@ class Project:
     def install(self) -> None:
         self.directory.parent.mkdir()
         # Without HTTP, these are the imports of samples/bank, whose interpreters are prepared already.
-        imports = "state,sql,config,http" if self.settings.get("http") else "sql,config"
+        imports = "state,sql,config,http" if self.has_http else "sql,config"
         options = ["--lang", self.settings["language"], "--with", imports]
         self.run(self.sprag, "new", "probe", *options, directory=self.directory.parent)
         shutil.copytree(self.suite, self.directory, dirs_exist_ok=True)
@@ -153,14 +165,18 @@ class Project:
             finally:
                 process.kill()
 
-    def build(self) -> None:
+    def read_schema(self) -> str:
+        return (self.suite / "schema.sql").read_text() + (JOB_TABLES.read_text() if self.has_jobs else "")
+
+    def build(self, urls: list[str]) -> None:
+        """Grants the handler requests to `urls`."""
         grants = ["sql:main"]
-        if self.settings.get("http"):
-            grants += ["state", self.variables["SLOW_URL"].replace("//", "")]
+        if self.has_http:
+            grants += ["state", *(url.replace("//", "") for url in urls)]
         config = CONFIG.format_map({"isolation": "message", "memory": "64MiB", "grants": grants} | self.settings)
         config += self.settings.get("handler", "")
         config += "".join(f"env.{name} = {json.dumps(value)}\n" for name, value in self.variables.items())
-        (self.directory / "sprag.toml").write_text(config)
+        (self.directory / "sprag.toml").write_text(POSTGRES_STORE + config)
         self.build_output = self.run(self.sprag, "build")
 
     def check_warm_up(self, host: SuiteHost) -> None:
@@ -172,8 +188,25 @@ class Project:
             raise CheckFailed(f"expected the warnings {expected}, but got {found}")
 
     @contextmanager
-    def serve(self, url: str) -> Iterator[SuiteHost]:
-        host = SuiteHost(self.sprag, self.directory, url)
+    def serve(self, url: str, time_zone: str | None = None) -> Iterator[SuiteHost]:
+        """Unless the database's time zone is UTC, the host starts only if its URL names one."""
+        options = f"&options=-ctimezone%3D{time_zone}" if time_zone else ""
+        host = SuiteHost(self.sprag, self.directory, STORE_URL=f"{url}?sslmode=disable{options}")
+        with host.stack:
+            host.start()
+            yield host
+
+    @contextmanager
+    def serve_embedded(self) -> Iterator[SuiteHost]:
+        """The embedded engine gets only the jobs' tables, because the suites' schemas need PostgreSQL."""
+        directory = self.directory.parent / "embedded"
+        (directory / "migrations").mkdir(parents=True)
+        shutil.copy(JOB_TABLES, directory / "migrations/001_jobs.sql")
+        (directory / "handlers").symlink_to(self.directory / "handlers")
+        config = (self.directory / "sprag.toml").read_text()
+        (directory / "sprag.toml").write_text(EMBEDDED_STORE + config.removeprefix(POSTGRES_STORE))
+        self.run(self.sprag, "migrate", directory=directory)
+        host = SuiteHost(self.sprag, directory)
         with host.stack:
             host.start()
             yield host

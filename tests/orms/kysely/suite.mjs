@@ -7,7 +7,7 @@ import { generatedCases } from "./generated-cases.mjs";
 import { overlapCases, slowOverlapCases } from "./overlap-cases.mjs";
 import { sessionCases } from "./session-cases.mjs";
 
-const db = new Kysely({ dialect: new PostgresDialect({ pool, cursor: Cursor }) });
+export const db = new Kysely({ dialect: new PostgresDialect({ pool, cursor: Cursor }) });
 
 const transact = (callback) => db.transaction().execute(callback);
 const note = (connection, body) => connection.insertInto("notes").values({ body }).execute();

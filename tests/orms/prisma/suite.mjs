@@ -9,7 +9,7 @@ const connectionString = process.env.DATABASE_URL;
 const transactionOptions = { maxWait: 120_000, timeout: 120_000 };
 const create = (Client) => new Client({ adapter: new PrismaPg({ connectionString }), transactionOptions });
 
-const prisma = create(PrismaClient);
+export const prisma = create(PrismaClient);
 const legacy = create(LegacyClient);
 // Node.js cannot import this client's .wasm file.
 const worker = connectionString ? prisma : create(WorkerClient);

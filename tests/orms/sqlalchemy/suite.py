@@ -12,6 +12,7 @@ from uuid import UUID
 
 from first_use import IS_HANDLER, check_invisible, forbid_compiling
 from generated import run_statements
+from jobs import jobs  # noqa: F401
 from models import URL, AsyncSession, Customer, Mood, Order, Sample, Session, async_engine, engine
 from observers import LaterSession, seen
 from psycopg import ClientCursor, sql
@@ -58,7 +59,7 @@ def write() -> None:
 @case
 async def first_use() -> object:
     check_invisible(seen, Session.class_.__base__)
-    assert {it.class_.__module__ for registry in _all_registries() for it in registry.mappers} == {"models"}
+    assert {it.class_.__module__ for registry in _all_registries() for it in registry.mappers} == {"jobs", "models"}
     assert not (IS_HANDLER and _sessions)
     # This evaluates the strings in a relationship.
     configure_mappers()

@@ -38,3 +38,57 @@ class Sample(models.Model):
     seats = IntegerRangeField(null=True)
     period = DateTimeRangeField(null=True)
     words = SearchVectorField(null=True)
+
+
+# The remaining models are those of jobs.py.
+class Payer(models.Model):
+    name = models.TextField()
+
+    class Meta:
+        db_table = "payers"
+
+
+class Bill(models.Model):
+    payer = models.ForeignKey(Payer, models.CASCADE)
+    paid = models.IntegerField()
+
+    class Meta:
+        db_table = "bills"
+
+
+class Card(models.Model):
+    payer = models.ForeignKey(Payer, models.CASCADE)
+    used = models.BooleanField()
+
+    class Meta:
+        db_table = "cards"
+
+
+class Series(models.Model):
+    number = models.IntegerField()
+
+    class Meta:
+        db_table = "series"
+
+
+class Payment(models.Model):
+    order_id = models.IntegerField()
+    paid = models.BooleanField()
+
+    class Meta:
+        db_table = "payments"
+
+
+class Shipment(models.Model):
+    order_id = models.IntegerField()
+
+    class Meta:
+        db_table = "shipments"
+
+
+class Entry(models.Model):
+    payer = models.ForeignKey(Payer, models.CASCADE)
+    balance = models.IntegerField()
+
+    class Meta:
+        db_table = "entries"
