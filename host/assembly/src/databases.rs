@@ -129,7 +129,7 @@ pub(crate) async fn open_engine(config: &Config, name: &str) -> Result<PostgresE
     PostgresEngine::open(options).await.map_err(failed)
 }
 
-/// Reports unsafe settings, and returns options whose pool fits the server.
+/// Checks the time zone, reports unsafe settings, and returns options whose pool fits the server.
 async fn survey_postgres(
     config: &Config,
     name: &str,
@@ -137,6 +137,7 @@ async fn survey_postgres(
     mut warn: impl FnMut(String),
 ) -> Result<postgres::Options, postgres::OpenError> {
     let options = postgres_options(config, name, database);
+    PostgresStore::check_time_zone(&options).await?;
     let (warnings, limit) = PostgresStore::survey(&options).await?;
     warnings.into_iter().for_each(&mut warn);
     Ok(postgres::Options { pool_size: pools::fit(config, name, database, limit, warn), ..options })
@@ -146,6 +147,13 @@ async fn survey_postgres(
 pub(crate) async fn check_row_security(config: &Config, name: &str) -> Result<(), Failure> {
     let Some(database) = config.stores.get(name).filter(|it| it.kind == StoreKind::Postgres) else { return Ok(()) };
     let checked = PostgresStore::check_row_security(&postgres_options(config, name, database)).await;
+    checked.map_err(|error| not_opened(name, &error.into()))
+}
+
+/// Fails if the store's URL has yet to name a time zone. Call it before migrations, which can store times.
+pub(crate) async fn check_time_zone(config: &Config, name: &str) -> Result<(), Failure> {
+    let Some(database) = config.stores.get(name).filter(|it| it.kind == StoreKind::Postgres) else { return Ok(()) };
+    let checked = PostgresStore::check_time_zone(&postgres_options(config, name, database)).await;
     checked.map_err(|error| not_opened(name, &error.into()))
 }
 

@@ -54,6 +54,7 @@ pub fn run(
     })?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
+    runtime.block_on(databases::check_time_zone(config, store))?;
     let options = databases::postgres_options(config, store, &config.stores[store]);
     let not_opened = |error: sprag_postgres::OpenError| databases::not_opened(store, &error.into());
     for warning in runtime.block_on(sprag_postgres::PostgresStore::access_warnings(&options)).map_err(not_opened)? {

@@ -37,7 +37,7 @@ def start_postgres_server(*settings: str) -> Iterator[tuple[Server, str]]:
         options = ["--auth=trust", "--username=postgres", "--encoding=UTF8", "--no-sync"]
         subprocess.run([*as_user, programs / "initdb", *options, data], cwd=name, check=True, stdout=subprocess.DEVNULL)
         address = ["-h", "127.0.0.1", "-p", port]
-        command = [*as_user, programs / "postgres", "-D", data, "-k", name, *address, *SIZING]
+        command = [*as_user, programs / "postgres", "-D", data, "-k", name, *address, *SIZING, "--timezone=UTC"]
         command += [f"--{setting}" for setting in settings]
         with serve(command, Path(name, "log"), {}, signal.SIGQUIT) as server:
             server.wait_until(lambda: subprocess.run([programs / "pg_isready", "-q", *address]).returncode == 0)

@@ -1,8 +1,9 @@
-//! Serials, row-level security and locked keys.
+//! Serials, row-level security, time zones and locked keys.
 
 mod locks;
 mod row_security;
 mod serials;
+mod time_zones;
 
 use std::fs;
 

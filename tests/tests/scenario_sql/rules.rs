@@ -135,14 +135,19 @@ fn a_driver_reaches_only_the_addresses_of_its_endpoints_store() {
 }
 
 #[test]
-fn a_driver_gets_the_servers_own_settings() {
+fn a_driver_gets_the_servers_date_style_and_the_urls_time_zone_or_utc() {
     let server = Server::start();
     let name = server.database.name();
     let settings =
         format!("ALTER DATABASE {name} SET DateStyle = 'SQL, DMY'; ALTER DATABASE {name} SET TimeZone = 'Asia/Tokyo'");
     flow::execute(&server.runtime, &server.client, &settings);
-    let place = project_with_cases(CONFIG, "", &[("connect", &reply("SQL, DMY\nAsia/Tokyo"))]);
-    server.test(&place, server.database.url(), &[]).done();
+    for (setting, zone) in [("", "UTC"), ("&options=-ctimezone%3DEurope/Berlin", "Europe/Berlin")] {
+        let migration = "CREATE TABLE zone AS SELECT current_setting('timezone');";
+        let cases = [("connect\nvalues TABLE zone", &*reply(&format!("SQL, DMY\n{zone}\n{zone}")))];
+        let place = project_with_cases(CONFIG, "", &cases);
+        std::fs::write(place.path().join("migrations/2_zone.sql"), migration).unwrap();
+        server.test(&place, &format!("{}{setting}", server.database.url()), &[]).done();
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use sprag_postgres::PostgresStore;
 use sprag_sqlserver::SqlServerStore;
 
 use crate::{
-    databases::{check_row_security, not_opened, postgres_options, sqlserver_options},
+    databases::{check_row_security, check_time_zone, not_opened, postgres_options, sqlserver_options},
     failure::{Exit, Failure},
     terminal::{self, GOOD, WAITING},
 };
@@ -99,6 +99,7 @@ fn print_wait(text: &str) {
 impl Target {
     /// Decides which files count as applied by another tool. Changes nothing, and fails if the user has to decide.
     pub async fn plan(&self, config: &Config, baseline: Option<&Baseline>) -> Result<MigrationPlan, Failure> {
+        check_time_zone(config, self.store.name()).await?;
         let tables = self.foreign_tables(config).await?.map_err(failure)?;
         let history = self.history(config).await?.map_err(failure)?;
         let rows = migrations::baseline_rows(&self.migrations, &history, &tables, baseline).map_err(|error| {

@@ -1,12 +1,17 @@
-//! Finds the defaults that would change a stored endpoint or entity, because its configuration does not state them.
+//! Finds the defaults that would change a stored endpoint, entity or time, because the configuration omits them.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use sprag_config::{Config, Endpoint, default_queue};
+use sprag_config::{Config, Endpoint, StoreKind, default_queue};
 use sprag_core::ids::EntityName;
+use sprag_postgres::PostgresStore;
 use sprag_worker::InboxConfig;
 
 use super::report::{ChangedDefault, OutdatedStore, Section};
+use crate::{
+    databases::{not_opened, postgres_options},
+    failure::Failure,
+};
 
 /// What an earlier release has left.
 pub(super) struct OldData<'a> {
@@ -64,6 +69,20 @@ pub(super) fn changed(config: &Config, old: &OldData<'_>) -> Vec<ChangedDefault>
         }
     }
     changes
+}
+
+/// The stores on which handlers' SQL has had a server's zone other than UTC.
+pub(super) async fn unnamed_time_zones(config: &Config) -> Result<Vec<ChangedDefault>, Failure> {
+    let mut changes = Vec::new();
+    for (name, database) in config.stores.iter().filter(|(_, database)| database.kind == StoreKind::Postgres) {
+        let found = PostgresStore::unnamed_time_zone(&postgres_options(config, name, database)).await;
+        if let Some(unnamed) = found.map_err(|error| not_opened(name, &error.into()))? {
+            let change = format!("be refused: {unnamed}");
+            let line = unnamed.utc_setting;
+            changes.push(ChangedDefault { section: Section::Store, name: name.clone(), change, line });
+        }
+    }
+    Ok(changes)
 }
 
 /// The line replaces the endpoint's whole `inbox`, because `inbox = true` can take no further key.

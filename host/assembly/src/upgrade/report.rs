@@ -59,7 +59,7 @@ impl OutdatedStore {
     }
 }
 
-/// A default of this release that would change a stored endpoint or entity.
+/// A default of this release that would change a stored endpoint or entity, or the times in a store.
 #[derive(Debug, Serialize)]
 pub struct ChangedDefault {
     pub section: Section,
@@ -67,7 +67,7 @@ pub struct ChangedDefault {
     pub name: String,
     /// What it would do.
     pub change: String,
-    /// The line for its section that keeps the earlier behaviour.
+    /// The line for its section that keeps the earlier behaviour. For a store, it is the setting for UTC in its `url`.
     pub line: String,
 }
 
@@ -78,6 +78,7 @@ pub enum Section {
     Queue,
     Topic,
     Subscription,
+    Store,
 }
 
 impl fmt::Display for ChangedDefault {
@@ -88,6 +89,8 @@ impl fmt::Display for ChangedDefault {
             Section::Queue => "[[queue]]",
             Section::Topic => "[[topic]]",
             Section::Subscription => "subscription",
+            // The change includes both choices.
+            Section::Store => return write!(f, "[store.{name}] would {change}"),
         };
         write!(f, "{section} {name:?} would {change}; to keep it as it is, set {line}")
     }

@@ -92,7 +92,8 @@ impl Survey {
         let (config, registry, versions) = plan_start(installation, &stores, &releases, true).await?;
 
         let entities = stores::outdated_entities(&config, &outdated).await?;
-        let defaults = defaults::changed(&config, &OldData { stores: &outdated, entities });
+        let mut defaults = defaults::changed(&config, &OldData { stores: &outdated, entities });
+        defaults.extend(defaults::unnamed_time_zones(&config).await?);
         let handlers = versions.findings.clone();
         let mut report = Report { defaults, handlers, stores: outdated, ..Report::default() };
         let mut endpoints = Vec::new();

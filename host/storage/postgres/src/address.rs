@@ -5,11 +5,13 @@
 
 mod libpq;
 mod npgsql;
+mod time_zone;
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
 use libpq::Settings;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use time_zone::Syntax;
 use tokio_postgres::config::{Host, SslMode, SslNegotiation};
 
 use super::options::{OpenError, Options};
@@ -53,6 +55,9 @@ pub(crate) struct Address {
     pub(crate) roots: Vec<PathBuf>,
     /// Whether the system's CAs are trusted as well as `roots`.
     pub(crate) system_roots: bool,
+    /// It is sent separately, and is no longer among the `options` of `config`.
+    pub(crate) time_zone: Option<String>,
+    syntax: Syntax,
 }
 
 /// One of the URL's hosts, or one address of that host.
@@ -140,14 +145,14 @@ impl Address {
                 let value = percent_decode_str(value).decode_utf8().map_err(|_| EXPECTED)?;
                 Ok((key.to_owned(), value.into_owned()))
             });
-            return Self::build(Some(base), &settings.collect::<Result<_, String>>()?, options);
+            return Self::build(Syntax::Url, Some(base), &settings.collect::<Result<_, String>>()?, options);
         }
         if text.split_once('=').is_none_or(|(key, _)| key.contains([':', '"', '\''])) {
             return Err(EXPECTED.to_owned());
         }
         // A password may contain the other syntax's separator, so both are tried.
-        let build = |settings: Settings| Self::build(None, &settings, options);
-        match (libpq::parse(text).and_then(build), npgsql::parse(text).and_then(build)) {
+        let build = |syntax: Syntax, settings: Result<Settings, String>| Self::build(syntax, None, &settings?, options);
+        match (build(Syntax::Libpq, libpq::parse(text)), build(Syntax::Npgsql, npgsql::parse(text))) {
             (Ok(_), Ok(_)) => Err("it is valid in both libpq and Npgsql syntax; use a postgres:// URL".to_owned()),
             (Ok(address), _) | (_, Ok(address)) => Ok(address),
             (_, Err(cause)) if text.contains(';') => Err(format!("{cause} (read as Npgsql syntax)")),
@@ -156,7 +161,7 @@ impl Address {
     }
 
     /// `url` is the part of a URL before its query.
-    fn build(url: Option<&str>, written: &Settings, options: &Options) -> Result<Self, String> {
+    fn build(syntax: Syntax, url: Option<&str>, written: &Settings, options: &Options) -> Result<Self, String> {
         let mut settings = Vec::new();
         for (index, (key, value)) in written.iter().enumerate() {
             settings.extend(libpq::translate(index, key, value)?);
@@ -240,10 +245,23 @@ impl Address {
         if options.application_name.is_some() || config.get_application_name().is_none() {
             config.application_name(options.application_name.as_deref().unwrap_or("sprag"));
         }
+        let (named_zone, other_options) = time_zone::extract(config.get_options().unwrap_or_default());
+        if named_zone.as_ref().is_some_and(|zone| zone.contains('\0')) {
+            return Err("the time zone contains a zero byte".to_owned());
+        }
+        if named_zone.is_some() {
+            config.options(other_options);
+        }
+        let time_zone = options.time_zone.clone().or(named_zone);
         // A server that is gone without a word is noticed by these, not by the operating system's two hours.
         config.keepalives_idle(std::time::Duration::from_secs(30));
         config.tcp_user_timeout(options.statement_timeout + options.connect_timeout);
-        Ok(Self { config, mode, has_default_mode, roots, system_roots })
+        Ok(Self { config, mode, has_default_mode, roots, system_roots, time_zone, syntax })
+    }
+
+    /// The setting that names `zone`, in this connection string's syntax. It repeats nothing of the string.
+    pub(crate) fn time_zone_setting(&self, zone: &str) -> String {
+        self.syntax.setting(zone, self.config.get_options().is_some())
     }
 
     /// The hosts in the URL's order.
@@ -279,7 +297,7 @@ impl Address {
             user = all.get_user(),
             password = all.get_password(),
             dbname = all.get_dbname(),
-            options = all.get_options(),
+            options = all.get_options().filter(|options| !options.is_empty()),
             application_name = all.get_application_name(),
             tcp_user_timeout = all.get_tcp_user_timeout().copied(),
             keepalives_interval = all.get_keepalives_interval(),

@@ -151,8 +151,8 @@ impl Peer {
             "3D000" => OpenError::NoDatabase { at, database },
             "08P01" => OpenError::Pooler(format!(
                 "{at} rejected the connection (SQLSTATE 08P01), as PgBouncer does for a wrong password, an unknown \
-                 database, a connection limit or the `options` parameter; see its log, and use ALTER ROLE ... SET \
-                 instead of `options`"
+                 database, a connection limit or `options` other than the time zone; see its log, and use \
+                 ALTER ROLE ... SET instead of those `options`"
             )),
             "42501" => OpenError::Rights { user },
             _ if state.starts_with("28") => OpenError::Refused { at, user, state: state.to_owned() },

@@ -3,7 +3,7 @@
 //!
 //! Start at `store` or `engine`. `sql` runs handlers' statements, on connections that `wire` shares with the driver.
 //! `schema` migrates Sprag's tables, and `failures` counts failure groups. `pooler` refuses transaction poolers, and
-//! `standby` notices commits that wait for a synchronous standby.
+//! `standby` notices commits that wait for a synchronous standby. `time_zone` chooses the zone of handlers' SQL.
 
 mod abandoned;
 mod actions;
@@ -44,6 +44,7 @@ mod sql;
 mod standby;
 mod state;
 mod store;
+mod time_zone;
 mod tls;
 mod upgrade;
 mod wire;
@@ -56,3 +57,4 @@ pub use options::{OpenError, Options, Url};
 pub use schema::{VERSION as SCHEMA_VERSION, schema_sql};
 pub use standby::StandbyWait;
 pub use store::PostgresStore;
+pub use time_zone::UnnamedTimeZone;

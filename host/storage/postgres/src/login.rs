@@ -211,7 +211,8 @@ impl Login {
 
     /// Logs in, and starts the task that drives the connection.
     async fn open(&self, config: &Config) -> Result<(Session, AbortHandle), ConnectError> {
-        let Connected { client, wire, mut messages } = connect::connect(config, self.tls.clone()).await?;
+        let time_zone = self.address.time_zone.clone();
+        let Connected { client, wire, mut messages } = connect::connect(config, time_zone, self.tls.clone()).await?;
         let (sender, notifications) = mpsc::channel(64);
         let task = tokio::spawn(async move {
             while let Some(message) = messages.next().await {

@@ -21,6 +21,8 @@ pub struct Options {
     pub database: Option<String>,
     /// Replaces the `application_name` of the URL.
     pub application_name: Option<String>,
+    /// Replaces the time zone of the URL.
+    pub time_zone: Option<String>,
     /// PEM files with CA certificates. `verify-full` also trusts the system's, unless the URL has an `sslrootcert`.
     pub extra_roots: Vec<PathBuf>,
     /// Connections at most.
@@ -51,6 +53,7 @@ impl Options {
             schema: None,
             database: None,
             application_name: None,
+            time_zone: None,
             extra_roots: Vec::new(),
             pool_size: 16,
             sql_endpoints: 1,
@@ -61,6 +64,10 @@ impl Options {
             connect_timeout: Duration::from_secs(5),
             idle_limit: None,
         }
+    }
+
+    pub(crate) fn has_handler_sql(&self) -> bool {
+        self.sql_role.is_some() && self.sql_endpoints > 0
     }
 }
 

@@ -23,6 +23,7 @@ use crate::{
     outbox_floor::OutboxFloor,
     search_path,
     standby::{self, StandbyWait},
+    time_zone::{self, SessionZone},
 };
 
 /// The shortest time between two probes.
@@ -37,6 +38,7 @@ struct Inner {
     /// Random, and below 2^62. It marks the claims that are made through this pool.
     host_number: i64,
     basic_settings: String,
+    time_zone: SessionZone,
     /// The longest wait for the response to one statement. The server's own timeout comes first.
     patience: Duration,
     /// How long a transaction may wait for this host.
@@ -51,6 +53,8 @@ impl Connections {
     pub(crate) fn new(options: &Options) -> Result<Self, OpenError> {
         let Options { pool_size, statement_timeout, connect_timeout, .. } = *options;
         check_limits(pool_size, [statement_timeout, connect_timeout]).map_err(OpenError::Options)?;
+        let time_zone = SessionZone::of(options)?;
+        let options = &Options { time_zone: time_zone.name().map(str::to_owned), ..options.clone() };
         let login = Login::new(options.clone())?;
         let (peer, probe_delay) = (login.peer(), login.timeout().min(statement_timeout) / 2);
         let idle_limit = options.idle_limit.unwrap_or(statement_timeout * 2);
@@ -67,6 +71,7 @@ impl Connections {
             peer,
             host_number,
             basic_settings,
+            time_zone,
             patience,
             idle_limit,
             probe_delay,
@@ -223,6 +228,10 @@ impl Lease {
         self.client.as_ref().expect("only `drop` takes the client")
     }
 
+    pub(crate) fn time_zone(&self) -> &SessionZone {
+        &self.connections.0.time_zone
+    }
+
     /// The statements that restore the user and the settings of a new connection.
     pub(crate) fn reset_statements(&self) -> String {
         // A pooler applies the encoding with `SET`, which `RESET ALL` undoes.
@@ -257,7 +266,7 @@ fn basic_settings(options: &Options) -> String {
     let timeout = options.statement_timeout.as_millis();
     let search_path =
         options.schema.as_deref().map(|name| format!("SET search_path = {}; ", quoted(name))).unwrap_or_default();
-    format!("{search_path}SET statement_timeout = {timeout}")
+    format!("{}{search_path}SET statement_timeout = {timeout}", time_zone::set_statement(options))
 }
 
 /// The statements that prepare a pooled connection.

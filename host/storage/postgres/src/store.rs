@@ -5,6 +5,7 @@ use std::sync::Arc;
 use sprag_sql::{SchemaSteps, SqlStore};
 
 use crate::{
+    address::Address,
     components::ComponentTable,
     counts,
     driver::quoted,
@@ -12,7 +13,8 @@ use crate::{
     options::{IDLE_LIMIT, OpenError, Options},
     pool::Connections,
     schema::{self, Purpose},
-    sql::{executor::RoleContext, role, row_security, snapshot::Snapshots, transaction::Role},
+    sql::{executor::RoleContext, isolation::Knowledge, role, row_security, snapshot::Snapshots, transaction::Role},
+    time_zone::UnnamedTimeZone,
     workflows::index::PostgresWorkflows,
 };
 
@@ -75,9 +77,11 @@ impl PostgresStore {
         let workflows = PostgresWorkflows { connections: connections.clone() };
         let context = options.sql_role.as_deref().map(|role| RoleContext::for_store(role, &options.endpoints));
         let snapshots = Snapshots::new(connections.clone(), context.clone(), &options);
+        let knowledge = Knowledge::new(options.schema.as_deref());
         let Options { statement_timeout: timeout, idle_limit, .. } = options;
-        let role = context
-            .map(|context| Arc::new(Role { connections: connections.clone(), context, timeout, idle_limit }) as _);
+        let role = context.map(|context| {
+            Arc::new(Role { connections: connections.clone(), context, knowledge, timeout, idle_limit }) as _
+        });
         Ok(SqlStore::new(Arc::new(connections), options.pool_size, options.sql_endpoints, role)
             .with_components(components)
             .with_snapshots(snapshots)
@@ -111,6 +115,24 @@ impl PostgresStore {
         let Some(role) = options.sql_role.clone() else { return Ok(()) };
         let connections = Connections::new(options)?;
         connections.open(|connection| Box::pin(async move { row_security::check(connection, &role).await })).await
+    }
+
+    /// Finds out whether the URL has yet to name the time zone of handlers' SQL. Works with any version of the schema.
+    pub async fn unnamed_time_zone(options: &Options) -> Result<Option<UnnamedTimeZone>, OpenError> {
+        let address = Address::read(options)?;
+        if !options.has_handler_sql() || address.time_zone.is_some() {
+            return Ok(None);
+        }
+        // Only connections that serve no handlers keep the server's zone.
+        let connections = Connections::new(&Options { sql_role: None, ..options.clone() })?;
+        let found = connections
+            .open(|connection| Box::pin(async move { Ok(UnnamedTimeZone::find(connection, &address).await?) }));
+        found.await
+    }
+
+    /// Fails if the URL has yet to [name a time zone](Self::unnamed_time_zone).
+    pub async fn check_time_zone(options: &Options) -> Result<(), OpenError> {
+        Self::unnamed_time_zone(options).await?.map_or(Ok(()), |found| Err(OpenError::Options(found.to_string())))
     }
 
     /// The SQL that an administrator has to run. Changes nothing.

@@ -5,4 +5,5 @@
 
 pub(crate) mod connect;
 mod framing;
+mod startup;
 pub(crate) mod stream;

@@ -268,6 +268,7 @@ fn initial_data(folder: &Path, _: &folder::Guard) -> PathBuf {
             .arg("--pwfile")
             .arg(&password)
             .env("LC_ALL", "C.UTF-8")
+            .env("TZ", "UTC")
             .output()
             .expect("initdb can be started");
         if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }

@@ -157,8 +157,9 @@ fn moving_names_each_column_that_would_behave_differently() {
     }
     let flags = Vec::from_iter(flags.iter().map(String::as_str));
 
+    postgres.execute(&format!("ALTER DATABASE {} SET timezone = 'Europe/London'", postgres.database.name()));
     let set_zone =
-        |zone| postgres.execute(&format!("ALTER DATABASE {} SET timezone = '{zone}'", postgres.database.name()));
+        |zone| write(&place, "database.txt", &format!("{}&options=-ctimezone%3D{zone}", postgres.database.url()));
     set_zone("Europe/London");
     let refused = run_move(&place, &flags);
     assert!(findings(&refused.stderr, "t13.c").contains("Europe/London"), "{refused:?}");

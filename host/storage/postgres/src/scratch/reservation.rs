@@ -15,6 +15,7 @@ use crate::{
     options::{OpenError, Options},
     pool::Connections,
     schema::privileges::{MAY_SET_ROLE, create_private_schema},
+    time_zone,
 };
 
 const PREFIX: &str = "sprag_test_";
@@ -140,6 +141,7 @@ impl Scratch {
             database: is_database.then(|| name.clone()),
             schema: if is_database { layout.schema.clone() } else { Some(name.clone()) },
             application_name: Some(name.clone()),
+            time_zone: Some(lease.time_zone().name().unwrap_or(time_zone::UTC).to_owned()),
             sql_role: Some(layout.role.clone().unwrap_or_else(|| self.user.clone())),
             ..self.options.clone()
         };

@@ -25,6 +25,7 @@ use crate::{
     pool::Connections,
     sql::{
         executor::{Request, RoleContext},
+        isolation::Knowledge,
         snapshot::Snapshots,
         transaction::Role,
     },
@@ -67,7 +68,8 @@ impl EmptyScratch {
         let timeout = self.options.statement_timeout;
         let role = |role: &String| {
             let context = RoleContext::for_scratch(role);
-            Arc::new(Role { connections: connections.clone(), context, timeout, idle_limit: None })
+            let knowledge = Knowledge::new(self.options.schema.as_deref());
+            Arc::new(Role { connections: connections.clone(), context, knowledge, timeout, idle_limit: None })
         };
         let tables = ScratchTables {
             as_handler: role(self.layout.role.as_ref().unwrap_or(&self.user)),
@@ -94,7 +96,8 @@ impl EmptyScratch {
     /// `public` stays off the path, because an unqualified DROP or UPDATE would find its tables.
     fn session_settings(&self) -> String {
         let path = self.options.schema.as_deref().map_or_else(|| "DEFAULT".to_owned(), quoted);
-        format!("SET standard_conforming_strings = on; SET search_path TO {path}")
+        let zone = crate::time_zone::set_statement(&self.options);
+        format!("{zone}SET standard_conforming_strings = on; SET search_path TO {path}")
     }
 
     /// Gives the handlers' role what `sprag migrate` would.
@@ -175,7 +178,7 @@ impl ScratchTables {
     pub async fn query(&self, statement: &Statement) -> Result<Rows, StatementError> {
         self.scratch.admit(statement)?;
         self.as_owner.check(statement)?;
-        let mut transaction = Arc::clone(&self.as_owner).begin(statement.run_time).await?;
+        let mut transaction = Arc::clone(&self.as_owner).begin(statement.run_time, Arc::default()).await?;
         let result = transaction.statement(statement).await;
         transaction.roll_back().await;
         result
@@ -188,7 +191,7 @@ impl ScratchTables {
         let open = self.open.lock().take();
         let mut transaction = match open {
             Some(transaction) => transaction,
-            None => Arc::clone(&self.as_handler).begin(statement.run_time).await?,
+            None => Arc::clone(&self.as_handler).begin(statement.run_time, Arc::default()).await?,
         };
         let result = transaction.statement(statement).await;
         if !result.as_ref().is_err_and(is_over) {

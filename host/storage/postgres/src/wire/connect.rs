@@ -20,7 +20,10 @@ use tokio_postgres::{
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::stream::{DriverStream, Stream, Wire};
+use super::{
+    startup::WithTimeZone,
+    stream::{DriverStream, Stream, Wire},
+};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
@@ -44,13 +47,18 @@ impl Connected {
 }
 
 /// `config` must name one address.
-pub(crate) async fn connect(config: &Config, tls: MakeRustlsConnect) -> Result<Connected, ConnectError> {
+pub(crate) async fn connect(
+    config: &Config,
+    time_zone: Option<String>,
+    tls: MakeRustlsConnect,
+) -> Result<Connected, ConnectError> {
     let wire = Wire::default();
     let connector = Connector {
         tls,
         mode: config.get_ssl_mode(),
         negotiation: config.get_ssl_negotiation(),
         host: String::new(),
+        time_zone,
         wire: wire.clone(),
     };
     let mut config = config.clone();
@@ -70,6 +78,7 @@ struct Connector {
     mode: SslMode,
     negotiation: SslNegotiation,
     host: String,
+    time_zone: Option<String>,
     wire: Wire,
 }
 
@@ -78,12 +87,13 @@ type BoxError = Box<dyn Error + Send + Sync>;
 impl Connector {
     async fn open(mut self, mut socket: Box<dyn Stream>) -> Result<DriverStream, BoxError> {
         if !self.negotiate_tls(&mut socket).await? {
-            return Ok(DriverStream::new(self.wire, socket, None));
+            return Ok(DriverStream::new(self.wire, Box::new(WithTimeZone::new(socket, self.time_zone)), None));
         }
         let tls = MakeTlsConnect::<Socket>::make_tls_connect(&mut self.tls, &self.host)?;
         let handshake: BoxFuture<'static, _> = Box::pin(tls.connect(socket));
         let stream = handshake.await?;
         let channel_binding = stream.channel_binding();
+        let stream = WithTimeZone::new(Box::new(stream), self.time_zone);
         Ok(DriverStream::new(self.wire, Box::new(stream), Some(channel_binding)))
     }
 

@@ -2,10 +2,10 @@
 
 use sprag_entities::transfer::{ColumnDefinition, DefaultValue, Result};
 
-use crate::engine::import::{session::Session, target::TargetColumn};
-
-const ZONE_UNLESS_UTC: &str = "SELECT CASE WHEN extract(timezone FROM now()) <> 0 \
-     OR extract(timezone FROM now() + interval '6 months') <> 0 THEN current_setting('TimeZone') END";
+use crate::{
+    engine::import::{session::Session, target::TargetColumn},
+    time_zone::ZONE_UNLESS_UTC,
+};
 
 const DEFAULT_COLLATION: &str = "\"default\"";
 
@@ -13,7 +13,7 @@ pub(super) fn zone_unless_utc(session: &Session) -> Result<Option<String>> {
     session.value(ZONE_UNLESS_UTC, &[])
 }
 
-/// `zone` is the server's, unless that is UTC.
+/// `zone` is the connection's, unless that is UTC.
 pub(super) fn differences(
     session: &Session,
     source: &ColumnDefinition,
@@ -162,8 +162,8 @@ fn time_zone(zone: &str, target: &TargetColumn) -> Option<String> {
     let is_time = target.sql_type.starts_with("timestamp") || target.sql_type.starts_with("date");
     is_time.then(|| {
         format!(
-            "now(), current_date, date_trunc and times without an offset will use the server's zone {zone} instead \
-             of UTC; ALTER DATABASE ... SET timezone = 'UTC' prevents that"
+            "now(), current_date, date_trunc and times without an offset will use the zone {zone} instead of UTC, \
+             and so will stored TIMESTAMP values; naming UTC in the store's connection string prevents that"
         )
     })
 }
