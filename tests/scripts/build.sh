@@ -83,6 +83,7 @@ build_sample_handlers() {
   # These reuse the interpreters of the samples.
   "$sprag" build guests/workflows --out guests/out
   "$sprag" build tests/compatibility/checkout --out guests/out
+  "$sprag" build tests/bank --out guests/out
 }
 
 build_all() {

@@ -3,6 +3,8 @@
 //! Every event is sent twice, and the host is killed at random points (seed 002's transfer, seed 004's counter). Afterwards the books must be those of
 //! every transfer booked once. On the embedded engine, on PostgreSQL, and on SQL Server's protocol (a fake: `sprag_testkit::databases::tds`). `SPRAG_SEED` repeats the choices, `SPRAG_SOAK=1` runs 30 rounds.
 
+mod orms;
+
 use std::{fs, path::Path, time::Duration};
 
 use serde_json::{Value, json};
@@ -76,6 +78,14 @@ struct Transfer {
     cents: i64,
 }
 
+impl Transfer {
+    fn draw(random: &mut Random) -> Self {
+        let from = random.below(ACCOUNTS as u64) as usize;
+        let to = (from + 1 + random.below(ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
+        Self { from, to, cents: 1 + random.below(500) as i64 }
+    }
+}
+
 fn account(n: usize) -> String {
     format!("account-{n}")
 }
@@ -114,11 +124,7 @@ fn run(place: &Place, seed: u64, expire_claims: &dyn Fn()) -> Vec<Transfer> {
     let mut transfers = Vec::new();
     for round in 0..rounds {
         let first = transfers.len();
-        for _ in 0..20 {
-            let from = random.below(ACCOUNTS as u64) as usize;
-            let to = (from + 1 + random.below(ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
-            transfers.push(Transfer { from, to, cents: 1 + random.below(500) as i64 });
-        }
+        transfers.extend((0..20).map(|_| Transfer::draw(&mut random)));
         let batch: Vec<Value> = (first..transfers.len())
             .map(|n| {
                 let Transfer { from, to, cents } = &transfers[n];
