@@ -1,12 +1,15 @@
 //! The data that runs of different sessions can compete for.
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+use std::{
+    collections::BTreeSet,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash},
+};
 
 use sprag_core::{
     call,
     run::{StateRead, StateWrite},
     session_keys,
-    sql::{Statement, Value},
+    sql::{Statement, Tables, Value},
     timer,
 };
 
@@ -30,8 +33,11 @@ pub(crate) struct Resource {
 enum Kind {
     Key(String),
     Prefix(String),
-    /// The rows of a statement with this text. The id covers its parameters too.
-    Rows(String),
+    /// The rows of a statement. The id covers its text and its parameters.
+    Rows {
+        text_id: u64,
+        tables: Tables,
+    },
 }
 
 impl Resource {
@@ -48,32 +54,32 @@ impl Resource {
             Value::Bytes(bytes) => hash((id, bytes)),
             other => hash((id, other.to_literal())),
         });
-        Self { id, kind: Kind::Rows(text.to_ascii_lowercase()) }
+        Self { id, kind: Kind::Rows { text_id: hash(text), tables: Tables::default() } }
+    }
+
+    /// Adds the tables that the store has reported for a statement.
+    pub(crate) fn with_tables(self, tables: Tables) -> Self {
+        Self { kind: Kind::Rows { text_id: self.text_id(), tables }, ..self }
     }
 
     /// Like the id, but without a statement's parameters.
     pub(crate) fn text_id(&self) -> u64 {
-        let (Kind::Key(text) | Kind::Prefix(text) | Kind::Rows(text)) = &self.kind;
-        hash(text)
-    }
-
-    /// For SQL this is an estimate: whether the query names one of `tables`.
-    pub(crate) fn is_changed_by(&self, writes: &[StateWrite], tables: &[&str]) -> bool {
         match &self.kind {
-            Kind::Key(key) => writes.iter().any(|write| write.key == *key),
-            Kind::Prefix(prefix) => writes.iter().any(|it| it.key.starts_with(prefix) && key_id(&it.key).is_some()),
-            Kind::Rows(text) => words(text).any(|word| tables.contains(&word)),
+            Kind::Key(text) | Kind::Prefix(text) => hash(text),
+            Kind::Rows { text_id, .. } => *text_id,
         }
     }
 
-    /// The table that a statement writes.
-    pub(crate) fn written_table(&self) -> Option<&str> {
-        let Kind::Rows(text) = &self.kind else { return None };
-        let rest = words(text).skip_while(|word| !["into", "update", "delete"].contains(word));
-        rest.skip(1).find(|word| !["from", "public", "main"].contains(word))
+    /// Whether it is a query that another run's write could make outdated.
+    pub(crate) fn is_query(&self) -> bool {
+        matches!(&self.kind, Kind::Rows { tables, .. } if !tables.read.is_empty())
     }
-}
 
-fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|it: char| !it.is_alphanumeric() && it != '_').filter(|word| !word.is_empty())
+    pub(crate) fn is_changed_by(&self, writes: &[StateWrite], written_tables: &BTreeSet<String>) -> bool {
+        match &self.kind {
+            Kind::Key(key) => writes.iter().any(|write| write.key == *key),
+            Kind::Prefix(prefix) => writes.iter().any(|it| it.key.starts_with(prefix) && key_id(&it.key).is_some()),
+            Kind::Rows { tables, .. } => tables.read.iter().any(|table| written_tables.contains(table)),
+        }
+    }
 }

@@ -1,8 +1,11 @@
 //! SQL of one run: its transaction begins with its first statement, and ends with the run's commit or without effect.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use parking_lot::Mutex;
@@ -13,7 +16,7 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{RunSql, execution_gate::Entered, waiting};
-use sprag_store::{Sql, Store, Suspension};
+use sprag_store::{Sql, Store, Suspension, run_history::RunHistory};
 
 use crate::resource::Resource;
 
@@ -30,6 +33,8 @@ pub(crate) struct Transaction {
     conflict: Mutex<Option<Resource>>,
     /// The statements so far, and the length of their texts.
     log: Mutex<(Vec<Resource>, usize)>,
+    written_tables: Mutex<BTreeSet<String>>,
+    history: Arc<RunHistory>,
     is_suspended: AtomicBool,
     /// It has queries from an earlier delivery. Other messages of the session may have run since.
     has_moved: AtomicBool,
@@ -49,6 +54,8 @@ impl Transaction {
             id: Mutex::default(),
             conflict: Mutex::default(),
             log: Mutex::default(),
+            written_tables: Mutex::default(),
+            history: Arc::default(),
             is_suspended: AtomicBool::new(false),
             has_moved: AtomicBool::new(false),
             is_exclusive: false,
@@ -75,13 +82,24 @@ impl Transaction {
         self.log.lock().0.clone()
     }
 
+    pub(crate) fn written_tables(&self) -> BTreeSet<String> {
+        self.written_tables.lock().clone()
+    }
+
+    /// Whether its queries would still give their results.
+    pub(crate) async fn are_reads_current(&self) -> Result<bool, StatementError> {
+        let Some((id, sql)) = self.id().zip(self.store.sql()) else { return Ok(false) };
+        sql.are_reads_current(id).await
+    }
+
     pub(crate) fn validates_reads(&self) -> bool {
         self.store.sql().is_some_and(Sql::validates_reads)
     }
 
     /// The repeat after a conflict is not suspended, so that its reads cannot become outdated again.
-    pub(crate) fn after_conflicts(mut self, conflicts: u32) -> Self {
-        self.is_exclusive = conflicts > 0 && self.validates_reads();
+    pub(crate) fn after_conflicts(mut self, conflicts: u32, history: &Arc<RunHistory>) -> Self {
+        self.is_exclusive = conflicts > 0;
+        self.history = Arc::clone(history);
         self
     }
 
@@ -164,6 +182,7 @@ impl RunSql for Transaction {
             Some(id) => id,
             None => {
                 let id = sql.begin(&self.endpoint).await?;
+                sql.set_history(id, &self.history);
                 *self.id.lock() = Some(id);
                 id
             }
@@ -176,12 +195,14 @@ impl RunSql for Transaction {
         let length = statement.text.len();
         let result = sql.statement(id, statement).await;
         *self.gate.lock() = if sql.blocks_all_writes(id) { waiting::stay_in_gate() } else { None };
+        let tables = result.as_ref().map(|rows| rows.tables.clone()).unwrap_or_default();
+        self.written_tables.lock().extend(tables.written.iter().cloned());
         let (statements, bytes) = &mut *self.log.lock();
         if result == Err(StatementError::Conflict) {
             self.conflict.lock().get_or_insert(resource);
         } else if accesses_rows && *bytes < MAX_LOG_BYTES {
             *bytes += length;
-            statements.push(resource);
+            statements.push(resource.with_tables(tables));
         }
         result.map_err(|error| match error {
             StatementError::Over(text) => StatementError::Over(self.explain(text)),
@@ -196,13 +217,8 @@ impl RunSql for Transaction {
     fn suspend(&self) {
         let Some((id, sql)) = self.id().zip(self.store.sql()) else { return };
         self.blocked_during_http.fetch_or(sql.blocks_all_writes(id), Relaxed);
-        if self.is_exclusive {
-            return;
-        }
-        match sql.suspend(id) {
-            Suspension::Refused => {}
-            Suspension::Suspended => self.is_suspended.store(true, Relaxed),
-            Suspension::Ended => *self.id.lock() = None,
+        if !self.is_exclusive && sql.suspend(id) == Suspension::Suspended {
+            self.is_suspended.store(true, Relaxed);
         }
     }
 }

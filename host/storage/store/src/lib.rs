@@ -32,6 +32,7 @@ pub mod race;
 pub mod read_set;
 mod records;
 pub mod rules;
+pub mod run_history;
 pub mod shared;
 pub mod snapshot;
 pub mod sql;

@@ -5,11 +5,15 @@
 //!
 //! Checked by `sql_conformance!`, on every store that has SQL.
 
+use std::sync::Arc;
+
 use sprag_core::{
     ids::EndpointName,
     sql::{Rows, Statement, StatementError, TransactionId},
 };
 use sprag_macros::async_trait;
+
+use crate::run_history::RunHistory;
 
 /// The result of [`Sql::suspend`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,8 +22,6 @@ pub enum Suspension {
     Refused,
     /// It continues with its next statement or its commit, which fail as a conflict if its reads are outdated.
     Suspended,
-    /// It has ended, because a new transaction is equivalent.
-    Ended,
 }
 
 /// Rules for every implementation:
@@ -35,6 +37,9 @@ pub trait Sql: Send + Sync {
     /// Opens a transaction. Waits for room, with the run's clock stopped.
     async fn begin(&self, endpoint: &EndpointName) -> Result<TransactionId, StatementError>;
 
+    /// Precedes the first statement. Without it, the transaction is that of a first run.
+    fn set_history(&self, _transaction: TransactionId, _history: &Arc<RunHistory>) {}
+
     async fn statement(&self, transaction: TransactionId, statement: Statement) -> Result<Rows, StatementError>;
 
     /// Ends a transaction without effect, soon. Nothing happens where it is over.
@@ -43,7 +48,12 @@ pub trait Sql: Send + Sync {
     /// Makes room for other transactions while the run waits for something else, if this one has only read.
     fn suspend(&self, transaction: TransactionId) -> Suspension;
 
-    /// Whether a change of rows that a suspended transaction has read is a conflict.
+    /// Whether the transaction's queries would still give their results. False if the store cannot tell.
+    async fn are_reads_current(&self, _transaction: TransactionId) -> Result<bool, StatementError> {
+        Ok(false)
+    }
+
+    /// Whether any change of rows that a suspended transaction has read is a conflict, even if it writes no table.
     fn validates_reads(&self) -> bool {
         false
     }

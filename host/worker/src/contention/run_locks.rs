@@ -1,6 +1,13 @@
 //! The locks of one delivery, which it keeps across its runs until it has committed.
 
-use std::{collections::BTreeMap, mem::take, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    mem::take,
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -119,13 +126,13 @@ impl RunLocks {
         let may_refuse = state.may_refuse(request);
         let State { held, wanted, sent_on, to_escalate, run: Some(run), .. } = state else { return local };
         let mut resources: Vec<Resource> = request.reads.iter().filter_map(Resource::of_read).collect();
-        match &run.transaction {
-            Some(transaction) if transaction.validates_reads() => resources.extend(transaction.statements()),
-            Some(transaction) => {
+        if let Some(transaction) = &run.transaction {
+            let statements = transaction.statements();
+            if !transaction.validates_reads() {
                 let mut slow = self.locks.slow_statements.lock();
-                transaction.statements().iter().for_each(|statement| slow.insert(statement.text_id(), ()));
+                statements.iter().for_each(|statement| slow.insert(statement.text_id(), ()));
             }
-            None => {}
+            resources.extend(statements.into_iter().filter(Resource::is_query));
         }
         for resource in resources {
             let id = resource.id;
@@ -170,9 +177,18 @@ impl RunLocks {
         }
         let mut attempts = Vec::new();
         for guard in &guards {
-            attempts.push(ask_store(self.extend_lock(guard, reads.remove(&guard.id()).unwrap_or_default())));
+            attempts.push(ask_store(self.extend_lock(guard, reads.get(&guard.id()).map_or(&[], Vec::as_slice))));
         }
-        let extensions = join_all(attempts).await;
+        let mut extensions = join_all(attempts).await;
+        let is_query = |guard: &KeyGuard| !reads.contains_key(&guard.id());
+        let are_all_held = extensions.iter().all(|extended| *extended == Some(Extended::Current));
+        if guards.iter().any(is_query) && !(are_all_held && self.are_queries_current().await) {
+            for (_, extended) in guards.iter().zip(&mut extensions).filter(|(guard, _)| is_query(guard)) {
+                if *extended == Some(Extended::Current) {
+                    *extended = Some(Extended::Outdated);
+                }
+            }
+        }
 
         let state = &mut *self.state.lock();
         let may_refuse = state.may_refuse(request);
@@ -187,12 +203,18 @@ impl RunLocks {
         }
     }
 
-    /// `reads` is empty for a SQL query, which only a repeat of the run can confirm.
-    async fn extend_lock(&self, guard: &KeyGuard, reads: Vec<&StateRead>) -> Result<Extended, Error> {
+    async fn are_queries_current(&self) -> bool {
+        let transaction = self.state.lock().run.as_ref().and_then(|run| run.transaction.clone());
+        let Some(transaction) = transaction else { return false };
+        ask_store(transaction.are_reads_current()).await == Some(true)
+    }
+
+    /// `reads` is empty for a SQL query, which the caller confirms.
+    async fn extend_lock(&self, guard: &KeyGuard, reads: &[&StateRead]) -> Result<Extended, Error> {
         if !guard.try_extend().await? {
             return Ok(Extended::Busy);
         }
-        let mut is_current = !reads.is_empty();
+        let mut is_current = true;
         for read in reads {
             is_current = is_current && self.locks.is_current(read).await?;
         }
@@ -237,13 +259,12 @@ impl RunLocks {
 
     /// Teaches the forecast. Returns what the run has read, and whether it has changed that.
     fn learn(&self, run: Run, unit: &UnitOfWork) -> Vec<(u64, bool)> {
-        let statements = run.transaction.map(|transaction| transaction.statements()).unwrap_or_default();
-        let tables: Vec<&str> = statements.iter().filter_map(Resource::written_table).collect();
+        let tables = run.transaction.map(|transaction| transaction.written_tables()).unwrap_or_default();
         for (resource, site) in run.read_before_request.values() {
             self.locks.forecast.record(*site, resource.is_changed_by(&unit.writes, &tables));
         }
         let reads = unit.reads.iter().filter_map(Resource::of_read);
-        reads.map(|read| (read.id, read.is_changed_by(&unit.writes, &[]))).collect()
+        reads.map(|read| (read.id, read.is_changed_by(&unit.writes, &BTreeSet::new()))).collect()
     }
 
     /// Returns false if another host has locked one of the keys, which the repeat then waits for.
@@ -271,10 +292,10 @@ impl RunLocks {
         }
     }
 
-    /// Returns whether the statement has probably waited for a run that holds its rows during a request. The repeat
-    /// then queues without a connection.
-    pub(crate) fn queue_for_rows(&self, statement: &Resource) -> bool {
-        if self.locks.slow_statements.lock().get(statement.text_id()).is_none() {
+    /// Returns whether the statement has only waited: for the locks that guard a query, or probably for a run that holds
+    /// its rows during a request. The repeat then queues without a connection.
+    pub(crate) fn queue_for_rows(&self, statement: &Resource, has_waited_for_guard: bool) -> bool {
+        if !has_waited_for_guard && self.locks.slow_statements.lock().get(statement.text_id()).is_none() {
             return false;
         }
         let mut state = self.state.lock();
@@ -407,7 +428,7 @@ impl RunLocks {
 }
 
 /// `None` if the store has failed or is slow. The run then ends, and waits for the lock.
-async fn ask_store<T>(question: impl Future<Output = Result<T, Error>>) -> Option<T> {
+async fn ask_store<T, E: Display>(question: impl Future<Output = Result<T, E>>) -> Option<T> {
     let answer = timeout(STORE_WAIT, question).await.ok()?;
     answer.inspect_err(|error| debug!(%error, "cannot check a lock against other hosts; the run waits for it")).ok()
 }

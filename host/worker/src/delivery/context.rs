@@ -8,6 +8,7 @@ use sprag_core::{
     message::{Delivery, MessageType},
 };
 use sprag_runtime::RunMemos;
+use sprag_store::run_history::RunHistory;
 use tracing::warn;
 
 use super::{
@@ -22,6 +23,7 @@ use crate::{
     fence::Fence,
     handlers::Resolved,
     observer::DeliveryObserver,
+    resource::hash,
     workflows::WorkflowFacts,
 };
 
@@ -49,6 +51,7 @@ pub(super) struct DeliveryContext<'a, 'm> {
     pub(super) runs: u32,
     pub(super) memos: Arc<RunMemos>,
     pub(super) locks: Arc<RunLocks>,
+    pub(super) sql_history: Arc<RunHistory>,
 }
 
 impl Drop for DeliveryContext<'_, '_> {
@@ -92,6 +95,7 @@ impl<'a, 'm> DeliveryContext<'a, 'm> {
             runs: 0,
             memos: memos.lock().take().unwrap_or_default(),
             locks: RunLocks::new(&claim.endpoint.key_locks),
+            sql_history: Arc::new(RunHistory::new(hash((config.name.as_str(), arrival.event_type.as_str())))),
         }
     }
 

@@ -43,8 +43,11 @@ pub(super) async fn recover(
     match (&error, last_run.take()) {
         (CommitError::StateConflict, Some(run)) => {
             context.observer.conflicted();
+            let has_waited = std::mem::take(&mut context.sql_history.findings.lock().has_waited);
             let is_queued = !context.claim.endpoint.is_stopping()
-                && run.conflicting_statement().is_some_and(|statement| context.locks.queue_for_rows(&statement));
+                && run
+                    .conflicting_statement()
+                    .is_some_and(|statement| context.locks.queue_for_rows(&statement, has_waited));
             context.conflicts += u32::from(!is_queued);
             context.locks.note_conflict(context.conflicts);
             match machine::after_conflict(context.conflicts, run.had_sql_conflict()) {

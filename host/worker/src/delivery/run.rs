@@ -193,7 +193,10 @@ async fn result_without_run(
 fn begin_run(context: &DeliveryContext<'_, '_>) -> Option<Arc<Transaction>> {
     let config = &context.claim.endpoint.config;
     let begin = |database| Transaction::new(Arc::clone(&config.store), config.name.clone(), database);
-    let transaction = config.sql.clone().map(|database| Arc::new(begin(database).after_conflicts(context.conflicts)));
+    let transaction = config
+        .sql
+        .clone()
+        .map(|database| Arc::new(begin(database).after_conflicts(context.conflicts, &context.sql_history)));
     context.locks.begin_run(transaction.clone());
     transaction
 }

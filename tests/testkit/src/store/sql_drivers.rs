@@ -87,9 +87,7 @@ pub async fn no_name_reaches_a_savepoint_of_the_host(store: &Subject) {
 pub async fn savepoints_survive_a_suspension(store: &Subject) {
     let id = begin(store).await;
     script(store, id, "SAVEPOINT a; SELECT balance FROM account").await;
-    let suspension = sql(store).suspend(id);
-    assert_ne!(suspension, Suspension::Ended);
-    assert!(suspension == Suspension::Suspended || !sql(store).validates_reads());
+    assert_eq!(sql(store).suspend(id), Suspension::Suspended);
     let other = begin(store).await;
     script(store, other, "INSERT INTO note (id) VALUES (1)").await;
     commit(store, other, "other").await.expect("it commits");

@@ -13,7 +13,7 @@ use std::{
 
 use postgres_protocol::message::backend::Message;
 use sprag_core::{
-    sql::{Mode, Rows, Statement, StatementError, Value},
+    sql::{FORGET_SEQUENCES, Mode, Rows, Statement, StatementError, Value},
     sql_catalog,
     sql_savepoints::{Command, Operation, Savepoints},
 };
@@ -23,9 +23,10 @@ use tokio_postgres::{error::SqlState, types::Type};
 use super::{
     advisory_locks::{self, Reservation},
     errors::{ServerError, unavailable},
-    guard::{self, Checked},
+    guard::{self, Checked, Verb},
     pipeline::Pipeline,
-    response::{Response, cells},
+    precautions::{self, Precautions},
+    response::{Origin, Response, cells},
     result_cache::{self, ResultCache},
     settings::{self, LOCK_TIMEOUT, SEARCH_PATH, STATEMENT_TIMEOUT},
     signature::{self, Signature, SignatureCache},
@@ -34,19 +35,17 @@ use super::{
 use crate::{
     driver::quoted,
     pool::{DEFAULT_PLANNER, Lease},
-    search_path,
+    search_path, time_zone,
 };
 
 /// The names of the statements that each connection prepares once.
 const EXTEND_PATH: &str = "sprag_extend_path";
-const FIND_WRITE: &str = "sprag_find_write";
+const FIND_WRITES: &str = "sprag_find_writes";
 const INSPECT: &str = "sprag_inspect";
-const INSPECT_SQL: &str = "SELECT current_user, pg_catalog.txid_current_if_assigned() IS NOT NULL";
-/// Returns a row if a table is locked for writing. A transaction id is no proof, because `FOR UPDATE` and `nextval`
-/// take one too. Reading `pg_locks` is costly, so it needs that id, or `$1` for a write that may have matched no row.
-const FIND_WRITE_SQL: &str = "SELECT FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid = l.relation \
-    WHERE ($1::boolean OR pg_catalog.txid_current_if_assigned() IS NOT NULL) \
-    AND l.pid = pg_catalog.pg_backend_pid() AND l.mode = 'RowExclusiveLock' AND c.relkind <> 'S' LIMIT 1";
+const LOCK_KEYS: &str = "sprag_lock_keys";
+
+/// How many milliseconds an impatient statement waits for a lock.
+const SHORT_WAIT: u128 = 100;
 
 const RELEASE: &str = "RELEASE SAVEPOINT run";
 const ROLL_BACK: &str = "ROLLBACK TO SAVEPOINT run";
@@ -80,12 +79,24 @@ impl<'a> Request<'a> {
         }
         // Every run of a driver begins with this long query, which is the host's own.
         if statement.text == sql_catalog::QUERY {
-            let checked = Checked { text: sql_catalog::QUERY.into(), has_cte: true, ..Checked::default() };
+            let checked = Checked { text: sql_catalog::QUERY.into(), ..Checked::default() };
+            return Ok(Self::Statement(statement, checked));
+        }
+        if statement.text == FORGET_SEQUENCES {
+            let checked = Checked { text: FORGET_SEQUENCES.into(), verb: Verb::Command, ..Checked::default() };
             return Ok(Self::Statement(statement, checked));
         }
         let checked = guard::check(&statement.text, &statement.parameters).map_err(StatementError::Refused)?;
         Ok(if checked.is_reset_all { Self::ResetAll } else { Self::Statement(statement, checked) })
     }
+}
+
+/// Whether it is a driver's catalog query, which may get a recent result.
+pub(super) fn is_cacheable(statement: &Statement, checked: &Checked<'_>) -> bool {
+    result_cache::is_requested(statement)
+        && checked.settings.is_empty()
+        && !checked.takes_advisory_locks
+        && !checked.notifies
 }
 
 /// The handlers' role, and the state that its transactions share.
@@ -127,6 +138,8 @@ enum Stage<'a> {
     Support,
     NameCheck(&'a str),
     OwnTimeout(&'static str),
+    Keys,
+    Pass,
     Handler,
     Inspection,
     WriteCheck,
@@ -138,11 +151,34 @@ struct Attempt<'a> {
     lease: &'a Lease,
     statement: &'a Statement,
     checked: &'a Checked<'a>,
+    precautions: &'a Precautions,
     time: u128,
     lock_time: u128,
     only_describes: bool,
     /// Otherwise a failure rolls back to the handler's innermost savepoint.
     has_own_savepoint: bool,
+    /// The handler's own timeouts do not apply to it.
+    is_hosts: bool,
+}
+
+impl<'a> Attempt<'a> {
+    /// For a statement of the host's own.
+    fn new(lease: &'a Lease, statement: &'a Statement, checked: &'a Checked<'a>, precautions: &'a Precautions) -> Self {
+        let time = statement.time.as_millis().max(2);
+        // The lock timeout comes first, so that waiting for a lock is retried as a conflict and does not fail the run.
+        let lock_time = time - time.div_ceil(10);
+        Self {
+            lease,
+            statement,
+            checked,
+            precautions,
+            time,
+            lock_time: if precautions.is_impatient { lock_time.min(SHORT_WAIT) } else { lock_time },
+            only_describes: false,
+            has_own_savepoint: true,
+            is_hosts: true,
+        }
+    }
 }
 
 pub(super) struct Executor {
@@ -153,6 +189,8 @@ pub(super) struct Executor {
     /// The command that sets a run's idle limit.
     idle_limit: Option<String>,
     changed_settings: BTreeSet<String>,
+    /// A trigger or a function may have changed one.
+    has_unseen_settings: bool,
     /// The timeouts that the handler had shortened for its last statement.
     own_timeouts: Vec<&'static str>,
     has_begun: bool,
@@ -175,6 +213,7 @@ impl Executor {
             own_timeouts: Vec::new(),
             savepoints: Savepoints::default(),
             changed_settings: BTreeSet::new(),
+            has_unseen_settings: false,
             has_begun: false,
             is_in_role: false,
             is_stateless: true,
@@ -189,6 +228,17 @@ impl Executor {
     /// The transaction has no writes, locks or settings.
     pub(super) fn is_stateless(&self) -> bool {
         self.is_stateless
+    }
+
+    pub(super) fn may_have_settings(&self) -> bool {
+        self.has_unseen_settings || !self.changed_settings.is_empty()
+    }
+
+    /// A wait for a row must not count towards a timeout that the handler has set for a query without locks.
+    pub(super) fn accepts_locking_clause(&self, statement: &Statement) -> bool {
+        !is_read_only(statement)
+            && split_timeout(statement).1.is_none()
+            && ![LOCK_TIMEOUT, STATEMENT_TIMEOUT].iter().any(|name| self.changed_settings.contains(*name))
     }
 
     /// The commands that switch to the store's user until the next statement. `None` if that user is active.
@@ -211,10 +261,10 @@ impl Executor {
         }
         // COMMIT has no time limit, and would keep the session locked while they run.
         self.deferred.push(format!("{limits}; SET CONSTRAINTS ALL IMMEDIATE"));
-        if self.changed_settings.is_empty() {
-            self.after_deferred(search_path::USE_STORES)
-        } else {
+        if self.may_have_settings() {
             self.after_deferred(&lease.reset_statements())
+        } else {
+            self.after_deferred(search_path::USE_STORES)
         }
     }
 
@@ -224,43 +274,80 @@ impl Executor {
     }
 
     pub(super) async fn execute(&mut self, lease: &Lease, request: Request<'_>) -> Result<Rows, StatementError> {
-        let (statement, checked) = match request {
-            Request::Savepoint(command) => return self.apply(lease, command).await.map(|()| Rows::default()),
-            Request::ResetAll => return self.reset_all(lease).await.map(|()| Rows::default()),
-            Request::Settings => return Ok(lease.client().settings.clone()),
-            Request::Statement(statement, checked) => (statement, checked),
-        };
-        let is_cacheable = result_cache::is_requested(statement)
-            && checked.settings.is_empty()
-            && !checked.takes_advisory_locks
-            && !checked.notifies;
+        match request {
+            Request::Savepoint(command) => self.apply(lease, command).await.map(|()| Rows::default()),
+            Request::ResetAll => self.reset_all(lease).await.map(|()| Rows::default()),
+            Request::Settings => Ok(lease.client().settings.clone()),
+            Request::Statement(statement, checked) => {
+                self.execute_statement(lease, statement, &checked, &Precautions::default()).await
+            }
+        }
+    }
+
+    pub(super) async fn execute_statement(
+        &mut self,
+        lease: &Lease,
+        statement: &Statement,
+        checked: &Checked<'_>,
+        precautions: &Precautions,
+    ) -> Result<Rows, StatementError> {
+        let is_cacheable = is_cacheable(statement, checked);
         if is_cacheable && let Some(rows) = self.role.results.get(&statement.text) {
             return Ok(rows);
         }
-        let time = statement.time.as_millis().max(2);
-        let margin = time.div_ceil(10);
-        // The lock timeout comes first, so that waiting for a lock is retried as a conflict and does not fail the run.
-        let lock_time = time - margin;
         // Only a savepoint can end the read-only mode.
         let has_own_savepoint = !(statement.in_savepoint && statement.mode.is_text())
             || self.savepoints.is_empty()
             || is_read_only(statement);
         let attempt =
-            Attempt { lease, statement, checked: &checked, time, lock_time, only_describes: false, has_own_savepoint };
+            Attempt { has_own_savepoint, is_hosts: false, ..Attempt::new(lease, statement, checked, precautions) };
+        self.has_unseen_settings |= precautions.may_change_settings;
         let result = match self.attempt(attempt).await {
             Err(error) if is_cancelled(&error) && !self.own_timeouts.contains(&STATEMENT_TIMEOUT) => {
-                self.examine_timeout(Attempt { time: margin + 1, lock_time: 1, ..attempt }, error).await
+                self.examine_timeout(Attempt { time: attempt.time.div_ceil(10) + 1, lock_time: 1, ..attempt }, error)
+                    .await
             }
             result => result,
         };
-        self.is_stateless &= result.is_ok() && (is_cacheable || !checked.may_leave_state);
+        self.is_stateless &= result.is_ok() && (is_cacheable || precautions.is_stateless);
         if let Ok(rows) = &result {
             // Other runs must not see this transaction's writes, or the effects of its settings.
             if is_cacheable && self.is_stateless && !rows.is_write {
                 self.role.results.insert(&statement.text, rows);
             }
-            self.changed_settings.extend(checked.settings);
+            self.changed_settings.extend(checked.settings.iter().cloned());
         }
+        result
+    }
+
+    /// Executes or describes a statement of the host's own, and undoes it, which also releases its locks on tables.
+    pub(super) async fn inquire(
+        &mut self,
+        lease: &Lease,
+        statement: &Statement,
+        checked: &Checked<'_>,
+        only_describes: bool,
+    ) -> Result<(Rows, Vec<Origin>), StatementError> {
+        let precautions = Precautions::default();
+        let attempt = Attempt { only_describes, ..Attempt::new(lease, statement, checked, &precautions) };
+        // A timeout says nothing about the statement, and the answer is going to be remembered.
+        let timeout_as_conflict = |error| if is_cancelled(&error) { StatementError::Conflict } else { error };
+        let response = self.exchange(attempt, None).await.map_err(timeout_as_conflict)?;
+        self.deferred.insert(self.deferred.len() - 1, ROLL_BACK.to_owned());
+        Ok((response.rows, response.origins))
+    }
+
+    /// Takes the keys of `precautions`. It must precede the handler's first statement.
+    pub(super) async fn lock_outside_savepoints(
+        &mut self,
+        lease: &Lease,
+        limits: &Statement,
+        precautions: &Precautions,
+    ) -> Result<(), StatementError> {
+        let savepoints = std::mem::take(&mut self.savepoints);
+        let checked = Checked { text: "SELECT".into(), ..Checked::default() };
+        let result = self.exchange(Attempt::new(lease, limits, &checked, precautions), None).await.map(drop);
+        self.savepoints = savepoints;
         result
     }
 
@@ -379,7 +466,12 @@ impl Executor {
         let mut response = Response::new(statement, signature);
         // The body is encoded first, so that its refusal leaves the deferred commands in place.
         let unsendable = |error: io::Error| format!("cannot send the statement: {error}");
-        let body = self.body(attempt, &response.binary_columns).map_err(unsendable).map_err(StatementError::Refused)?;
+        let types = signature.map_or(&[][..], |signature| &signature.parameters);
+        let parameters = lease.time_zone().localize_parameters(&statement.parameters, types)?;
+        let body = self
+            .body(attempt, &parameters, &response.binary_columns)
+            .map_err(unsendable)
+            .map_err(StatementError::Refused)?;
         let mut pipeline = self.opening(lease).map_err(unsendable).map_err(StatementError::Aborted)?;
         if attempt.has_own_savepoint {
             pipeline.run(Stage::Opening, "SAVEPOINT run", &[]).map_err(unsendable).map_err(StatementError::Aborted)?;
@@ -394,15 +486,15 @@ impl Executor {
                 self.own_timeouts.push(name);
                 Ok(())
             }
-            (Stage::WriteCheck, Message::DataRow(_)) => {
-                response.rows.is_write = true;
+            (Stage::WriteCheck, Message::DataRow(row)) => {
+                let table = cells(&row)?.into_iter().flatten().map(|name| String::from_utf8_lossy(name).into_owned());
+                response.rows.tables.written.extend(table);
+                // Otherwise the table may be that of an earlier statement.
+                response.rows.is_write |= statement.finds_indirect_writes;
                 Ok(())
             }
             (Stage::Inspection, Message::DataRow(row)) => {
-                if let [Some(user), Some(has_written)] = cells(&row)?[..] {
-                    has_role = user == self.role.name.as_bytes();
-                    self.is_stateless &= has_written == b"f";
-                }
+                has_role = cells(&row)?[..] == [Some(self.role.name.as_bytes())];
                 Ok(())
             }
             _ => Ok(()),
@@ -412,10 +504,12 @@ impl Executor {
             None if has_role => None,
             None => Some(StatementError::Aborted("a handler's statement changed the database role".to_owned())),
         };
+        let columns = signature.map_or(&[][..], |signature| &signature.columns);
         let error = match error {
             Some(error) if is_over(&error) => return Err(error),
             error => response.rejection.take().or(error),
         };
+        let error = error.or_else(|| lease.time_zone().resolve_columns(&mut response.rows.rows, columns).err());
         if error.is_some() || response.is_mispredicted {
             let undo = match attempt.has_own_savepoint {
                 true => ROLL_BACK.to_owned(),
@@ -438,8 +532,9 @@ impl Executor {
         // A failure of the opening closes the connection, so the flags need no undoing.
         if !lease.client().is_prepared_for_handlers.swap(true, Relaxed) {
             pipeline.prepare(EXTEND_PATH, &search_path::append("current_user", true))?;
-            pipeline.prepare(INSPECT, INSPECT_SQL)?;
-            pipeline.prepare(FIND_WRITE, FIND_WRITE_SQL)?;
+            pipeline.prepare(INSPECT, "SELECT current_user")?;
+            pipeline.prepare(FIND_WRITES, precautions::WRITTEN_TABLES)?;
+            pipeline.prepare(LOCK_KEYS, precautions::LOCK_KEYS)?;
         }
         if !self.has_begun {
             pipeline.execute(Stage::Opening, EXTEND_PATH, &[], &[])?;
@@ -451,8 +546,13 @@ impl Executor {
     }
 
     /// The statements behind the savepoint.
-    fn body<'a>(&self, attempt: Attempt<'a>, binary_columns: &[bool]) -> io::Result<Pipeline<Stage<'a>>> {
-        let Attempt { statement, checked, time, lock_time, .. } = attempt;
+    fn body<'a>(
+        &self,
+        attempt: Attempt<'a>,
+        parameters: &[Value],
+        binary_columns: &[bool],
+    ) -> io::Result<Pipeline<Stage<'a>>> {
+        let Attempt { statement, checked, precautions, time, lock_time, .. } = attempt;
         let mut pipeline = Pipeline::new();
         pipeline.run(Stage::Support, &format!("SET LOCAL lock_timeout = {lock_time}"), &[])?;
         let time_limit = format!("SET LOCAL statement_timeout = {time}");
@@ -467,12 +567,19 @@ impl Executor {
             pipeline.run(Stage::Support, &self.role.switch, &[])?;
             pipeline.run(Stage::Support, search_path::USE_HANDLERS, &[])?;
         }
+        if !attempt.only_describes && !precautions.keys.is_empty() {
+            pipeline.execute(Stage::Keys, LOCK_KEYS, &precautions.key_parameters(), &[])?;
+        }
+        for pass in precautions.passes.iter().filter(|_| !attempt.only_describes) {
+            pipeline.describe(pass, declared_types(statement, checked))?;
+            pipeline.execute(Stage::Pass, "", parameters, &[])?;
+        }
         if is_read_only(statement) {
             // Unlike other settings, this one ends when the savepoint is released.
             pipeline.run(Stage::Support, "SET TRANSACTION READ ONLY", &[])?;
         }
         let timeouts = [LOCK_TIMEOUT, STATEMENT_TIMEOUT];
-        for name in timeouts.into_iter().filter(|name| self.changed_settings.contains(*name)) {
+        for name in timeouts.into_iter().filter(|name| !attempt.is_hosts && self.changed_settings.contains(*name)) {
             pipeline.run(Stage::OwnTimeout(name), settings::APPLY_TIMEOUT, &[Value::Text(name.to_owned())])?;
         }
         // A statement that changes the setting must not save this value as its own.
@@ -482,11 +589,15 @@ impl Executor {
             let value = Value::Text(format!("{timeout}ms"));
             pipeline.run(Stage::OwnTimeout(STATEMENT_TIMEOUT), settings::SHORTEN_TIMEOUT, &[value])?;
         }
-        pipeline.describe(&checked.text, declared_types(statement, checked))?;
+        let text = precautions.locking_text.as_deref().unwrap_or(&checked.text);
+        pipeline.describe(text, declared_types(statement, checked))?;
         if attempt.only_describes {
             pipeline.run(Stage::Handler, "", &[])?;
         } else {
-            pipeline.execute(Stage::Handler, "", &statement.parameters, binary_columns)?;
+            pipeline.execute(Stage::Handler, "", parameters, binary_columns)?;
+            if let Some(zone) = attempt.lease.time_zone().name().filter(|_| checked.settings.contains("timezone")) {
+                pipeline.run(Stage::Support, time_zone::RESTORE_AFTER_RESET, &[Value::Text(zone.to_owned())])?;
+            }
             for name in timeouts.into_iter().filter(|name| checked.settings.contains(*name)) {
                 pipeline.run(Stage::Support, settings::SAVE_TIMEOUT, &[Value::Text(name.to_owned())])?;
             }
@@ -495,15 +606,19 @@ impl Executor {
             pipeline.run(Stage::Support, &time_limit, &[])?;
         }
         pipeline.execute(Stage::Inspection, INSPECT, &[], &[])?;
-        if statement.finds_indirect_writes && !checked.is_plain_write && !attempt.only_describes {
-            let may_write = Value::Boolean(checked.may_leave_state || checked.has_cte);
-            pipeline.execute(Stage::WriteCheck, FIND_WRITE, &[may_write], &[])?;
+        if precautions.finds_writes && !attempt.only_describes {
+            pipeline.execute(
+                Stage::WriteCheck,
+                FIND_WRITES,
+                &[Value::Boolean(statement.finds_indirect_writes)],
+                &[],
+            )?;
         }
         Ok(pipeline)
     }
 
     fn explain(&self, attempt: Attempt<'_>, stage: Stage<'_>, mut error: ServerError) -> StatementError {
-        if attempt.checked.takes_advisory_locks {
+        if attempt.checked.takes_advisory_locks || matches!(stage, Stage::Pass) {
             // It would refer to the rewritten text.
             error.remove_position();
         }
@@ -515,6 +630,7 @@ impl Executor {
                 ))
             }
             Stage::Opening => error.to_outage(),
+            Stage::Keys if error.has_state(&SqlState::QUERY_CANCELED) => StatementError::Conflict,
             Stage::Inspection | Stage::WriteCheck if !error.has_state(&SqlState::QUERY_CANCELED) => error.to_outage(),
             Stage::NameCheck(name) if error.has_state(&SqlState::DIVISION_BY_ZERO) => {
                 StatementError::Refused(system_names::refusal(name))
@@ -537,7 +653,7 @@ fn is_cancelled(error: &StatementError) -> bool {
 }
 
 /// Omits trailing zeros, with which the server would report surplus parameters as being of unknown type.
-fn declared_types(statement: &Statement, checked: &Checked<'_>) -> Vec<u32> {
+pub(super) fn declared_types(statement: &Statement, checked: &Checked<'_>) -> Vec<u32> {
     let mut types = match &statement.mode {
         Mode::Text { parameter_types } => parameter_types.clone(),
         Mode::Typed | Mode::Untyped | Mode::Settings => Vec::new(),

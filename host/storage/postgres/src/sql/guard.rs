@@ -19,13 +19,17 @@ const COMMANDS: [&str; 8] = ["call", "explain", "lock", "notify", "refresh", "re
 /// The statements that `EXPLAIN ANALYZE` could execute, and that handlers may not.
 const UNEXPLAINABLE: [&str; 3] = ["create", "declare", "execute"];
 
-/// Keywords that can precede a parenthesis, and built-in functions that leave nothing in a transaction.
-const STATELESS_CALLS: &str = "select from join on using where and or not in exists any all as by having case when \
-    then else union except intersect values lateral over filter distinct between like ilike limit offset array row \
-    cast numeric varchar coalesce nullif greatest least count sum avg min max bool_and bool_or string_agg array_agg \
-    json_agg jsonb_agg to_json to_jsonb row_to_json json_build_object jsonb_build_object json_build_array \
-    jsonb_build_array row_number rank abs round floor ceil concat lower upper length substring replace trim now \
-    date_trunc extract to_char unnest cardinality gen_random_uuid current_setting current_schema to_regtype version";
+/// What a statement's first keyword says about it.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Verb {
+    /// The server can plan it without executing it.
+    #[default]
+    Planned,
+    Show,
+    /// It takes a lock, changes a setting or notifies.
+    Command,
+    WritingCommand,
+}
 
 /// An allowed statement, and the conditions for executing it.
 #[derive(Default)]
@@ -40,11 +44,21 @@ pub(crate) struct Checked<'a> {
     /// Restricted names that the server must confirm as the user's own.
     pub(super) unknown_names: BTreeSet<String>,
     pub(super) notifies: bool,
-    /// It could take an advisory lock, change a setting or notify.
-    pub(super) may_leave_state: bool,
-    /// Its command tag will show that it writes.
-    pub(super) is_plain_write: bool,
-    pub(super) has_cte: bool,
+    pub(super) verb: Verb,
+    /// Of the handler's own text.
+    pub(super) tokens: Vec<Token<'a>>,
+}
+
+impl Checked<'_> {
+    /// Where the handler's text begins, after any comment.
+    pub(super) fn start(&self) -> usize {
+        self.tokens.first().map_or(0, |token| token.span.start)
+    }
+
+    /// Where it ends, before any semicolon or comment.
+    pub(super) fn end(&self) -> usize {
+        self.tokens.iter().rfind(|token| !token.is(';')).map_or(0, |token| token.span.end)
+    }
 }
 
 /// The server rejects text with several statements. Savepoint statements are not passed here.
@@ -56,9 +70,6 @@ pub(super) fn check<'a>(text: &'a str, parameters: &[Value]) -> Result<Checked<'
     for (position, token) in tokens.iter().enumerate() {
         let Some(name) = token.name() else { continue };
         let is_called = tokens.get(position + 1).is_some_and(|next| next.is('('));
-        if is_called && !checked.may_leave_state {
-            checked.may_leave_state = !STATELESS_CALLS.split(' ').any(|known| token.is_word(known));
-        }
         match name {
             "set_config" => {
                 let setting = settings::check_set_config(&tokens, position, parameters, &mut checked.text_parameters)?;
@@ -82,6 +93,7 @@ pub(super) fn check<'a>(text: &'a str, parameters: &[Value]) -> Result<Checked<'
     }
     checked.takes_advisory_locks = !edits.is_empty();
     checked.text = advisory_locks::apply(text, edits);
+    checked.tokens = tokens;
     Ok(checked)
 }
 
@@ -91,8 +103,8 @@ fn check_beginning(tokens: &[Token<'_>]) -> Result<Checked<'static>, String> {
     let rest = &tokens[first + 1..];
     let is_among = |token: &Token<'_>, words: &[&str]| words.iter().any(|word| token.is_word(word));
     if is_among(keyword, &BEGINNINGS) {
-        let is_plain_write = is_among(keyword, &["insert", "update", "delete", "merge"]);
-        return Ok(Checked { is_plain_write, has_cte: keyword.is_word("with"), ..Checked::default() });
+        let verb = if keyword.is_word("show") { Verb::Show } else { Verb::Planned };
+        return Ok(Checked { verb, ..Checked::default() });
     }
     if !is_among(keyword, &COMMANDS) {
         return Err(format!(
@@ -101,7 +113,9 @@ fn check_beginning(tokens: &[Token<'_>]) -> Result<Checked<'static>, String> {
             keyword.name().unwrap_or_default()
         ));
     }
-    let mut checked = Checked { may_leave_state: true, ..Checked::default() };
+    let may_write = is_among(keyword, &["call", "explain", "refresh", "truncate"]);
+    let mut checked =
+        Checked { verb: if may_write { Verb::WritingCommand } else { Verb::Command }, ..Checked::default() };
     match (keyword.name(), rest) {
         (Some("reset"), [all, end @ ..]) if all.is_word("all") && end.iter().all(|token| token.is(';')) => {
             checked.is_reset_all = true;
@@ -127,18 +141,6 @@ fn is_insert_target(preceding: &[Token<'_>]) -> bool {
 mod tests {
     fn check(text: &str) -> Result<(), String> {
         super::check(text, &[]).map(drop)
-    }
-
-    fn may_leave_state(text: &str) -> bool {
-        super::check(text, &[]).expect("the statement is allowed").may_leave_state
-    }
-
-    #[test]
-    fn only_unknown_functions_may_leave_state() {
-        assert!(!may_leave_state("SELECT count(*), 'f(' FROM t WHERE a IN (1) AND b = (2) AND c > NOW ()"));
-        for text in ["SELECT set_tenant($1)", "SELECT pg_notify /* */ ('a', 'b')", "SELECT * FROM \"Lock\"(1)"] {
-            assert!(may_leave_state(text), "{text}");
-        }
     }
 
     #[test]

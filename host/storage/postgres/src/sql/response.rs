@@ -11,6 +11,13 @@ use super::{signature::Signature, values};
 /// The command tags of writes.
 const WRITES: [&str; 6] = ["INSERT", "UPDATE", "DELETE", "MERGE", "TRUNCATE", "REFRESH"];
 
+/// The table and column that a result's column shows. Both are zero for an expression.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Origin {
+    pub(super) table: u32,
+    pub(super) column: i16,
+}
+
 pub(super) struct Response<'a> {
     statement: &'a Statement,
     /// Without one, all columns are text.
@@ -18,6 +25,7 @@ pub(super) struct Response<'a> {
     pub(super) binary_columns: Vec<bool>,
     pub(super) parameter_types: Vec<u32>,
     pub(super) rows: Rows,
+    pub(super) origins: Vec<Origin>,
     bytes: usize,
     /// The statement's types differ from the signature.
     pub(super) is_mispredicted: bool,
@@ -34,6 +42,7 @@ impl<'a> Response<'a> {
             binary_columns: columns.map(|column| values::has_decoder(column, statement.mode == Mode::Typed)).collect(),
             parameter_types: Vec::new(),
             rows: Rows::default(),
+            origins: Vec::new(),
             bytes: 0,
             is_mispredicted: false,
             rejection: None,
@@ -55,6 +64,7 @@ impl<'a> Response<'a> {
                 let mut fields = body.fields();
                 while let Some(field) = fields.next()? {
                     self.rows.columns.push(field.name().to_owned());
+                    self.origins.push(Origin { table: field.table_oid(), column: field.column_id() });
                     self.rows.column_types.push(ColumnType { oid: field.type_oid(), modifier: field.type_modifier() });
                 }
                 self.verify_signature();

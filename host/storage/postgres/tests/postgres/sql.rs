@@ -2,6 +2,7 @@
 
 mod drivers;
 mod fixture;
+mod isolation;
 mod results;
 mod row_security;
 mod transaction_state;

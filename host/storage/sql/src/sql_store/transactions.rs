@@ -14,10 +14,10 @@ use parking_lot::Mutex;
 use sprag_core::{
     ids::EndpointName,
     sql::{Rows, Statement, StatementError, TransactionId},
-    sql_savepoints::{Command, Savepoints},
+    sql_savepoints::Command,
 };
 use sprag_macros::async_trait;
-use sprag_store::{Error, Sql, Suspension, Written, snapshot::Snapshot};
+use sprag_store::{Error, Sql, Suspension, Written, run_history::RunHistory, snapshot::Snapshot};
 use tokio::sync::Semaphore;
 
 use super::{
@@ -38,7 +38,11 @@ pub trait HandlerRole: Send + Sync {
     }
 
     /// The transaction may be idle for `run_time`.
-    async fn begin(self: Arc<Self>, run_time: Duration) -> Result<Box<dyn OpenTransaction>, StatementError>;
+    async fn begin(
+        self: Arc<Self>,
+        run_time: Duration,
+        history: Arc<RunHistory>,
+    ) -> Result<Box<dyn OpenTransaction>, StatementError>;
 }
 
 /// Dropping it closes the connection, which rolls back.
@@ -51,13 +55,23 @@ pub trait OpenTransaction: Send + 'static {
         Ok(())
     }
 
-    /// Whether it has no writes, locks or settings, so that the run could continue in a new transaction.
-    fn is_stateless(&self) -> bool {
+    /// Whether it has no writes, locks or settings, so that the run could continue on another connection.
+    fn can_suspend(&self) -> bool {
         false
     }
 
-    /// Continues a [stateless](Self::is_stateless) transaction that was rolled back while it had savepoints.
-    fn inherit(&mut self, _savepoints: Savepoints) {}
+    /// Returns the connection until the next statement that is not a savepoint statement.
+    async fn suspend(&mut self) {}
+
+    /// See [`Sql::are_reads_current`].
+    async fn are_reads_current(&mut self) -> Result<bool, StatementError> {
+        Ok(false)
+    }
+
+    /// The last checks of the handler's queries.
+    async fn prepare_commit(&mut self) -> Result<(), StatementError> {
+        Ok(())
+    }
 
     async fn roll_back(self: Box<Self>);
 
@@ -104,12 +118,10 @@ pub(super) struct Transactions {
 
 pub(super) struct Entry {
     endpoint: EndpointName,
-    /// `None` while the transaction is suspended.
-    slot: Option<Slot>,
-    /// The names of the handler's savepoints, which outlast a suspension.
-    savepoints: Savepoints,
+    slot: Slot,
+    history: Arc<RunHistory>,
     /// As of its last statement. It is outside the slot, which a ping can have locked.
-    is_stateless: bool,
+    can_suspend: bool,
 }
 
 type Slot = Arc<tokio::sync::Mutex<Transaction>>;
@@ -117,8 +129,21 @@ type Slot = Arc<tokio::sync::Mutex<Transaction>>;
 struct Transaction {
     /// `None` before the first statement. An error stays, so that the run cannot commit as if it had used no SQL.
     stage: Option<Result<Box<dyn OpenTransaction>, StatementError>>,
-    inherited: Savepoints,
-    _permit: RunPermit,
+    /// `None` while the transaction is suspended.
+    permit: Option<RunPermit>,
+}
+
+impl Transaction {
+    fn open(&mut self) -> Option<&mut Box<dyn OpenTransaction>> {
+        self.stage.as_mut()?.as_mut().ok()
+    }
+
+    fn keep_if_over<T>(&mut self, result: Result<T, StatementError>) -> Result<T, StatementError> {
+        if let Some(error) = result.as_ref().err().filter(|error| is_over(error)) {
+            self.stage = Some(Err(error.clone()));
+        }
+        result
+    }
 }
 
 impl Transactions {
@@ -136,68 +161,32 @@ impl Transactions {
         self.open.lock().get_mut(&id).map(access).ok_or_else(ended)
     }
 
-    async fn new_slot(&self, endpoint: &EndpointName, inherited: Savepoints) -> Slot {
-        let permit = sprag_clock::queued(self.permits.acquire(endpoint)).await;
-        let slot: Slot = Arc::new(Transaction { stage: None, inherited, _permit: permit }.into());
-        if let Some(interval) = self.role.ping_interval() {
-            tokio::spawn(keep_alive(Arc::downgrade(&slot), interval));
-        }
-        slot
-    }
-
-    async fn resume(&self, id: TransactionId) -> Result<Slot, StatementError> {
-        let (endpoint, savepoints) = self.with_entry(id, |entry| (entry.endpoint.clone(), entry.savepoints.clone()))?;
-        let slot = self.new_slot(&endpoint, savepoints).await;
-        self.with_entry(id, |entry| Arc::clone(entry.slot.get_or_insert(slot)))
-    }
-
-    async fn execute(&self, id: TransactionId, slot: Slot, statement: Statement) -> Result<Rows, StatementError> {
-        self.with_entry(id, |entry| entry.is_stateless = false)?;
-        let role = Arc::clone(&self.role);
-        // A separate task finishes the statement even if the run is stopped.
-        let task = tokio::spawn(async move {
-            let Transaction { stage, inherited, .. } = &mut *slot.lock().await;
-            let stage = match stage {
-                Some(stage) => stage,
-                none => none.insert(role.begin(statement.run_time).await),
-            };
-            let open = stage.as_mut().map_err(|error| error.clone())?;
-            if !inherited.is_empty() {
-                open.inherit(std::mem::take(inherited));
-            }
-            let result = open.statement(&statement).await;
-            if let Some(error) = result.as_ref().err().filter(|error| is_over(error)) {
-                *stage = Err(error.clone());
-            }
-            Ok((result?, stage.as_ref().is_ok_and(|open| open.is_stateless())))
-        });
-        let aborted = |error| Err(StatementError::Unavailable(format!("the statement was aborted: {error}")));
-        let (rows, is_stateless) = task.await.unwrap_or_else(aborted)?;
-        self.with_entry(id, |entry| entry.is_stateless = is_stateless)?;
-        Ok(rows)
+    async fn permit(&self, endpoint: &EndpointName) -> RunPermit {
+        sprag_clock::queued(self.permits.acquire(endpoint)).await
     }
 }
 
-fn roll_back(slot: Option<Slot>) {
-    // Without a runtime, dropping the slot closes the connection.
-    let (Some(slot), Ok(runtime)) = (slot, tokio::runtime::Handle::try_current()) else { return };
-    runtime.spawn(async move {
-        if let Some(Ok(open)) = slot.lock().await.stage.take() {
-            open.roll_back().await;
-        }
-    });
+/// A separate task finishes the work on the connection even if the run is stopped.
+async fn detached<T: Send + 'static>(
+    work: impl Future<Output = Result<T, StatementError>> + Send + 'static,
+) -> Result<T, StatementError> {
+    let aborted = |error| Err(StatementError::Unavailable(format!("the statement was aborted: {error}")));
+    tokio::spawn(work).await.unwrap_or_else(aborted)
 }
 
 /// Commits the transaction with `write`. `None`: the server has no open transaction, and nothing was written.
 pub(super) async fn commit(entry: Entry, write: &Prepared) -> Result<Option<Written>, Error> {
-    let Some(slot) = entry.slot else { return Ok(None) };
-    let open = match slot.lock().await.stage.take() {
-        None => return Ok(None),
-        Some(Err(StatementError::Conflict)) => return Err(Error::StateConflict),
-        Some(Err(StatementError::Unavailable(text))) => return Err(Error::Unavailable(text)),
-        Some(Err(error)) => return Err(Error::Refused(error.to_string())),
-        Some(Ok(open)) => open,
+    let refusal = |error| match error {
+        StatementError::Conflict => Error::StateConflict,
+        StatementError::Unavailable(text) => Error::Unavailable(text),
+        error => Error::Refused(error.to_string()),
     };
+    let (stage, permit) = {
+        let mut transaction = entry.slot.lock().await;
+        (transaction.stage.take(), transaction.permit.take())
+    };
+    let (Some(mut open), Some(_permit)) = (stage.transpose().map_err(refusal)?, permit) else { return Ok(None) };
+    open.prepare_commit().await.map_err(refusal)?;
     let to_error = open.commit_error();
     let (mut link, handover) = open.hand_over(write).await.map_err(to_error)?;
     let written = match handover {
@@ -231,40 +220,83 @@ pub fn is_over(error: &StatementError) -> bool {
 #[async_trait]
 impl Sql for Transactions {
     async fn begin(&self, endpoint: &EndpointName) -> Result<TransactionId, StatementError> {
-        let slot = Some(self.new_slot(endpoint, Savepoints::default()).await);
-        let entry = Entry { endpoint: endpoint.clone(), slot, savepoints: Savepoints::default(), is_stateless: false };
+        let slot: Slot = Arc::new(Transaction { stage: None, permit: Some(self.permit(endpoint).await) }.into());
+        if let Some(interval) = self.role.ping_interval() {
+            tokio::spawn(keep_alive(Arc::downgrade(&slot), interval));
+        }
+        let entry = Entry { endpoint: endpoint.clone(), slot, history: Arc::default(), can_suspend: false };
         let id = TransactionId(self.next.fetch_add(1, Relaxed));
         self.open.lock().insert(id, entry);
         Ok(id)
     }
 
+    fn set_history(&self, id: TransactionId, history: &Arc<RunHistory>) {
+        if let Some(entry) = self.open.lock().get_mut(&id) {
+            entry.history = Arc::clone(history);
+        }
+    }
+
     async fn statement(&self, id: TransactionId, statement: Statement) -> Result<Rows, StatementError> {
         self.role.check(&statement)?;
-        let command = Command::of(&statement);
-        let rows = match self.with_entry(id, |entry| entry.slot.clone())? {
-            Some(slot) => self.execute(id, slot, statement).await?,
-            // A suspended transaction has nothing to undo.
-            None if command.is_some() => Rows::default(),
-            None => self.execute(id, self.resume(id).await?, statement).await?,
-        };
-        if let Some(command) = command {
-            self.with_entry(id, |entry| entry.savepoints.apply(command))??;
+        let (slot, endpoint, history) = self.with_entry(id, |entry| {
+            entry.can_suspend = false;
+            (Arc::clone(&entry.slot), entry.endpoint.clone(), Arc::clone(&entry.history))
+        })?;
+        let mut transaction = slot.lock_owned().await;
+        if transaction.permit.is_none() && Command::of(&statement).is_none() {
+            transaction.permit = Some(self.permit(&endpoint).await);
         }
+        let role = Arc::clone(&self.role);
+        let (rows, can_suspend) = detached(async move {
+            let stage = match &mut transaction.stage {
+                Some(stage) => stage,
+                none => none.insert(role.begin(statement.run_time, history).await),
+            };
+            let open = stage.as_mut().map_err(|error| error.clone())?;
+            let result = open.statement(&statement).await.map(|rows| (rows, open.can_suspend()));
+            transaction.keep_if_over(result)
+        })
+        .await?;
+        self.with_entry(id, |entry| entry.can_suspend = can_suspend)?;
         Ok(rows)
     }
 
+    async fn are_reads_current(&self, id: TransactionId) -> Result<bool, StatementError> {
+        let slot = self.with_entry(id, |entry| Arc::clone(&entry.slot))?;
+        detached(async move {
+            let mut transaction = slot.lock().await;
+            let Some(open) = transaction.open() else { return Ok(false) };
+            let result = open.are_reads_current().await;
+            transaction.keep_if_over(result)
+        })
+        .await
+    }
+
     fn suspend(&self, id: TransactionId) -> Suspension {
-        let mut open = self.open.lock();
-        let Some(entry) = open.get_mut(&id).filter(|entry| entry.is_stateless) else { return Suspension::Refused };
-        roll_back(entry.slot.take());
-        if !entry.savepoints.is_empty() {
-            return Suspension::Suspended;
-        }
-        open.remove(&id);
-        Suspension::Ended
+        let slot = self.open.lock().get(&id).filter(|entry| entry.can_suspend).map(|entry| Arc::clone(&entry.slot));
+        let Some(slot) = slot else { return Suspension::Refused };
+        let locked = Arc::clone(&slot).try_lock_owned();
+        tokio::spawn(async move {
+            let mut transaction = match locked {
+                Ok(transaction) => transaction,
+                Err(_) => slot.lock_owned().await,
+            };
+            // If a ping had the slot, the next statement may have come first.
+            if let Some(open) = transaction.open().filter(|open| open.can_suspend()) {
+                open.suspend().await;
+                transaction.permit = None;
+            }
+        });
+        Suspension::Suspended
     }
 
     fn roll_back(&self, id: TransactionId) {
-        roll_back(self.take(id).and_then(|entry| entry.slot));
+        // Without a runtime, dropping the slot closes the connection.
+        let (Some(entry), Ok(runtime)) = (self.take(id), tokio::runtime::Handle::try_current()) else { return };
+        runtime.spawn(async move {
+            if let Some(Ok(open)) = entry.slot.lock().await.stage.take() {
+                open.roll_back().await;
+            }
+        });
     }
 }

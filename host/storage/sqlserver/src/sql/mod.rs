@@ -28,7 +28,7 @@ use sprag_sql::sql_store::{
     link::Link,
     transactions::{HandlerRole, OpenTransaction, is_over},
 };
-use sprag_store::Error;
+use sprag_store::{Error, run_history::RunHistory};
 use tiberius::{Column, Query, QueryItem, Row};
 use tracing::{instrument::WithSubscriber as _, subscriber::NoSubscriber};
 
@@ -92,7 +92,11 @@ impl HandlerRole for Role {
         )))
     }
 
-    async fn begin(self: Arc<Self>, _: Duration) -> Result<Box<dyn OpenTransaction>, StatementError> {
+    async fn begin(
+        self: Arc<Self>,
+        _: Duration,
+        _: Arc<RunHistory>,
+    ) -> Result<Box<dyn OpenTransaction>, StatementError> {
         let mut lease = self.connections.lend().await.map_err(|error| unavailable(error.into()))?;
         let user = if let Guard::User(user) = &self.guard { Some(user.as_str()) } else { None };
         let cookie = role::begin(lease.connection(), user).await.map_err(unavailable)?;

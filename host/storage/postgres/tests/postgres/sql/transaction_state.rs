@@ -280,7 +280,7 @@ async fn a_cached_result_has_no_uncommitted_rows_and_expires() {
     fixture.commit().await;
     let started = tokio::time::Instant::now();
     fixture.rows(COUNT, &[]).await;
-    assert_eq!(fixture.sql().suspend(fixture.id), Suspension::Ended);
+    assert_eq!(fixture.sql().suspend(fixture.id), Suspension::Suspended);
     fixture.client.batch_execute("DELETE FROM item").await.unwrap();
     fixture.id = fixture.sql().begin(&sample::endpoint()).await.unwrap();
     let lifetime = std::time::Duration::from_secs(5);
