@@ -46,6 +46,8 @@ pub struct Findings {
     pub has_conflict: bool,
     /// The last conflict was only a wait for a query's locks.
     pub has_waited: bool,
+    /// A query could not be confirmed after a rollback to a savepoint had released its locks.
+    pub has_lost_guard: bool,
     /// The store's cached description of a statement may be outdated.
     pub has_outdated_plan: bool,
 }

@@ -230,8 +230,8 @@ impl Executor {
         self.is_stateless
     }
 
-    pub(super) fn may_have_settings(&self) -> bool {
-        self.has_unseen_settings || !self.changed_settings.is_empty()
+    pub(super) fn has_changed_settings(&self) -> bool {
+        !self.changed_settings.is_empty()
     }
 
     /// A wait for a row must not count towards a timeout that the handler has set for a query without locks.
@@ -261,7 +261,7 @@ impl Executor {
         }
         // COMMIT has no time limit, and would keep the session locked while they run.
         self.deferred.push(format!("{limits}; SET CONSTRAINTS ALL IMMEDIATE"));
-        if self.may_have_settings() {
+        if self.has_unseen_settings || self.has_changed_settings() {
             self.after_deferred(&lease.reset_statements())
         } else {
             self.after_deferred(search_path::USE_STORES)

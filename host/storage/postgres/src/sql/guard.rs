@@ -50,9 +50,9 @@ pub(crate) struct Checked<'a> {
 }
 
 impl Checked<'_> {
-    /// Where the handler's text begins, after any comment.
+    /// Where the handler's text begins, after any semicolon or comment.
     pub(super) fn start(&self) -> usize {
-        self.tokens.first().map_or(0, |token| token.span.start)
+        self.tokens.iter().find(|token| !token.is(';')).map_or(0, |token| token.span.start)
     }
 
     /// Where it ends, before any semicolon or comment.
@@ -141,6 +141,16 @@ fn is_insert_target(preceding: &[Token<'_>]) -> bool {
 mod tests {
     fn check(text: &str) -> Result<(), String> {
         super::check(text, &[]).map(drop)
+    }
+
+    /// The host appends locking clauses there, which must not land in a comment.
+    #[test]
+    fn a_statement_ends_at_its_last_token() {
+        for body in ["SELECT 1", "SELECT E'a'", "SELECT E'a'\n'b'", "SELECT $$a$$"] {
+            let text = format!("/* a */; {body} -- b\n; -- c");
+            let checked = super::check(&text, &[]).unwrap();
+            assert_eq!(&text[checked.start()..checked.end()], body);
+        }
     }
 
     #[test]

@@ -19,10 +19,11 @@ pub(super) struct Inquiry<'a> {
     pub(super) checked: &'a Checked<'a>,
 }
 
-impl<'a> Inquiry<'a> {
-    /// The statement without a final semicolon or comment.
-    pub(super) fn body(&self) -> &'a str {
-        &self.statement.text[..self.checked.end()]
+impl Inquiry<'_> {
+    /// The statement without the semicolons and comments around it. Its tokens keep their positions.
+    pub(super) fn body(&self) -> String {
+        let (start, end) = (self.checked.start(), self.checked.end());
+        " ".repeat(start) + &self.statement.text[start..end]
     }
 
     /// `text` contains the statement, and gets its parameters. `None` if the server rejects it.
@@ -36,7 +37,7 @@ impl<'a> Inquiry<'a> {
 
     /// Where each column of the statement's result comes from.
     pub(super) async fn origins(&mut self) -> Result<Vec<Origin>, StatementError> {
-        Ok(self.ask_with_parameters(self.body().to_owned(), true).await?.1)
+        Ok(self.ask_with_parameters(self.body(), true).await?.1)
     }
 
     /// Executes a query of the host's own, whose only value is JSON.

@@ -7,8 +7,8 @@
 //!   advisory lock on its text and parameters, and locks the rows that it returns from tables whose rows the run changes.
 //! - Before a write, each earlier query that lacks its guard takes the locks and is executed again. Another result is a
 //!   conflict, and so is a query that cannot be executed again.
-//! - The repeat after a conflict begins with all the advisory locks that it knows, in one order, and takes the others
-//!   as it reads. So does a run whose event type has needed them before (`hints`).
+//! - The repeat after a conflict takes the locks as it reads. So does a run whose event type has needed them (`hints`).
+//! - A run that has locks waits only briefly for more. Its repeat begins with all its advisory locks, in one order.
 //!
 //! `shapes` finds out what a statement does, `row_locks` how to lock its rows, and `ledger` records what is held.
 
@@ -30,7 +30,7 @@ use sprag_store::run_history::{LockMode, RunHistory, Write, Writes, add_write};
 
 use self::{
     hints::{Hint, Hints},
-    ledger::{Guard, Ledger},
+    ledger::Ledger,
     shape::Shape,
     shapes::{Analysis, Shapes},
 };
@@ -82,12 +82,21 @@ pub(super) struct Isolation {
     ledger: Ledger,
     /// The locks that the server's transaction has taken before any savepoint. `None` until its first statement.
     lasting_locks: Option<BTreeMap<i64, LockMode>>,
-    holds_locks: bool,
+    /// A query has taken locks since then.
+    has_guards: bool,
+    has_run_users_code: bool,
 }
 
 impl Isolation {
     pub(super) fn new(knowledge: Arc<Knowledge>, history: Arc<RunHistory>) -> Self {
-        Self { knowledge, history, ledger: Ledger::default(), lasting_locks: None, holds_locks: false }
+        Self {
+            knowledge,
+            history,
+            ledger: Ledger::default(),
+            lasting_locks: None,
+            has_guards: false,
+            has_run_users_code: false,
+        }
     }
 
     pub(super) fn allows_suspension(&self) -> bool {
@@ -98,14 +107,15 @@ impl Isolation {
     pub(super) fn suspend(&mut self) {
         self.ledger.suspend();
         self.lasting_locks = None;
-        self.holds_locks = false;
+        self.has_guards = false;
     }
 
     /// Follows a savepoint statement that has succeeded.
     pub(super) fn note_savepoint(&mut self, command: &Command, executor: &Executor) {
         self.ledger.set_depth(executor.savepoints.depth());
         if matches!(command, Command::RollBackTo(_)) {
-            self.ledger.roll_back(executor.may_have_settings());
+            let has_settings = self.has_run_users_code || executor.has_changed_settings();
+            self.ledger.roll_back(has_settings, self.history.findings.lock().has_lost_guard);
         }
     }
 
@@ -116,15 +126,15 @@ impl Isolation {
             return self.execute_unplanned(inquiry).await;
         };
         let shape = &analysis.shape;
+        self.has_run_users_code |= shape.runs_users_code;
         self.expect(&shape.written);
         if shape.may_write() {
             self.guard_earlier_queries(inquiry.executor, inquiry.lease, inquiry.statement.time).await?;
         }
-        let mut precautions = precautions_for(shape);
         let guard = self.writes_to_guard_against(&analysis);
-        let (mut rows, guard) = match guard.is_empty() {
-            true => (run(&mut inquiry, &precautions).await?, Guard::default()),
-            false => self.read_locked(&mut inquiry, &analysis, guard, &mut precautions, false).await?,
+        let mut rows = match guard.is_empty() {
+            true => run(&mut inquiry, &precautions_for(shape)).await?,
+            false => self.read_locked(&mut inquiry, &analysis, &guard, false).await?,
         };
         if !shape.read.is_empty() {
             self.ledger.add_query(inquiry.statement, Arc::clone(&analysis), guard, &rows);
@@ -152,8 +162,7 @@ impl Isolation {
         let mut written = std::mem::take(&mut rows.tables.written);
         written.retain(|table| !shape.written.contains_key(table));
         // The server lists the writes of the whole transaction, and not how each table was written.
-        let indirect = written.iter().filter(|table| !self.ledger.has_written_to(table));
-        let indirect: Writes = indirect.map(|table| (table.clone(), Write::Change)).collect();
+        let indirect: Writes = written.iter().map(|table| (table.clone(), Write::Change)).collect();
         written.extend(shape.written.keys().cloned());
         written.iter().for_each(|table| self.ledger.add_write(table));
         rows.is_write |= !shape.written.is_empty();
@@ -185,8 +194,8 @@ impl Isolation {
         let expected = |table: &String| {
             let hinted = match self.knowledge.hints.predict((self.history.kind, analysis.id), table) {
                 Hint::Known(write) => write,
-                // A write would be a conflict, and the repeat would get other random values.
-                Hint::Unknown => (!analysis.shape.is_repeatable).then_some(Write::Change),
+                // A write would be a conflict, and the repeat would get another random value or time.
+                Hint::Unknown => (!analysis.shape.outlasts_transaction()).then_some(Write::Change),
             };
             Some((table.clone(), hinted.max(findings.writes.get(table).copied())?))
         };
@@ -209,7 +218,6 @@ impl Isolation {
             let result =
                 Box::pin(inquiry.executor.lock_outside_savepoints(inquiry.lease, &statement, &precautions)).await;
             self.note_wait(result)?;
-            self.holds_locks = true;
         }
         self.lasting_locks = Some(locks);
         Ok(())
@@ -245,16 +253,20 @@ impl Isolation {
         &mut self,
         inquiry: &mut Inquiry<'_>,
         analysis: &Analysis,
-        writes: Writes,
-        precautions: &mut Precautions,
+        writes: &Writes,
         has_earlier_result: bool,
-    ) -> Result<(Rows, Guard), StatementError> {
+    ) -> Result<Rows, StatementError> {
         let (statement, shape) = (inquiry.statement, &analysis.shape);
-        precautions.keys = self.keys(statement, inquiry.checked, shape);
-        let is_held = |(key, mode): &(i64, LockMode)| self.lasting_locks.iter().any(|it| it.get(key) >= Some(mode));
-        let is_lasting = precautions.keys.iter().all(is_held);
-        precautions.is_impatient = !is_lasting && (self.holds_locks || !inquiry.executor.is_stateless());
-        self.holds_locks = true;
+        let keys = self.keys(statement, inquiry.checked, shape);
+        let table_key = keys[0].0;
+        let known = |key: i64| self.lasting_locks.as_ref().and_then(|locks| locks.get(&key).copied());
+        let has_keys = keys.iter().all(|(key, mode)| known(*key) >= Some(*mode));
+        let has_other_locks = self.has_guards
+            || !inquiry.executor.is_stateless()
+            || !has_keys && self.lasting_locks.iter().any(|locks| !locks.is_empty());
+        let is_impatient = has_other_locks && known(table_key) != Some(LockMode::Exclusive);
+        let precautions = &mut Precautions { keys, is_impatient, ..precautions_for(shape) };
+        self.has_guards = true;
 
         let result = async {
             let mut locks = Vec::new();
@@ -275,8 +287,11 @@ impl Isolation {
             Err(StatementError::Conflict)
         };
         let result = result.await;
-        let rows = self.note_wait(result).map_err(|error| self.suspect_outdated_plan(error))?;
-        Ok((rows, Guard { writes, is_lasting }))
+        // Different queries compete for these rows, so only the table's key can put their runs in order.
+        if has_keys && is_impatient && matches!(result, Err(StatementError::Conflict)) {
+            self.history.findings.lock().locks.insert(table_key, LockMode::Exclusive);
+        }
+        self.note_wait(result).map_err(|error| self.suspect_outdated_plan(error))
     }
 
     /// After a migration, the server can reject a locking clause that it has accepted before. The repeat asks again.
@@ -309,19 +324,30 @@ impl Isolation {
             }
         }
         for (index, analysis, statement) in pending {
-            let statement = statement.filter(|_| analysis.shape.is_repeatable).ok_or(StatementError::Conflict)?;
-            let checked = check(&statement)?;
-            let mut inquiry = Inquiry { executor, lease, statement: &statement, checked: &checked };
-            let writes = self.writes_to_guard_against(&analysis);
-            let mut precautions = precautions_for(&analysis.shape);
-            let reading = self.read_locked(&mut inquiry, &analysis, writes, &mut precautions, true);
-            let (result, guard) = match Box::pin(reading).await {
-                Ok((rows, guard)) => (Ok(rows), guard),
-                Err(error) => (Err(error), Guard::default()),
-            };
-            self.ledger.queries()[index].confirm(&result)?;
-            self.ledger.set_guard(index, guard);
+            let confirmed = Box::pin(self.confirm(executor, lease, index, &analysis, statement)).await;
+            if confirmed.is_err() && self.ledger.queries()[index].context.was_rolled_back {
+                self.history.findings.lock().has_lost_guard = true;
+            }
+            confirmed?;
         }
+        Ok(())
+    }
+
+    async fn confirm(
+        &mut self,
+        executor: &mut Executor,
+        lease: &Lease,
+        index: usize,
+        analysis: &Analysis,
+        statement: Option<Statement>,
+    ) -> Result<(), StatementError> {
+        let statement = statement.filter(|_| analysis.shape.is_repeatable).ok_or(StatementError::Conflict)?;
+        let checked = check(&statement)?;
+        let mut inquiry = Inquiry { executor, lease, statement: &statement, checked: &checked };
+        let writes = self.writes_to_guard_against(analysis);
+        let result = self.read_locked(&mut inquiry, analysis, &writes, true).await;
+        self.ledger.queries()[index].confirm(&result)?;
+        self.ledger.set_guard(index, writes);
         Ok(())
     }
 
@@ -370,7 +396,7 @@ impl Isolation {
         for query in self.ledger.distinct_queries() {
             for table in query.analysis.shape.read.keys() {
                 // A suspension would release the locks again.
-                let is_useless = query.was_suspended && query.analysis.shape.is_repeatable;
+                let is_useless = query.was_suspended && query.analysis.shape.outlasts_transaction();
                 let write = findings.writes.get(table).copied().filter(|_| !is_useless);
                 if is_complete || write.is_some() {
                     self.knowledge.hints.record((self.history.kind, query.analysis.id), table, write);
@@ -384,7 +410,7 @@ fn precautions_for(shape: &Shape) -> Precautions {
     Precautions {
         finds_writes: shape.may_write_others,
         is_stateless: shape.is_stateless,
-        may_change_settings: shape.may_change_settings,
+        may_change_settings: shape.runs_users_code || !shape.written.is_empty(),
         ..Precautions::default()
     }
 }

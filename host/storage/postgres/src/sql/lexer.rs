@@ -111,12 +111,13 @@ fn next_token(first: char, text: &str) -> Result<(Kind<'_>, usize), String> {
 
 /// A string on the next line continues an `E` string, and has backslash escapes too.
 fn escape_string_length(text: &str) -> Result<usize, String> {
-    let mut rest = text;
+    let (mut rest, mut end) = (text, 0);
     while rest.starts_with('\'') {
         let length = quoted_length(rest, b'\'', true).ok_or_else(|| unterminated("a string"))?;
+        end = text.len() - rest.len() + length;
         rest = skip_blanks(&rest[length..])?;
     }
-    Ok(text.len() - rest.len())
+    Ok(end)
 }
 
 /// Stops at a dot, after which `$1.name` would call a function.

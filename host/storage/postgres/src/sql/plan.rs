@@ -22,8 +22,8 @@ pub(super) struct Plan {
     pub(super) output_functions: BTreeSet<String>,
     pub(super) locks_rows: bool,
     pub(super) aggregates: bool,
-    /// The names in the conditions of its joins.
-    pub(super) join_names: BTreeSet<String>,
+    /// Rows are locked before a join or a sorted limit has selected among them.
+    pub(super) locks_too_early: bool,
     /// These parameters have made a part of the statement unnecessary, so its tables are missing.
     pub(super) is_shortened: bool,
 }
@@ -39,31 +39,53 @@ pub(super) struct Relation {
     pub(super) is_locked: bool,
 }
 
+/// What the nodes above a node do with its rows.
+#[derive(Clone, Copy, Default)]
+struct Above {
+    locks: bool,
+    limits: bool,
+    selects_later: bool,
+}
+
+impl Above {
+    fn and(self, node: &Node) -> Self {
+        let is = |kind: &str| node.get("Node Type").is_some_and(|it| it == kind);
+        let joins = ["Hash Cond", "Merge Cond", "Join Filter"].iter().any(|name| node.contains_key(*name));
+        Self {
+            locks: self.locks || is("LockRows"),
+            limits: self.limits || is("Limit"),
+            selects_later: self.selects_later || joins || self.limits && is("Sort"),
+        }
+    }
+}
+
 impl Plan {
     pub(super) fn parse(json: &str) -> serde_json::Result<Self> {
         let mut plan = Self::default();
         // A plan can be deeper than the parser's limit, so each level is parsed by itself.
-        let mut pending = vec![(serde_json::from_str::<&RawValue>(json)?, false)];
-        while let Some((raw, is_locked)) = pending.pop() {
+        let mut pending = vec![(serde_json::from_str::<&RawValue>(json)?, Above::default())];
+        while let Some((raw, above)) = pending.pop() {
             if raw.get().starts_with('[') {
                 let elements = serde_json::from_str::<Vec<&RawValue>>(raw.get())?;
-                pending.extend(elements.into_iter().map(|element| (element, is_locked)));
+                pending.extend(elements.into_iter().map(|element| (element, above)));
             } else if raw.get().starts_with('{') {
                 let mut fields = serde_json::from_str::<BTreeMap<String, &RawValue>>(raw.get())?;
                 let children = fields.remove("Plan").or_else(|| fields.remove("Plans"));
                 let parse = |(name, value): (String, &RawValue)| Ok((name, serde_json::from_str(value.get())?));
                 let node: Node = fields.into_iter().map(parse).collect::<serde_json::Result<_>>()?;
-                let locks_rows = node.get("Node Type").is_some_and(|kind| kind == "LockRows");
-                plan.locks_rows |= locks_rows;
-                plan.add_node(&node, is_locked);
-                pending.extend(children.map(|children| (children, is_locked || locks_rows)));
+                plan.add_node(&node, above);
+                pending.extend(children.map(|children| (children, above.and(&node))));
             }
         }
         Ok(plan)
     }
 
-    fn add_node(&mut self, node: &Node, is_locked: bool) {
+    fn add_node(&mut self, node: &Node, above: Above) {
         let text = |name: &str| node.get(name).and_then(Value::as_str);
+        if text("Node Type") == Some("LockRows") {
+            self.locks_rows = true;
+            self.locks_too_early |= above.selects_later;
+        }
         self.aggregates |= text("Node Type") == Some("Aggregate");
         self.is_shortened |= matches!(text("One-Time Filter"), Some("false" | "NULL::boolean"));
         if let Some(name) = text("Relation Name") {
@@ -75,19 +97,22 @@ impl Plan {
             let owned = |name| text(name).unwrap_or_default().to_owned();
             let is_filtered = ["Filter", "Index Cond", "Recheck Cond"].iter().any(|name| node.contains_key(*name));
             let (schema, alias) = (owned("Schema"), owned("Alias"));
-            self.relations.push(Relation { schema, name: name.into(), alias, write, is_filtered, is_locked });
+            self.relations.push(Relation {
+                schema,
+                name: name.into(),
+                alias,
+                write,
+                is_filtered,
+                is_locked: above.locks,
+            });
         }
         for (name, value) in node {
             let texts = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
             // A text that cannot be split is a bare name, and not an expression.
             for tokens in texts.iter().filter_map(|text| tokenize(text.as_str()?).ok()) {
                 self.functions.extend(called_functions(&tokens));
-                match name.as_str() {
-                    "Output" | "Function Call" => self.output_functions.extend(called_functions(&tokens)),
-                    "Hash Cond" | "Merge Cond" | "Join Filter" => {
-                        self.join_names.extend(tokens.iter().filter_map(Token::name).map(str::to_owned));
-                    }
-                    _ => {}
+                if name == "Output" || name == "Function Call" {
+                    self.output_functions.extend(called_functions(&tokens));
                 }
             }
         }

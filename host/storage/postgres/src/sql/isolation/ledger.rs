@@ -24,8 +24,7 @@ pub(super) struct Query {
     locked_at: Position,
     /// The last write to one of its tables before it.
     follows_write_at: Position,
-    /// The transaction took its advisory lock before any savepoint.
-    has_lasting_lock: bool,
+    pub(super) was_rolled_back: bool,
     pub(super) was_suspended: bool,
 }
 
@@ -39,13 +38,6 @@ impl Query {
     }
 }
 
-/// The locks that a query has just taken.
-#[derive(Default)]
-pub(super) struct Guard {
-    pub(super) writes: Writes,
-    pub(super) is_lasting: bool,
-}
-
 #[derive(Default)]
 pub(super) struct Ledger {
     queries: ReadSet<Query>,
@@ -53,7 +45,7 @@ pub(super) struct Ledger {
     /// The position of each of the handler's savepoints.
     savepoints: Vec<Position>,
     last_writes: HashMap<String, Position>,
-    /// A query that cannot be executed again holds locks.
+    /// A query that cannot be confirmed after a suspension holds locks.
     has_irreplaceable_locks: bool,
     /// A table has been written for the first time, or locks have been released, since the last search.
     may_lack_guards: bool,
@@ -74,35 +66,30 @@ impl Ledger {
         !self.last_writes.is_empty()
     }
 
-    pub(super) fn has_written_to(&self, table: &str) -> bool {
-        self.last_writes.contains_key(table)
-    }
-
     pub(super) fn allows_suspension(&self) -> bool {
         !self.has_irreplaceable_locks
     }
 
-    pub(super) fn add_query(&mut self, statement: &Statement, analysis: Arc<Analysis>, guard: Guard, rows: &Rows) {
+    pub(super) fn add_query(&mut self, statement: &Statement, analysis: Arc<Analysis>, guarded: Writes, rows: &Rows) {
         let last_write = analysis.shape.read.keys().filter_map(|table| self.last_writes.get(table)).max();
         let query = Query {
             follows_write_at: last_write.copied().unwrap_or_default(),
             analysis,
             guarded: Writes::new(),
             locked_at: 0,
-            has_lasting_lock: false,
+            was_rolled_back: false,
             was_suspended: false,
         };
         self.queries.add(statement, query, Ok(rows));
-        self.set_guard(self.queries.len() - 1, guard);
+        self.set_guard(self.queries.len() - 1, guarded);
     }
 
-    pub(super) fn set_guard(&mut self, index: usize, guard: Guard) {
+    pub(super) fn set_guard(&mut self, index: usize, guarded: Writes) {
         self.position += 1;
         let query = &mut self.queries[index].context;
-        query.guarded = guard.writes;
-        query.has_lasting_lock = guard.is_lasting;
+        query.guarded = guarded;
         query.locked_at = self.position;
-        self.has_irreplaceable_locks |= query.holds_locks() && !query.analysis.shape.is_repeatable;
+        self.has_irreplaceable_locks |= query.holds_locks() && !query.analysis.shape.outlasts_transaction();
     }
 
     pub(super) fn add_write(&mut self, table: &str) {
@@ -128,18 +115,20 @@ impl Ledger {
     }
 
     /// Follows a rollback to the innermost savepoint. `has_settings`: it may have changed what a query returns.
-    pub(super) fn roll_back(&mut self, has_settings: bool) {
+    ///
+    /// With `trusts_keys`, a query that cannot be confirmed stays guarded by the advisory lock with which the repeat has
+    /// begun. Otherwise each repeat would end in the same conflict.
+    pub(super) fn roll_back(&mut self, has_settings: bool, trusts_keys: bool) {
         let Some(&savepoint) = self.savepoints.last() else { return };
         // Such a result cannot be confirmed, because the rows that it showed no longer exist.
         self.queries.retain(|query| query.follows_write_at <= savepoint);
         self.last_writes.values_mut().for_each(|position| *position = savepoint.min(*position));
         for read in self.queries.iter_mut() {
-            let is_confirmable = read.statement().is_some() && !has_settings;
+            let is_confirmable = read.statement().is_some() && read.context.analysis.shape.is_repeatable;
             let query = &mut read.context;
-            // Otherwise each repeat would end in the same conflict.
-            let relies_on_key = query.has_lasting_lock && !(is_confirmable && query.analysis.shape.is_repeatable);
-            if query.locked_at > savepoint && !relies_on_key {
+            if query.locked_at > savepoint && (is_confirmable && !has_settings || !trusts_keys) {
                 query.guarded.clear();
+                query.was_rolled_back = true;
             }
         }
         self.may_lack_guards = true;

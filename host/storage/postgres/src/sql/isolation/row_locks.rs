@@ -17,7 +17,7 @@ use crate::{
 };
 
 const ORIGINS: &str = include_str!("origins.sql");
-const CLAUSE: &str = " FOR NO KEY UPDATE";
+const CLAUSE: &str = "\nFOR NO KEY UPDATE";
 
 #[derive(Default)]
 pub(super) struct RowLock {
@@ -25,25 +25,50 @@ pub(super) struct RowLock {
     clause: Option<String>,
     /// The texts before and after the query, of statements that lock by the primary key.
     by_key: Vec<(String, String)>,
-    /// The places where the query names the table, if its rows are returned inside other values.
-    references: Vec<Reference>,
+    /// For rows that are returned inside other values.
+    inner: Vec<InnerLock>,
     /// The columns of the result that come from the table.
     columns: Vec<usize>,
 }
 
-/// A table's name in a query.
-struct Reference {
-    tokens: RangeInclusive<usize>,
-    has_alias: bool,
+/// A locking clause inside the query. The numbers are indexes of its tokens.
+enum InnerLock {
+    /// At the end of the subquery that this parenthesis closes, for the table that this token names.
+    Subquery { parenthesis: usize, alias: usize },
+    /// In a new subquery, which takes the place of the table's name.
+    Table { name: RangeInclusive<usize>, has_alias: bool },
 }
 
-impl Reference {
-    /// The query with a locking subquery in place of the table.
-    fn lock_in(&self, query: &str, tokens: &[Token<'_>]) -> String {
-        let (start, name) = (tokens[*self.tokens.start()].span.start, &tokens[*self.tokens.end()].span);
-        let alias = if self.has_alias { "" } else { &query[name.clone()] };
-        let (before, table, after) = (&query[..start], &query[start..name.end], &query[name.end..]);
-        format!("{before}(SELECT * FROM {table}{CLAUSE}) {alias}{after}")
+impl InnerLock {
+    /// The forms for one use of the table, the most exact first.
+    fn candidates(name: RangeInclusive<usize>, aliases: &BTreeSet<String>, tokens: &[Token<'_>]) -> Vec<Self> {
+        let alias = match tokens.get(name.end() + 1) {
+            Some(next) if next.is_word("as") => name.end() + 2,
+            Some(next) if next.name().is_some_and(|it| aliases.contains(it)) => name.end() + 1,
+            _ => *name.end(),
+        };
+        let mut depth = 1;
+        let parenthesis = (alias + 1..tokens.len()).find(|position| {
+            depth += i32::from(tokens[*position].is('(')) - i32::from(tokens[*position].is(')'));
+            depth == 0
+        });
+        let subquery = parenthesis.map(|parenthesis| Self::Subquery { parenthesis, alias });
+        subquery.into_iter().chain([Self::Table { has_alias: alias != *name.end(), name }]).collect()
+    }
+
+    fn add_to(&self, query: &str, tokens: &[Token<'_>]) -> String {
+        let text = |token: usize| &query[tokens[token].span.clone()];
+        match self {
+            Self::Subquery { parenthesis, alias } => {
+                let (before, after) = query.split_at(tokens[*parenthesis].span.start);
+                format!("{before}{CLAUSE} OF {}{after}", text(*alias))
+            }
+            Self::Table { name, has_alias } => {
+                let (start, end) = (tokens[*name.start()].span.start, tokens[*name.end()].span.end);
+                let alias = if *has_alias { "" } else { text(*name.end()) };
+                format!("{}(SELECT * FROM {}{CLAUSE}) {alias}{}", &query[..start], &query[start..end], &query[end..])
+            }
+        }
     }
 }
 
@@ -60,6 +85,9 @@ struct OriginTable {
 impl RowLock {
     /// It locks nothing if the query returns no identifiable row of the table, or the role may not update it.
     pub(super) async fn find(inquiry: &mut Inquiry<'_>, shape: &Shape, table: &str) -> Result<Self, StatementError> {
+        if shape.has_effects {
+            return Ok(Self::default());
+        }
         let query = inquiry.body();
         let origins = inquiry.origins().await?;
         let oids = origins.iter().map(|origin| Value::Integer(origin.table.into())).collect();
@@ -94,37 +122,37 @@ impl RowLock {
         if may_lock_all && locks_rows(inquiry, format!("{query}{CLAUSE}")).await? {
             lock.clause = Some(CLAUSE.to_owned());
         } else if !shape.summarizes {
-            lock.references = lockable_references(inquiry, table, aliases).await?;
+            lock.inner = inner_locks(inquiry, table, aliases).await?;
         }
         Ok(lock)
     }
 
     /// Whether a statement other than the query itself locks rows.
     fn is_separate(&self, is_inline: bool) -> bool {
-        !self.by_key.is_empty() || !self.references.is_empty() || self.clause.is_some() && !is_inline
+        !self.by_key.is_empty() || !self.inner.is_empty() || self.clause.is_some() && !is_inline
     }
 }
 
-/// The server moves the query's conditions into a locking subquery, but not those of a join. Without them, the
-/// subquery would lock the whole table.
-async fn lockable_references(
+/// The server moves the query's conditions into a locking subquery, but not its joins and limits. Without them, the
+/// subquery could lock the whole table.
+async fn inner_locks(
     inquiry: &mut Inquiry<'_>,
     table: &str,
     aliases: &BTreeSet<String>,
-) -> Result<Vec<Reference>, StatementError> {
+) -> Result<Vec<InnerLock>, StatementError> {
     let (query, tokens) = (inquiry.body(), &inquiry.checked.tokens);
-    let mut lockable = Vec::new();
-    for range in table_references(tokens).filter(|range| tokens[*range.end()].name() == Some(table)) {
-        let is_alias = |next: &Token<'_>| next.is_word("as") || next.name().is_some_and(|it| aliases.contains(it));
-        let reference = Reference { has_alias: tokens.get(range.end() + 1).is_some_and(is_alias), tokens: range };
-        let Some(plan) = inquiry.explain(&reference.lock_in(query, tokens)).await? else { continue };
-        let locked = || plan.relations.iter().filter(|relation| relation.is_locked);
-        let is_joined = locked().map(|it| &it.alias).chain(aliases).any(|alias| plan.join_names.contains(alias));
-        if plan.locks_rows && locked().all(|relation| relation.is_filtered) && !is_joined {
-            lockable.push(reference);
+    let mut locks = Vec::new();
+    for name in table_references(tokens).filter(|name| tokens[*name.end()].name() == Some(table)) {
+        for lock in InnerLock::candidates(name, aliases, tokens) {
+            let Some(plan) = inquiry.explain(&lock.add_to(&query, tokens)).await? else { continue };
+            let is_narrow = plan.relations.iter().all(|relation| !relation.is_locked || relation.is_filtered);
+            if plan.locks_rows && !plan.locks_too_early && is_narrow {
+                locks.push(lock);
+                break;
+            }
         }
     }
-    Ok(lockable)
+    Ok(locks)
 }
 
 async fn locks_rows(inquiry: &mut Inquiry<'_>, query: String) -> Result<bool, StatementError> {
@@ -144,7 +172,7 @@ impl OriginTable {
             let found: Vec<String> = self.key.iter().map(|(it, _)| nth(*it, occurrence)).collect::<Option<_>>()?;
             // The query is outside the scope of `locked`, so none of its names can refer to that table.
             let after = format!(
-                ") SELECT FROM {} AS locked WHERE ({key}) IN (SELECT found.{} FROM sprag_found AS found) \
+                "\n) SELECT FROM {} AS locked WHERE ({key}) IN (SELECT found.{} FROM sprag_found AS found) \
                  ORDER BY {key}{CLAUSE} OF locked",
                 self.sql_name,
                 found.join(", found.")
@@ -164,7 +192,7 @@ pub(super) fn apply(
     inquiry: &Inquiry<'_>,
     precautions: &mut Precautions,
 ) -> Option<Vec<usize>> {
-    let (query, rest) = inquiry.statement.text.split_at(inquiry.checked.end());
+    let query = inquiry.body();
     let is_inline = inquiry.executor.accepts_locking_clause(inquiry.statement) && !shape.has_row_security;
     let clauses: String = locks.iter().filter_map(|lock| lock.clause.as_deref()).collect();
     if !clauses.is_empty() {
@@ -172,17 +200,18 @@ pub(super) fn apply(
         if shape.is_repeatable && (shape.joins_or_sorts || !is_inline) {
             precautions.passes.push(format!("{query}{clauses}"));
         }
-        precautions.locking_text = is_inline.then(|| format!("{query}{clauses}{rest}"));
+        let (own, rest) = inquiry.statement.text.split_at(inquiry.checked.end());
+        precautions.locking_text = is_inline.then(|| format!("{own}{clauses}{rest}"));
     }
     if !shape.is_repeatable {
         return None;
     }
     let by_key = locks.iter().flat_map(|lock| &lock.by_key);
     precautions.passes.extend(by_key.map(|(before, after)| format!("{before}{query}{after}")));
-    let references = || locks.iter().flat_map(|lock| &lock.references);
-    precautions.passes.extend(references().map(|reference| reference.lock_in(query, &inquiry.checked.tokens)));
+    let inner = || locks.iter().flat_map(|lock| &lock.inner);
+    precautions.passes.extend(inner().map(|lock| lock.add_to(&query, &inquiry.checked.tokens)));
     let separate = || locks.iter().filter(|lock| lock.is_separate(is_inline));
-    let has_columns = references().next().is_none() && separate().all(|lock| !lock.columns.is_empty());
+    let has_columns = inner().next().is_none() && separate().all(|lock| !lock.columns.is_empty());
     separate().next()?;
     Some(separate().flat_map(|lock| &lock.columns).copied().filter(|_| has_columns).collect())
 }

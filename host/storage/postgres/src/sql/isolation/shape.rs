@@ -19,9 +19,9 @@ pub(super) const CATALOG: &str = include_str!("catalog.sql");
 
 /// These give another value at each call, and leave nothing that a rollback would undo.
 const DRAWS: &str = "random random_normal gen_random_uuid uuidv4 uuidv7 uuid_generate_v1 uuid_generate_v1mc \
-    uuid_generate_v4 gen_random_bytes gen_salt nextval clock_timestamp timeofday";
+    uuid_generate_v4 gen_random_bytes gen_salt nextval clock_timestamp statement_timestamp timeofday";
 /// These are declared as stable, but differ in another transaction, like [`TIME_KEYWORDS`].
-const TIMES: [&str; 3] = ["now", "transaction_timestamp", "statement_timestamp"];
+const TIMES: [&str; 2] = ["now", "transaction_timestamp"];
 /// These are declared as stable, but give the transaction an id.
 const TRANSACTION_IDS: [&str; 2] = ["txid_current", "pg_current_xact_id"];
 
@@ -35,11 +35,15 @@ pub(super) struct Shape {
     pub(super) written: Writes,
     /// A trigger or a function may write further tables.
     pub(super) may_write_others: bool,
-    pub(super) may_change_settings: bool,
+    /// It calls a user's function or trigger, which may change settings.
+    pub(super) runs_users_code: bool,
+    /// It calls a function with effects, which a locking clause could make the server call twice for a row.
+    pub(super) has_effects: bool,
     /// It leaves no write, lock or setting.
     pub(super) is_stateless: bool,
-    /// Another execution has no effect, and gives the same result for the same rows.
+    /// Another execution in the same transaction has no effect, and gives the same result for the same rows.
     pub(super) is_repeatable: bool,
+    shows_time: bool,
     pub(super) is_drawn: bool,
     pub(super) uses_sequence: bool,
     /// A locking clause may misplace or drop a row for which it has had to wait.
@@ -119,7 +123,7 @@ pub(super) fn table_references<'a>(tokens: &'a [Token<'_>]) -> impl Iterator<Ite
 impl Shape {
     /// A statement without a plan, which could do anything.
     pub(super) fn opaque() -> Self {
-        Self { may_write_others: true, may_change_settings: true, ..Self::default() }
+        Self { may_write_others: true, runs_users_code: true, ..Self::default() }
     }
 
     /// A statement that uses no table of the handler's.
@@ -146,24 +150,27 @@ impl Shape {
         // `SELECT INTO` creates a table, which its plan does not show.
         let writes = !shape.written.is_empty() || has_word("into");
         let takes_locks = plan.locks_rows || tokens.iter().filter_map(Token::name).any(is_advisory_lock);
-        let shows_time = plan.output_functions.iter().any(|name| is_time(name));
+        shape.shows_time = plan.output_functions.iter().any(|name| is_time(name));
 
         shape.may_write_others |= calls(|it| it.is_users && it.is_volatile);
-        shape.may_change_settings = writes || calls(|it| it.is_users);
+        shape.runs_users_code = shape.may_write_others || calls(|it| it.is_users);
+        shape.has_effects = calls(Function::has_effects);
         let is_pure = !writes
             && !takes_locks
             && !calls(|it| it.is_users || it.has_effects() || TRANSACTION_IDS.contains(&&*it.name));
         // The connection remembers the number for `currval`.
         shape.uses_sequence = calls(|it| it.name == "nextval");
         shape.is_stateless = is_pure && !shape.uses_sequence;
-        shape.is_repeatable = !shows_time && !calls(|it| it.is_volatile);
+        shape.is_repeatable = !calls(|it| it.is_volatile || it.only_draws());
         shape.is_drawn = is_pure
-            && !shape.is_repeatable
+            && !shape.outlasts_transaction()
             && plan.relations.is_empty()
             && !plan.is_shortened
             && !calls(|it| it.name == "current_setting");
         shape.joins_or_sorts = plan.relations.len() > 1 || has_word("order");
-        shape.summarizes = plan.aggregates && !calls(|it| COLLECTORS.contains(&&*it.name));
+        // With an index, these two have no node of their own.
+        let aggregates = plan.aggregates || calls(|it| it.name == "min" || it.name == "max");
+        shape.summarizes = aggregates && !calls(|it| COLLECTORS.contains(&&*it.name));
         if writes || takes_locks {
             shape.read.clear();
         } else {
@@ -171,6 +178,11 @@ impl Shape {
             shape.is_incomplete = plan.is_shortened || lacks_table;
         }
         shape
+    }
+
+    /// Whether its result can be confirmed in another transaction.
+    pub(super) fn outlasts_transaction(&self) -> bool {
+        self.is_repeatable && !self.shows_time
     }
 
     pub(super) fn may_write(&self) -> bool {

@@ -100,7 +100,7 @@ impl Shapes {
 
 async fn ask(inquiry: &mut Inquiry<'_>) -> Result<Option<Shape>, StatementError> {
     let Checked { text, tokens, .. } = inquiry.checked;
-    let Some(plan) = inquiry.explain(text).await? else { return Ok(None) };
+    let Some(plan) = inquiry.explain(&text[inquiry.checked.start()..]).await? else { return Ok(None) };
     let catalog: Catalog = inquiry.catalog(shape::CATALOG, shape::catalog_parameters(&plan, tokens)).await?;
     Ok(Some(Shape::new(&plan, &catalog, tokens)))
 }

@@ -86,6 +86,10 @@ async fn exactly_the_returned_rows_are_locked_before_and_after_a_write() {
             "{1,3}",
         ),
         ("SELECT paid FROM bill WHERE id = 1\n--sprag:read-only", "{1,3}"),
+        ("; SELECT paid FROM bill WHERE code = E'x' -- a comment", "{1,3}"),
+        ("SELECT paid, now() FROM bill WHERE id = 1\n--sprag:timeout=60000", "{1,3}"),
+        ("SELECT (SELECT json_agg(b) FROM (SELECT * FROM bill WHERE id > 0 ORDER BY code LIMIT 1) AS b)", "{1,3}"),
+        ("SELECT max(id) FROM bill WHERE id < 3", "{3}"),
         ("SELECT count(*) FROM bill WHERE payer = 1", "{3}"),
         ("SELECT name FROM payer p WHERE EXISTS (SELECT FROM bill b WHERE b.payer = p.id AND b.id < 3)", "{3}"),
     ];
@@ -175,10 +179,11 @@ async fn a_rollback_to_a_savepoint_loses_no_guard_and_causes_no_endless_conflict
     delivery.commit().await.unwrap();
 
     delivery.next(2).await;
-    let random = ["SAVEPOINT a", "SELECT paid, random() FROM bill WHERE id = 1", "ROLLBACK TO a", WRITE];
-    assert_eq!(delivery.run(&random).await, Err(StatementError::Conflict));
+    let random = |id| format!("SELECT paid, random() FROM bill WHERE id = {id}");
+    let first = delivery.run(&["SAVEPOINT a", &random(1), "ROLLBACK TO a", WRITE]).await;
+    assert_eq!(first, Err(StatementError::Conflict));
     delivery.repeat().await;
-    delivery.run(&random).await.unwrap();
+    delivery.run(&["SAVEPOINT a", &random(2), "ROLLBACK TO a", WRITE]).await.unwrap();
     delivery.commit().await.unwrap();
 }
 
@@ -189,6 +194,30 @@ async fn a_query_with_effects_is_executed_once() {
     delivery.run(&[query, WRITE]).await.unwrap();
     assert_eq!(delivery.fixture.observe(LOCKED_BILLS).await, "{1,3}");
     assert_eq!(delivery.fixture.observe("nextval('numbers')").await, "2");
+}
+
+#[tokio::test]
+async fn a_function_that_updates_the_querys_row_keeps_its_result() {
+    let pay = "CREATE FUNCTION pay(int) RETURNS int LANGUAGE sql \
+        AS 'UPDATE bill SET paid = paid + 1 WHERE id = $1 RETURNING paid'";
+    let delivery = Delivery::new(pay).await;
+    assert_eq!(delivery.run(&["SELECT pay(id) FROM bill WHERE id = 1"]).await.unwrap().rows, [[text("1")]]);
+}
+
+#[tokio::test]
+async fn a_repeat_that_waits_for_rows_again_takes_its_turn_on_the_table() {
+    let mut delivery = Delivery::new("").await;
+    delivery.outside("BEGIN; UPDATE bill SET paid = 1 WHERE id = 1").await;
+    for _ in 0..2 {
+        assert_eq!(delivery.run(&[WRITE, READ]).await, Err(StatementError::Conflict));
+        delivery.repeat().await;
+    }
+    let (found, ()) = tokio::join!(delivery.run(&[WRITE, READ]), async {
+        until_blocking(&delivery.fixture.client).await;
+        delivery.outside("COMMIT").await;
+    });
+    assert_eq!(found.unwrap().rows, [[text("1")]]);
+    assert_eq!(delivery.fixture.observe(&format!("{ADVISORY_LOCKS} AND mode = 'ExclusiveLock'")).await, "2");
 }
 
 #[tokio::test]
