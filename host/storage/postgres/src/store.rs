@@ -77,7 +77,7 @@ impl PostgresStore {
         let workflows = PostgresWorkflows { connections: connections.clone() };
         let context = options.sql_role.as_deref().map(|role| RoleContext::for_store(role, &options.endpoints));
         let snapshots = Snapshots::new(connections.clone(), context.clone(), &options);
-        let knowledge = Knowledge::new(options.schema.as_deref());
+        let knowledge = Knowledge::for_store(options.schema.as_deref());
         let Options { statement_timeout: timeout, idle_limit, .. } = options;
         let role = context.map(|context| {
             Arc::new(Role { connections: connections.clone(), context, knowledge, timeout, idle_limit }) as _

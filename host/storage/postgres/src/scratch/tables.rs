@@ -68,7 +68,7 @@ impl EmptyScratch {
         let timeout = self.options.statement_timeout;
         let role = |role: &String| {
             let context = RoleContext::for_scratch(role);
-            let knowledge = Knowledge::new(self.options.schema.as_deref());
+            let knowledge = Knowledge::for_scratch();
             Arc::new(Role { connections: connections.clone(), context, knowledge, timeout, idle_limit: None })
         };
         let tables = ScratchTables {

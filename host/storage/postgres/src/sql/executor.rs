@@ -145,6 +145,15 @@ enum Stage<'a> {
     WriteCheck,
 }
 
+/// The purpose of an inquiry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Question {
+    /// It waits for the tables as the handler's statement would, so the handler's own timeouts apply.
+    Plan,
+    Description,
+    Catalog,
+}
+
 /// One try at a statement. The limits are in milliseconds.
 #[derive(Clone, Copy)]
 struct Attempt<'a> {
@@ -326,13 +335,20 @@ impl Executor {
         lease: &Lease,
         statement: &Statement,
         checked: &Checked<'_>,
-        only_describes: bool,
+        question: Question,
     ) -> Result<(Rows, Vec<Origin>), StatementError> {
         let precautions = Precautions::default();
-        let attempt = Attempt { only_describes, ..Attempt::new(lease, statement, checked, &precautions) };
-        // A timeout says nothing about the statement, and the answer is going to be remembered.
-        let timeout_as_conflict = |error| if is_cancelled(&error) { StatementError::Conflict } else { error };
-        let response = self.exchange(attempt, None).await.map_err(timeout_as_conflict)?;
+        let attempt = Attempt {
+            only_describes: question == Question::Description,
+            is_hosts: question != Question::Plan,
+            ..Attempt::new(lease, statement, checked, &precautions)
+        };
+        let response = match self.exchange(attempt, None).await {
+            Err(error) if is_cancelled(&error) && !self.own_timeouts.contains(&STATEMENT_TIMEOUT) => {
+                return Err(StatementError::Conflict);
+            }
+            result => result?,
+        };
         self.deferred.insert(self.deferred.len() - 1, ROLL_BACK.to_owned());
         Ok((response.rows, response.origins))
     }

@@ -3,9 +3,10 @@
 use serde::de::DeserializeOwned;
 use sprag_core::sql::{Mode, Rows, Statement, StatementError, Value};
 use sprag_sql::sql_store::transactions::is_over;
+use tokio_postgres::error::SqlState;
 
 use super::{
-    executor::{Executor, declared_types},
+    executor::{Executor, Question, declared_types},
     guard::Checked,
     plan::{EXPLAIN, Plan},
     response::Origin,
@@ -28,16 +29,16 @@ impl Inquiry<'_> {
 
     /// `text` contains the statement, and gets its parameters. `None` if the server rejects it.
     pub(super) async fn explain(&mut self, text: &str) -> Result<Option<Plan>, StatementError> {
-        match self.ask_with_parameters(format!("{EXPLAIN}{text}"), false).await {
+        match self.ask_with_parameters(format!("{EXPLAIN}{text}"), Question::Plan).await {
             Ok((rows, _)) => read_json(&rows, Plan::parse).map(Some),
-            Err(error) if is_over(&error) => Err(error),
+            Err(error) if is_over(&error) || is_timeout(&error) => Err(error),
             Err(_) => Ok(None),
         }
     }
 
     /// Where each column of the statement's result comes from.
     pub(super) async fn origins(&mut self) -> Result<Vec<Origin>, StatementError> {
-        Ok(self.ask_with_parameters(self.body(), true).await?.1)
+        Ok(self.ask_with_parameters(self.body(), Question::Description).await?.1)
     }
 
     /// Executes a query of the host's own, whose only value is JSON.
@@ -48,21 +49,25 @@ impl Inquiry<'_> {
     ) -> Result<T, StatementError> {
         let statement = own_statement(self.statement, parameters, Vec::new());
         let checked = Checked { text: text.into(), ..Checked::default() };
-        let (rows, _) = self.executor.inquire(self.lease, &statement, &checked, false).await?;
+        let (rows, _) = self.executor.inquire(self.lease, &statement, &checked, Question::Catalog).await?;
         read_json(&rows, |json| serde_json::from_str(json))
     }
 
     async fn ask_with_parameters(
         &mut self,
         text: String,
-        only_describes: bool,
+        question: Question,
     ) -> Result<(Rows, Vec<Origin>), StatementError> {
         let types = declared_types(self.statement, self.checked);
-        let statement = own_statement(self.statement, self.statement.parameters.clone(), types);
+        let mut statement = own_statement(self.statement, self.statement.parameters.clone(), types);
+        if self.statement.mode.is_text() {
+            // For a driver's directives.
+            statement.text.clone_from(&self.statement.text);
+        }
         // The planner can call functions, so the names are checked first.
         let checked =
             Checked { text: text.into(), unknown_names: self.checked.unknown_names.clone(), ..Checked::default() };
-        self.executor.inquire(self.lease, &statement, &checked, only_describes).await
+        self.executor.inquire(self.lease, &statement, &checked, question).await
     }
 }
 
@@ -79,6 +84,11 @@ pub(super) fn own_statement(handlers: &Statement, parameters: Vec<Value>, parame
         in_savepoint: false,
         finds_indirect_writes: false,
     }
+}
+
+fn is_timeout(error: &StatementError) -> bool {
+    let timeouts = [SqlState::QUERY_CANCELED, SqlState::LOCK_NOT_AVAILABLE];
+    matches!(error, StatementError::Failed { code, .. } if timeouts.iter().any(|state| state.code() == code))
 }
 
 fn read_json<T>(rows: &Rows, parse: fn(&str) -> serde_json::Result<T>) -> Result<T, StatementError> {

@@ -48,7 +48,10 @@ const MAX_KEYS: usize = 200;
 const MAX_EXECUTIONS: usize = 10;
 
 /// What the transactions of one store share.
+#[derive(Default)]
 pub(crate) struct Knowledge {
+    /// Otherwise no query is guarded.
+    has_concurrent_runs: bool,
     /// Keeps the locks of stores in different schemas apart.
     schema: String,
     shapes: Shapes,
@@ -56,9 +59,13 @@ pub(crate) struct Knowledge {
 }
 
 impl Knowledge {
-    pub(crate) fn new(schema: Option<&str>) -> Arc<Self> {
-        let schema = schema.unwrap_or_default().to_owned();
-        Arc::new(Self { schema, shapes: Shapes::default(), hints: Hints::default() })
+    pub(crate) fn for_store(schema: Option<&str>) -> Arc<Self> {
+        Arc::new(Self { has_concurrent_runs: true, schema: schema.unwrap_or_default().to_owned(), ..Self::default() })
+    }
+
+    /// For the tables of a scenario, which executes one run at a time.
+    pub(crate) fn for_scratch() -> Arc<Self> {
+        Arc::default()
     }
 
     /// All hosts compute the same keys. They are negative, unlike Sprag's other constant keys and the hosts' numbers,
@@ -131,12 +138,13 @@ impl Isolation {
         if shape.may_write() {
             self.guard_earlier_queries(inquiry.executor, inquiry.lease, inquiry.statement.time).await?;
         }
-        let guard = self.writes_to_guard_against(&analysis);
+        let is_guardable = !shape.read.is_empty() && self.knowledge.has_concurrent_runs;
+        let guard = if is_guardable { self.writes_to_guard_against(&analysis) } else { Writes::new() };
         let mut rows = match guard.is_empty() {
             true => run(&mut inquiry, &precautions_for(shape)).await?,
             false => self.read_locked(&mut inquiry, &analysis, &guard, false).await?,
         };
-        if !shape.read.is_empty() {
+        if is_guardable {
             self.ledger.add_query(inquiry.statement, Arc::clone(&analysis), guard, &rows);
         }
         self.note_writes(shape, &mut rows)?;

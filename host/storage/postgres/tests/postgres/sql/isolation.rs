@@ -15,7 +15,7 @@ const READ: &str = "SELECT paid FROM bill WHERE id = 1";
 const WRITE: &str = "UPDATE bill SET paid = 7 WHERE id = 3";
 const LOCKED_BILLS: &str = "ARRAY(SELECT id FROM bill EXCEPT \
     SELECT * FROM (SELECT id FROM bill FOR UPDATE SKIP LOCKED) AS free ORDER BY 1)";
-const ADVISORY_LOCKS: &str = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND classid >= 2 ^ 31 \
+const ADVISORY_LOCKS: &str = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND classid::bigint >= 2 ^ 31 \
     AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
 /// The runs of one delivery.
@@ -171,7 +171,7 @@ async fn a_rollback_to_a_savepoint_loses_no_guard_and_causes_no_endless_conflict
     let mut delivery = Delivery::new("").await;
     delivery.run(&[WRITE, "SAVEPOINT a", READ, "ROLLBACK TO a"]).await.unwrap();
     delivery.outside("UPDATE bill SET paid = 1 WHERE id = 1").await;
-    assert_eq!(delivery.commit().await, Err(sprag_store::Error::StateConflict));
+    assert!(matches!(delivery.commit().await, Err(sprag_store::Error::StateConflict)));
 
     delivery.next(1).await;
     let undone = ["SAVEPOINT a", "UPDATE bill SET paid = 5 WHERE id = 1", READ, "ROLLBACK TO a", WRITE];

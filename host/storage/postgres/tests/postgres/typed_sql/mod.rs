@@ -11,7 +11,10 @@ use sprag_embedded::Engine;
 use sprag_migrations::{self as migrations, Dialect, Migration, MigrationError};
 use sprag_postgres::{Options, PostgresStore};
 use sprag_sql::SqlStore;
-use sprag_store::{Records as _, Sql};
+use sprag_store::{
+    Records as _, Sql,
+    run_history::{RunHistory, Write},
+};
 use sprag_testkit::{
     databases::{Database, migrated_database},
     store::sample,
@@ -74,6 +77,10 @@ fn parse_case(line: &str, as_text: bool) -> Case<'_> {
         has_other_detail: note("other detail").is_some(),
         before_version: note("before version ").map(|number| number.parse().expect("a major version")),
     }
+}
+
+fn visible_to_handler(Rows { columns, column_types, rows, affected, is_write, .. }: Rows) -> Rows {
+    Rows { columns, column_types, rows, affected, is_write, ..Rows::default() }
 }
 
 fn error_code(result: &Result<Rows, StatementError>) -> Option<&str> {
@@ -149,6 +156,12 @@ async fn compare_engines(as_text: bool) {
     let version: i32 = client.query_one(major_version, &[]).await.expect("the version is readable").get(0);
     let postgres = store.sql().expect("the store has SQL");
     let on_postgres = postgres.begin(&sample::endpoint()).await.expect("a transaction begins");
+    // As in the repeat of a run, each query takes its locks as it reads, which must not change its result.
+    let history = RunHistory::default();
+    let tables = client.query("SELECT tablename::text FROM pg_tables WHERE schemaname = 'public'", &[]).await;
+    let tables = tables.expect("the tables can be listed");
+    history.findings.lock().writes.extend(tables.iter().map(|row| (row.get(0), Write::Change)));
+    postgres.set_history(on_postgres, &history.into());
     let data = tempfile::tempdir().expect("a temporary directory");
     let (embedded, on_embedded) = open_embedded(data.path(), &files.join("migrations")).await;
 
@@ -163,8 +176,8 @@ async fn compare_engines(as_text: bool) {
         if case.before_version.is_some_and(|changed| version >= changed) {
             continue;
         }
-        let expected = postgres.statement(on_postgres, case.statement.clone()).await;
-        let actual = embedded.statement(on_embedded, case.statement.clone()).await;
+        let expected = postgres.statement(on_postgres, case.statement.clone()).await.map(visible_to_handler);
+        let actual = embedded.statement(on_embedded, case.statement.clone()).await.map(visible_to_handler);
         let agrees = match (case.fails, case.embedded_refuses) {
             (Some(code), _) => error_code(&expected) == Some(code) && error_code(&actual) == Some(code),
             (_, Some(part)) => {
