@@ -67,13 +67,9 @@ async fn check_a_run(sql: &dyn Sql) {
 }
 
 async fn check_a_request(sql: &dyn Sql) {
-    let mut id = sql.begin(&sample::endpoint()).await.expect("a transaction begins");
+    let id = sql.begin(&sample::endpoint()).await.expect("a transaction begins");
     let before = time(sql, id, "now()").await;
-    match sql.suspend(id) {
-        Suspension::Refused => panic!("a run that has only read was not suspended"),
-        Suspension::Suspended => {}
-        Suspension::Ended => id = sql.begin(&sample::endpoint()).await.expect("a transaction begins"),
-    }
+    assert_eq!(sql.suspend(id), Suspension::Suspended);
     row(sql, id, typed("INSERT INTO status (name) VALUES ('sent')", vec![])).await;
     let after = time(sql, id, "at FROM status").await;
     assert!(after > before, "{after} is not after {before}");
