@@ -199,15 +199,21 @@ impl Isolation {
     /// The writes to a query's tables that this delivery has made, or that it will probably make.
     fn writes_to_guard_against(&self, analysis: &Analysis) -> Writes {
         let findings = self.history.findings.lock();
-        let expected = |table: &String| {
-            let hinted = match self.knowledge.hints.predict((self.history.kind, analysis.id), table) {
-                Hint::Known(write) => write,
-                // A write would be a conflict, and the repeat would get another random value or time.
-                Hint::Unknown => (!analysis.shape.outlasts_transaction()).then_some(Write::Change),
-            };
-            Some((table.clone(), hinted.max(findings.writes.get(table).copied())?))
-        };
-        analysis.shape.read.keys().filter_map(expected).collect()
+        let (mut writes, mut unknown) = (Writes::new(), Writes::new());
+        for table in analysis.shape.read.keys() {
+            let mut expected = findings.writes.get(table).copied();
+            match self.knowledge.hints.predict((self.history.kind, analysis.id), table) {
+                Hint::Known(write) => expected = expected.max(write),
+                Hint::Unknown => _ = unknown.insert(table.clone(), Write::Change),
+            }
+            writes.extend(expected.map(|write| (table.clone(), write)));
+        }
+        // This is the last chance to lock without a conflict. Another execution would see the run's own writes, or give
+        // another random value or time.
+        if !writes.is_empty() || !analysis.shape.outlasts_transaction() {
+            writes.extend(unknown);
+        }
+        writes
     }
 
     /// Repeats take their locks in one order, so they cannot deadlock with each other.

@@ -106,18 +106,35 @@ async fn exactly_the_returned_rows_are_locked_before_and_after_a_write() {
 #[tokio::test]
 async fn other_queries_take_no_locks_or_no_row_locks() {
     let mut delivery = Delivery::new("").await;
-    for (script, advisory, rows) in [
+    let cases = [
         ([READ, "INSERT INTO note VALUES ('')"], "0", "{}"),
-        ([READ, "INSERT INTO bill VALUES (4)"], "2", "{}"),
-        ([READ, "INSERT INTO bill VALUES (4) ON CONFLICT (id) DO UPDATE SET paid = 1"], "2", "{1}"),
+        ([READ, "INSERT INTO bill VALUES (4) ON CONFLICT DO NOTHING"], "2", "{}"),
+        ([READ, "INSERT INTO bill VALUES (4) ON CONFLICT (id) DO UPDATE SET paid = 1"], "2", "{1,4}"),
         ([READ, "WITH gone AS (DELETE FROM bill WHERE id = 9 RETURNING 1) SELECT * FROM gone"], "2", "{1}"),
         (["SELECT id FROM bill ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED", WRITE], "0", "{1,3}"),
-    ] {
-        delivery.next(0).await;
+    ];
+    for (kind, (script, advisory, rows)) in (1..).zip(cases) {
+        // An event type's first run locks more, because it cannot know its later writes.
+        delivery.next(kind).await;
+        delivery.run(&script).await.unwrap();
+        delivery.commit().await.unwrap();
+        delivery.next(kind).await;
         delivery.run(&script).await.unwrap();
         assert_eq!(delivery.fixture.observe(ADVISORY_LOCKS).await, advisory, "{script:?}");
         assert_eq!(delivery.fixture.observe(LOCKED_BILLS).await, rows, "{script:?}");
     }
+}
+
+#[tokio::test]
+async fn a_first_run_does_not_conflict_with_its_own_writes() {
+    let delivery = Delivery::new("").await;
+    let join = "SELECT * FROM bill b JOIN payer p ON p.id = b.payer";
+    let writes =
+        ["INSERT INTO bill VALUES (4, 1)", "DELETE FROM bill WHERE payer = 1", "DELETE FROM payer WHERE id = 1"];
+    for write in writes {
+        delivery.run(&[join, write]).await.expect(write);
+    }
+    delivery.commit().await.unwrap();
 }
 
 #[tokio::test]
