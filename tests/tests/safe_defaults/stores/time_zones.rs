@@ -3,7 +3,7 @@
 use sprag_core::sql::{Mode, Statement, TransactionId, Value};
 use sprag_embedded::Engine;
 use sprag_postgres::{Options, PostgresStore};
-use sprag_store::Sql;
+use sprag_store::{Records as _, Sql};
 use sprag_testkit::{
     databases::{PASSWORD, PgBouncer, USER},
     store::sample,
@@ -75,7 +75,6 @@ impl<'a> Run<'a> {
         assert_eq!(self.values(expired, &[]).await, [Value::Integer(0)]);
         self.values("INSERT INTO reservation VALUES ($1)", &times[..1]).await;
         assert_eq!(self.values(expired, &[]).await, [Value::Integer(1)]);
-        self.values("DELETE FROM reservation", &[]).await;
     }
 
     /// `month` is the payment's month in the connection's zone.
