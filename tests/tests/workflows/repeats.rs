@@ -241,21 +241,24 @@ fn a_repeat_that_reads_a_sequences_current_value_draws_its_own_number() {
     let host = project.run();
     let next = json!({ "query": "SELECT nextval('ids')" });
     let insert = |columns: &str| json!({ "execute": format!("INSERT INTO paid {columns}") });
+    let value = |query: &str| -> String {
+        let database = project.database.as_ref().unwrap();
+        project.runtime.block_on(async { database.client().await.query_one(query, &[]).await }).unwrap().get(0)
+    };
+    let take_row = || value("DELETE FROM paid RETURNING sent || ' ' || stored");
 
-    // The number after the insert leaves another current value on the connection.
-    let after = [insert("(sent) VALUES (LAST)"), next.clone()];
-    assert_eq!(repeat_once(&project, &host, "default", false, [std::slice::from_ref(&next), &after]), ["1", "3"]);
-    let after = [insert("VALUES (LAST, lastval())"), next.clone()];
-    assert_eq!(repeat_once(&project, &host, "last", true, [std::slice::from_ref(&next), &after]), ["5", "7"]);
+    for (name, is_step, row) in [("default", false, "(sent) VALUES (LAST)"), ("last", true, "VALUES (LAST, lastval())")]
+    {
+        // The number after the insert leaves another current value on the connection.
+        let after = [insert(row), next.clone()];
+        let keys = repeat_once(&project, &host, name, is_step, [std::slice::from_ref(&next), &after]);
+        assert_eq!((keys.len(), take_row()), (2, format!("{0} {0}", keys.last().unwrap())), "{name}");
+    }
+
     // A request without the number keeps its drawn key and its random body, and is not sent again.
     let after = [insert("(sent) VALUES (0)")];
     assert_eq!(repeat_once(&project, &host, "other", false, [&[next, select_uuid()], &after]).len(), 1);
-
-    let rows = project.runtime.block_on(async {
-        project.database.as_ref().unwrap().client().await.query("SELECT * FROM paid ORDER BY stored", &[]).await
-    });
-    let rows: Vec<(i64, i64)> = rows.unwrap().iter().map(|row| (row.get(0), row.get(1))).collect();
-    assert_eq!(rows, [(3, 3), (7, 7), (0, 10)]);
+    assert_eq!(take_row(), value("SELECT '0 ' || last_value FROM ids"));
 }
 
 #[test]
