@@ -15,8 +15,10 @@ use super::fixture::{Setup, Shop, insert_rows};
 /// Defines a test of each function for each engine.
 macro_rules! on_both_engines {
     ($($check:ident),* $(,)?) => {
-        mod on_the_embedded_engine {
-            $(#[test] fn $check() { super::$check(super::Setup::Embedded); })*
+        mod variants {
+            mod on_the_embedded_engine {
+                $(#[test] fn $check() { super::super::$check(super::super::Setup::Embedded); })*
+            }
         }
         mod on_postgresql {
             $(#[test] fn $check() { super::$check(super::Setup::Postgres); })*

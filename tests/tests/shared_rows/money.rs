@@ -216,11 +216,6 @@ fn check_steps(setup: Setup) {
 }
 
 #[test]
-fn the_books_are_right_in_steps_on_the_embedded_engine() {
-    check_steps(Setup::Embedded);
-}
-
-#[test]
 fn the_books_are_right_in_steps_on_postgresql() {
     check_steps(Setup::Postgres);
 }
@@ -259,4 +254,13 @@ fn different_queries_of_one_row_lose_no_update_on_the_embedded_engine() {
 #[test]
 fn different_queries_of_one_row_lose_no_update_on_postgresql() {
     check_different_queries(Setup::Postgres);
+}
+
+mod variants {
+    use super::*;
+
+    #[test]
+    fn the_books_are_right_in_steps_on_the_embedded_engine() {
+        check_steps(Setup::Embedded);
+    }
 }
