@@ -52,7 +52,9 @@ const NOT_KINDS: &[&str] = &[
     "DeadLetterErrorDescription",
     "DeadLetterReason",
     "NaN",
+    "OpenRead",
     "PostgreSQL",
+    "ReopenIdx",
     "RuleName",
     "SpragTypeCheck",
     // Only the rehearsal of a cancellation gets this kind, and its results are discarded.

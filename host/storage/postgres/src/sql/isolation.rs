@@ -244,17 +244,24 @@ impl Isolation {
         result
     }
 
+    /// Every guarded query of the table shares this lock.
+    fn table_key(&self, table: &str) -> i64 {
+        self.knowledge.key(false, [Some(table)])
+    }
+
     /// The advisory locks of a query, which a repeat then knows too.
     fn keys(&self, statement: &Statement, checked: &Checked<'_>, shape: &Shape) -> Vec<(i64, LockMode)> {
-        let table = self.knowledge.key(false, [shape.read.keys().next()]);
         let text = Some(statement.text[checked.start()..checked.end()].into());
         let query =
             self.knowledge.key(true, [text].into_iter().chain(statement.parameters.iter().map(|it| it.to_literal())));
         let known = &mut self.history.findings.lock().locks;
-        let keys = match known.len() < MAX_KEYS || known.contains_key(&query) {
-            true => vec![(table, LockMode::Shared), (query, LockMode::Exclusive)],
-            false => vec![(table, LockMode::Exclusive)],
-        };
+        let mut keys = Vec::from_iter(shape.read.keys().map(|table| (self.table_key(table), LockMode::Shared)));
+        if known.len() < MAX_KEYS || known.contains_key(&query) {
+            keys.push((query, LockMode::Exclusive));
+        } else {
+            keys[0].1 = LockMode::Exclusive;
+        }
+        keys.sort_unstable();
         for (key, mode) in &keys {
             known.entry(*key).and_modify(|known| *known = (*known).max(*mode)).or_insert(*mode);
         }
@@ -272,19 +279,22 @@ impl Isolation {
     ) -> Result<Rows, StatementError> {
         let (statement, shape) = (inquiry.statement, &analysis.shape);
         let keys = self.keys(statement, inquiry.checked, shape);
-        let table_key = keys[0].0;
+        let changed = Vec::from_iter(writes.keys().filter(|table| writes[*table] == Write::Change));
+        let table_keys = Vec::from_iter(changed.iter().map(|table| self.table_key(table)));
         let known = |key: i64| self.lasting_locks.as_ref().and_then(|locks| locks.get(&key).copied());
         let has_keys = keys.iter().all(|(key, mode)| known(*key) >= Some(*mode));
-        let has_other_locks = self.has_guards
+        let could_deadlock = self.has_guards
+            || changed.len() > 1
             || !inquiry.executor.is_stateless()
             || !has_keys && self.lasting_locks.iter().any(|locks| !locks.is_empty());
-        let is_impatient = has_other_locks && known(table_key) != Some(LockMode::Exclusive);
+        let has_turn = has_keys && table_keys.iter().all(|key| known(*key) == Some(LockMode::Exclusive));
+        let is_impatient = could_deadlock && !has_turn;
         let precautions = &mut Precautions { keys, is_impatient, ..precautions_for(shape) };
         self.has_guards = true;
 
         let result = async {
             let mut locks = Vec::new();
-            for (table, _) in writes.iter().filter(|(_, write)| **write == Write::Change) {
+            for table in changed {
                 locks.push(analysis.row_lock(inquiry, table).await?);
             }
             let locks: Vec<_> = locks.iter().map(Arc::as_ref).collect();
@@ -301,9 +311,9 @@ impl Isolation {
             Err(StatementError::Conflict)
         };
         let result = result.await;
-        // Different queries compete for these rows, so only the table's key can put their runs in order.
+        // Different queries compete for these rows, so only the tables' keys can put their runs in order.
         if has_keys && is_impatient && matches!(result, Err(StatementError::Conflict)) {
-            self.history.findings.lock().locks.insert(table_key, LockMode::Exclusive);
+            self.history.findings.lock().locks.extend(table_keys.iter().map(|key| (*key, LockMode::Exclusive)));
         }
         self.note_wait(result).map_err(|error| self.suspect_outdated_plan(error))
     }

@@ -20,7 +20,7 @@ use crate::{
     world::{Bench, SOURCE, Setup, World, event},
 };
 
-/// Reads and writes a key if the message's id begins with `state`. For `sql`, it acts as an ORM's transaction.
+/// Reads and writes a key if the message's id begins with `state`. With `sql`, it acts as an ORM's transaction.
 async fn handle(input: RunInput, _: u32) -> (End, UnitOfWork) {
     let mut unit = UnitOfWork::default();
     if input.event_id.as_str().starts_with("state") {
@@ -28,7 +28,7 @@ async fn handle(input: RunInput, _: u32) -> (End, UnitOfWork) {
         unit.reads.push(StateRead::Key { key: "key".to_owned(), version });
         unit.writes.push(StateWrite { key: "key".to_owned(), value: Some("value".into()), ttl: None });
     }
-    if let Some(sql) = input.sql.as_ref().filter(|_| input.event_id.as_str() == "sql") {
+    if let Some(sql) = input.sql.as_ref().filter(|_| input.event_id.as_str().starts_with("sql")) {
         for text in ["SAVEPOINT orm", "SELECT 1", "SELECT txid_current()", "RELEASE orm"] {
             let mode = Mode::Text { parameter_types: Vec::new() };
             sql.statement(Statement { mode, ..sample::statement(text, Vec::new()) }).await.expect(text);
@@ -63,7 +63,8 @@ async fn a_call_takes_three_and_one_for_a_read() {
             ("no id", Message { message_id: None, ..event("s", "anonymous") }, 3),
             ("a missing key", event("s", "state-1"), 4),
             ("a stored key", event("s", "state-2"), 4),
-            ("two SQL statements", event("s", "sql"), 5),
+            ("two new SQL statements, with a plan and a catalog query each", event("s", "sql-1"), 9),
+            ("two known SQL statements", event("s", "sql-2"), 5),
         ] {
             proxy.drain().await;
             assert_eq!(proxy.count(call(&world, message)).await, expected, "{case}");

@@ -98,7 +98,8 @@ async fn exactly_the_returned_rows_are_locked_before_and_after_a_write() {
             delivery.next(kind).await;
             delivery.run(&script).await.expect(query);
             assert_eq!(delivery.fixture.observe(LOCKED_BILLS).await, locked, "{script:?}");
-            assert_eq!(delivery.fixture.observe(ADVISORY_LOCKS).await, "2", "{script:?}");
+            let exclusive = format!("{ADVISORY_LOCKS} AND mode = 'ExclusiveLock'");
+            assert_eq!(delivery.fixture.observe(&exclusive).await, "1", "{script:?}");
         }
     }
 }
