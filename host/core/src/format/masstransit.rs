@@ -110,6 +110,18 @@ fn reply_to(address: Option<String>, request_id: Option<String>) -> Option<Reply
     ReplyTo::new(&address, queue, request_id.is_some())
 }
 
+/// MassTransit has no message types without a namespace, so its consumers would skip the message.
+pub(super) fn check_namespaces(event_type: &str) -> Result<(), String> {
+    let has_namespace = |name: &str| name.split(['[', ',']).next().is_some_and(|class| class.contains(['.', ':']));
+    match event_type.split(';').map(str::trim).find(|name| !name.is_empty() && !has_namespace(name)) {
+        Some(name) => Err(format!(
+            "the type {name:?} has no namespace, so MassTransit would skip the message; use the full .NET name, as in \
+             \"Shop.Events.{name}\", or \"{URN_PREFIX}{name}\" if the class has that [MessageUrn]"
+        )),
+        None => Ok(()),
+    }
+}
+
 /// `Shop.Changed[[Shop.Order]]` becomes `urn:message:Shop:Changed[[Shop:Order]]`.
 fn to_urn(event_type: &str) -> String {
     if event_type.starts_with("urn:") {
@@ -145,6 +157,7 @@ struct Metadata {
 }
 
 pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
+    check_namespaces(output.event_type.as_str())?;
     let request = output.context.decoded_cause;
     let reply_to = request.reply_to.as_ref();
     // Publishing to the queue on which a requester waits answers it too.

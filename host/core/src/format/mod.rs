@@ -137,10 +137,15 @@ pub fn has_stable_payload(message: &Message, config: &FormatConfig) -> bool {
 }
 
 /// Rewrites a published message, which the runtime builds in the plain format. Formats that need a GUID change its id.
-/// The subject and `EventTypeId` stay, so subscription filters work with every format.
+/// Every format has the type in the subject and `EventTypeId`, for subscription filters.
 pub fn encode(message: &mut Message, format: PublishFormat, context: &PublishContext<'_>) -> Result<(), String> {
     write(message, format, context, false)
         .map_err(|reason| format!("cannot publish with publish_format = \"{}\": {reason}", format.name()))
+}
+
+/// Refuses a type that [`encode`] would refuse, so that the handler gets the error from its own call.
+pub fn check_published_type(event_type: &str, format: PublishFormat) -> Result<(), String> {
+    if format == PublishFormat::MassTransit { masstransit::check_namespaces(event_type) } else { Ok(()) }
 }
 
 /// Like [`encode`] for a reply. A framework that recognises replies by their headers gets its own format.

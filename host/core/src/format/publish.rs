@@ -69,11 +69,15 @@ impl<'a> Output<'a> {
             return Err(format!("the list of types {:?} has an empty entry", self.event_type));
         }
         if let [first, _, ..] = &types[..] {
-            self.event_type = first.as_str().into();
-            self.message.subject = Some(first.as_str().into());
-            self.set(property::EVENT_TYPE_ID, first);
+            self.set_type(first);
         }
         Ok(types)
+    }
+
+    pub(super) fn set_type(&mut self, name: &str) {
+        self.event_type = name.into();
+        self.message.subject = Some(name.into());
+        self.set(property::EVENT_TYPE_ID, name);
     }
 
     pub(super) fn set(&mut self, name: &str, value: impl ToString) {

@@ -16,8 +16,9 @@ pub(super) fn read(input: &Input<'_>) -> Result<Decoded, String> {
     let type_header = input.header(MESSAGE_TYPE);
     let name = type_header.as_deref().or(input.message.subject.as_deref());
     let event = if is_cloud_event(input, name) { cloudevents::read(input)? } else { Decoded::default() };
+    let name = name.or(event.event_types.first().map(|name| name.as_str()));
     let decoded = Decoded {
-        event_types: dotnet::type_names(name.or(event.event_types.first().map(|name| name.as_str()))),
+        event_types: dotnet::type_names(name.into_iter().chain(name.and_then(without_outer_class))),
         correlation_id: input.header("correlation-id").map(Into::into),
         trace: w3c_trace(input.header("parent-id"), None).or(event.trace),
         reply_to: reply_to(input),
@@ -27,6 +28,26 @@ pub(super) fn read(input: &Input<'_>) -> Result<Decoded, String> {
         ..Decoded::default()
     };
     Ok(decoded.with_id(type_header.and_then(|_| input.header(MESSAGE_ID))))
+}
+
+/// The class that declares a nested class: `Yard` for `Depot.Yard+Gate`.
+fn outer_class(full_name: &str) -> Option<&str> {
+    dotnet::class_name(full_name.rsplit_once('+').filter(|_| !full_name.contains('['))?.0)
+}
+
+/// Wolverine's `FullTypeNaming` calls the nested class `Depot.Yard+Gate` `Yard_Depot.Yard+Gate`. Returns the .NET name
+/// if `name` has that form.
+fn without_outer_class(name: &str) -> Option<&str> {
+    let mut splits = name.match_indices('_').map(|(index, _)| (&name[..index], &name[index + 1..]));
+    splits.find(|&(prefix, full_name)| outer_class(full_name) == Some(prefix)).map(|(_, full_name)| full_name)
+}
+
+/// Gives a nested class the name under which Wolverine looks for its handler.
+fn rename_nested_class(output: &mut Output<'_>) {
+    let full_name = dotnet::strip_assemblies(output.event_type.as_str());
+    if let Some(outer) = outer_class(&full_name).filter(|_| without_outer_class(&full_name).is_none()) {
+        output.set_type(&format!("{outer}_{full_name}"));
+    }
 }
 
 /// `InteropWithCloudEvents` changes only the body. An event with another type than the message's is the payload itself.
@@ -52,6 +73,7 @@ fn reply_to(input: &Input<'_>) -> Option<ReplyTo> {
 /// A consumer replaces an id that is not a GUID at every delivery. A requester finds its reply by the conversation id.
 pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
     output.split_types()?;
+    rename_nested_class(output);
     output.ensure_content_type();
     let id = output.assign_guid();
     output.set(MESSAGE_ID, id);

@@ -94,6 +94,40 @@ fn a_list_of_base_types_is_published_under_its_first_type() {
     }
 }
 
+/// MassTransit's `MessageTypeCache` rejects a class without a namespace.
+#[test]
+fn masstransit_refuses_a_type_without_a_namespace() {
+    for name in ["Paid", "Order+Paid", "Changed[[Shop.Order]]", "Paid, Shop.Contracts", "Shop.Paid;IEvent"] {
+        let error = check_published_type(name, PublishFormat::MassTransit).unwrap_err();
+        assert!(error.contains("has no namespace") && error.contains("use the full .NET name"), "{error}");
+        assert!(publish_with(PublishFormat::MassTransit, name, &[], ORDER).unwrap_err().ends_with(&error));
+        assert_eq!(check_published_type(name, PublishFormat::BareWire), Ok(()));
+    }
+    for name in ["Shop.Paid", "Shop:Paid", "Shop.Order+Paid", "urn:message:paid", "Shop.Paid; Shop.IEvent"] {
+        assert_eq!(check_published_type(name, PublishFormat::MassTransit), Ok(()), "{name}");
+    }
+}
+
+/// The names follow Wolverine's `FullTypeNaming`.
+#[test]
+fn a_nested_class_gets_wolverines_name_and_is_read_back_under_both() {
+    for (full_name, expected) in [
+        ("Depot.Events.Yard+Gate", "Yard_Depot.Events.Yard+Gate"),
+        ("Depot.Yard+Gate+Opened", "Gate_Depot.Yard+Gate+Opened"),
+        ("My_Depot.North_Yard+Gate", "North_Yard_My_Depot.North_Yard+Gate"),
+        ("Yard+Gate", "Yard_Yard+Gate"),
+        ("Depot.Gate", "Depot.Gate"),
+    ] {
+        for name in [full_name, expected] {
+            let sent = publish_with(PublishFormat::Wolverine, name, &[], ORDER).unwrap();
+            assert_eq!((sent.event_type().as_str(), sent.subject.as_deref()), (expected, Some(expected)));
+            assert_headers(&sent, &[("message-type", expected)]);
+            let decoded = auto(&sent);
+            assert!(types(&decoded).contains(&full_name) && types(&decoded).contains(&expected), "{decoded:?}");
+        }
+    }
+}
+
 #[test]
 fn nimbus_gets_routing_headers_a_session_and_a_correlation_id() {
     let sent = publish(PublishFormat::NimBus, ORDER).unwrap();

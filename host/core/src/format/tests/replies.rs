@@ -39,13 +39,13 @@ fn only_a_masstransit_request_passes_on_its_id_and_time_to_live() {
         [("MT-MessageType", "urn:message:Shop:Check"), ("MT-Response-Address", "queue:replies?durable=false")];
     let mut sent = Message { time_to_live: Some(Duration::from_secs(8)), ..message("", &headers, ORDER) };
     assert_eq!(&*auto(&sent).reply_to.unwrap().queue, "replies");
-    assert_eq!(answer(&sent, "Status", PublishFormat::Plain, encode_reply).time_to_live, None);
-    let event = answer(&sent, "Checked", PublishFormat::MassTransit, encode);
+    assert_eq!(answer(&sent, "Shop.Status", PublishFormat::Plain, encode_reply).time_to_live, None);
+    let event = answer(&sent, "Shop.Checked", PublishFormat::MassTransit, encode);
     assert_eq!(event.content_type.as_deref(), Some(masstransit::CONTENT_TYPE));
 
     sent.set_property("RequestId", Value::string(GUID));
     for encode in [encode_reply as Encode, encode] {
-        let response = answer(&sent, "Status", PublishFormat::MassTransit, encode);
+        let response = answer(&sent, "Shop.Status", PublishFormat::MassTransit, encode);
         assert_eq!((response.text_property("RequestId"), response.time_to_live), (Some(GUID), sent.time_to_live));
     }
 }
