@@ -96,7 +96,9 @@ fn published_formats_reach_the_next_handler() {
     let project = project(&(publishers.concat() + &endpoint("out", "")));
     let host = project.run();
     for format in formats {
-        let publish = json!({ "op": "publish", "entity": "out", "event_type": "Conformance", "body": discard(format).to_string() });
+        let event_type = if format == "masstransit" { "Shop.Conformance" } else { "Conformance" };
+        let publish =
+            json!({ "op": "publish", "entity": "out", "event_type": event_type, "body": discard(format).to_string() });
         host.send(
             format,
             &[json!({ "id": format, "session": "s", "type": "Conformance", "body": { "steps": [publish] } })],
@@ -106,6 +108,20 @@ fn published_formats_reach_the_next_handler() {
         let id = event["history"][0]["published"][0]["message_id"].as_str().expect("a published message");
         let received = host.outcome(id, "skipped");
         assert_eq!(received["reason"], format);
-        assert_eq!(received["event_type"] == "urn:message:Conformance", format == "masstransit");
+        assert_eq!(received["event_type"] == "urn:message:Shop:Conformance", format == "masstransit");
     }
+}
+
+/// The conformance handler catches the error, so its run completes only if the call itself was refused.
+#[test]
+fn publishing_to_masstransit_without_a_namespace_fails_at_the_call() {
+    let project = project(&(endpoint("in", "publish_format = 'masstransit'") + "[[queue]]\nname = 'out'"));
+    let host = project.run();
+    let publish = |event_type| json!({ "op": "publish", "entity": "out", "event_type": event_type, "body": "{}" });
+    let body = json!({ "steps": [publish("LabelPrinted"), publish("Depot.Events.LabelPrinted")] });
+    host.send("in", &[json!({ "id": "m", "session": "s", "type": "Conformance", "body": body })]);
+    host.outcome("m", "completed");
+    let event = project.sprag(&["events", "show", "m", "--json"]).done().json();
+    let published = event["history"][0]["published"].as_array().expect("a list");
+    assert_eq!(Vec::from_iter(published.iter().map(|it| &it["event_type"])), ["Depot.Events.LabelPrinted"]);
 }

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use sprag_config::{Config, Destination, DestinationNames, ENGINE, Endpoint, check_reply_queue};
 use sprag_core::{
+    format::PublishFormat,
     ids::EntityName,
     limits::{self, Violation},
     message::Message,
@@ -20,6 +21,7 @@ pub(crate) struct EndpointDestinations {
     names: DestinationNames,
     engine: HostEngine,
     publish: Option<Vec<EntityName>>,
+    publish_format: PublishFormat,
     reply_queues: Vec<String>,
     reply_outbox: Option<EntityName>,
     /// The Service Bus namespace of the endpoint's source.
@@ -50,6 +52,7 @@ impl EndpointDestinations {
             names: DestinationNames::new(config),
             engine,
             publish: endpoint.publish.clone(),
+            publish_format: endpoint.formats.publish_format,
             reply_queues: endpoint.reply_queues.clone(),
             reply_outbox: endpoint.reply_outbox(),
             home: endpoint.namespace().map(str::to_owned),
@@ -160,6 +163,10 @@ impl Destinations for EndpointDestinations {
         self.route(self.find(name)?)
     }
 
+    fn publish_format(&self) -> PublishFormat {
+        self.publish_format
+    }
+
     fn check_message(&self, name: &EntityName, message: &Message) -> Result<(), Violation> {
         let own_namespace = self.home.as_ref().filter(|_| self.is_direct);
         let own_limit = own_namespace.and_then(|name| self.namespace_limits.get(name).copied()).or(self.emulated_limit);
@@ -218,16 +225,25 @@ fn not_listed(name: &EntityName) -> String {
 /// An endpoint's `publish` and `reply_queues` settings, without a check that the destination exists.
 pub struct PublishList {
     publish: Option<Vec<EntityName>>,
+    publish_format: PublishFormat,
     reply_queues: Vec<String>,
 }
 
 impl PublishList {
     pub fn new(endpoint: &Endpoint) -> Self {
-        Self { publish: endpoint.publish.clone(), reply_queues: endpoint.reply_queues.clone() }
+        Self {
+            publish: endpoint.publish.clone(),
+            publish_format: endpoint.formats.publish_format,
+            reply_queues: endpoint.reply_queues.clone(),
+        }
     }
 }
 
 impl Destinations for PublishList {
+    fn publish_format(&self) -> PublishFormat {
+        self.publish_format
+    }
+
     fn reply_queue(&self, queue: &str) -> Result<EntityName, String> {
         check_reply_queue(&self.reply_queues, queue).map(|()| queue.into())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprag_core::{
-    call,
+    call, format,
     identity::{MAX_MESSAGE_ID, outgoing_id, utf16_len},
     ids::{EntityName, MessageId, SessionId},
     limits::Violation,
@@ -238,6 +238,10 @@ impl RunState {
             true => self.may_reply_to_caller(&message.entity, route)?,
             false => self.may_send(&entity, route)?,
         };
+        if matches!(route, Route::Publish { .. }) && !is_for_caller {
+            format::check_published_type(&message.event_type, self.input.destinations.publish_format())
+                .map_err(PublishError::Invalid)?;
+        }
         let mut properties = Properties::new();
         for types::PropertyResult { name, value } in message.properties {
             let value = from_guest(value).map_err(PublishError::Invalid)?;

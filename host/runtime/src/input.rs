@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use sprag_core::{
-    format::Decoded,
+    format::{Decoded, PublishFormat},
     ids::{EndpointName, EntityName, EventId, EventType, MessageId, SessionId},
     limits::Violation,
     message::Message,
@@ -256,6 +256,11 @@ pub trait Destinations: Send + Sync + 'static {
     /// Finds the destination that a handler means by `name`, whether or not it may publish there.
     fn resolve(&self, name: &EntityName) -> Result<ResolvedDestination, String> {
         Ok(ResolvedDestination { prefix: None, entity: name.clone() })
+    }
+
+    /// The format in which the endpoint publishes.
+    fn publish_format(&self) -> PublishFormat {
+        PublishFormat::Plain
     }
 
     /// Checks the limits of the destination's broker.

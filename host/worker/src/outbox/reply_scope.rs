@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sprag_core::{call, ids::EntityName, limits::Violation, message::Message};
+use sprag_core::{call, format::PublishFormat, ids::EntityName, limits::Violation, message::Message};
 use sprag_runtime::{Destinations, ResolvedDestination};
 
 use crate::config::EndpointConfig;
@@ -46,6 +46,10 @@ impl Destinations for RequestDestinations {
 
     fn resolve(&self, name: &EntityName) -> Result<ResolvedDestination, String> {
         self.all.resolve(name)
+    }
+
+    fn publish_format(&self) -> PublishFormat {
+        self.all.publish_format()
     }
 
     fn check_message(&self, name: &EntityName, message: &Message) -> Result<(), Violation> {

@@ -11,7 +11,9 @@ use sprag_assembly::{
 };
 use sprag_build::{Components, Progress, Toolbox, default_tools_folder};
 use sprag_config::{self as config, Config, Destination, DestinationNames, Mode, Queue, Remote, StoreRef};
-use sprag_core::{ids::EntityName, limits::Violation, machine::PassRule, message::Message, retry::Jitter};
+use sprag_core::{
+    format::PublishFormat, ids::EntityName, limits::Violation, machine::PassRule, message::Message, retry::Jitter,
+};
 use sprag_embedded::{Engine, FilterSpec, Tier};
 use sprag_macros::async_trait;
 use sprag_runtime::{Destinations, Registry, ResolvedDestination, watch::Roster};
@@ -241,6 +243,10 @@ impl Destinations for SingleBroker {
         let (Destination::Engine(entity) | Destination::Sink(entity) | Destination::ServiceBus { entity, .. }) =
             self.names.resolve(name, None, &|_| true)?;
         Ok(ResolvedDestination { prefix: None, entity })
+    }
+
+    fn publish_format(&self) -> PublishFormat {
+        self.real.publish_format()
     }
 
     fn check_message(&self, name: &EntityName, message: &Message) -> Result<(), Violation> {
