@@ -195,7 +195,7 @@ fn every_captured_message_keeps_its_type_id_and_payload() {
         };
         assert_eq!(received.payload(), payload, "{name}");
     }
-    assert_eq!(checked, 57);
+    assert_eq!(checked, 59);
 }
 
 /// The worker also routes by the type that a message has before it is decoded.
@@ -220,7 +220,7 @@ fn messages_of_an_earlier_release_keep_their_type_and_id() {
         assert_eq!((received.decoded.event_id, received.decoded.deduplication_id), (None, None), "{case}");
         checked += 1;
     }
-    assert_eq!(checked, 13);
+    assert_eq!(checked, 14);
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn masstransit_types_are_published_as_masstransit_writes_them() {
         let written = Received::default().publish(from_handler(event_type, "{}"), PublishFormat::MassTransit);
         (written.routing_key.to_string(), body(&written)["messageType"].take())
     };
-    for name in ["send", "iface", "inherit", "nested", "generic", "generic2", "urn", "array", "headers"] {
+    for name in ["send", "iface", "inherit", "nested", "generic", "generic2", "array", "headers"] {
         let case = case(&format!("masstransit/{name}"), "inbound");
         let urns = envelope(&case["message"])["messageType"].take();
         let names = Vec::from_iter(case["expect"]["types"].as_array().unwrap().iter().map(text));
@@ -313,8 +313,66 @@ fn masstransit_types_are_published_as_masstransit_writes_them() {
     let accepted = envelope(&case("masstransit/generic-as-urn", "outbound")["message"])["messageType"].take();
     assert_eq!(published(text(&case("masstransit/generic", "outbound")["type"])).1, accepted);
     assert_eq!(published("Shop.Contracts.Changed`1[[Shop.Contracts.Invoice, mt, Version=1.0.0.0]], mt").1, accepted);
+    let renamed = envelope(&case("masstransit/urn", "inbound")["message"])["messageType"].take();
+    assert_eq!(published("urn:message:order-renamed").1, renamed);
     // Nothing but the complete URN tells a `[MessageUrn]` with dots from a namespace.
     assert_eq!(published("urn:message:invoice.renamed.v1").1, json!(["urn:message:invoice.renamed.v1"]));
+}
+
+#[test]
+fn the_type_that_masstransit_skipped_is_refused() {
+    let skipped = case("masstransit/class-name", "outbound");
+    let (mut message, cause) = inputs(&skipped["message"], text(&skipped["type"]));
+    cause.context(|context| {
+        let error = format::encode(&mut message, PublishFormat::MassTransit, context).unwrap_err();
+        assert!(error.contains(r#""LabelPrinted" has no namespace"#), "{error}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_nested_class_is_published_and_claimed_as_wolverine_names_it() {
+    const FULL_NAME: &str = "Shop.Contracts.Returns+Opened";
+    let written = Received::default().publish(from_handler(FULL_NAME, "{}"), PublishFormat::Wolverine);
+    assert_eq!(written.properties.kind(), properties(&case("wolverine/nested", "inbound")["message"]).kind());
+    assert!(Received::of("wolverine/nested").types().contains(&FULL_NAME));
+}
+
+/// The id under which the inbox records the message.
+fn inbox_id(received: &Received) -> &str {
+    received.decoded.deduplication_id.as_ref().or(received.message.message_id.as_ref()).unwrap().as_str()
+}
+
+#[test]
+fn barewires_message_id_decides_a_duplicate_in_either_envelope() {
+    for name in ["envelope-id", "masstransit-serializer-id", "masstransit-envelope", "masstransit-envelope-resent"] {
+        let name = format!("barewire/{name}");
+        let expected = case(&name, "inbound")["expect"]["id"].take();
+        assert_eq!(inbox_id(&Received::of(&name)), text(&expected), "{name}");
+    }
+}
+
+#[test]
+fn other_producers_keep_the_id_in_their_envelope() {
+    let with_properties = |name: &str, properties: &[(&str, &str)]| {
+        let mut message = case(name, "inbound")["message"].take();
+        for (property, value) in properties {
+            message["properties"][property] = json!(value);
+        }
+        Received::new(&message, &FormatConfig::default())
+    };
+    for (name, properties) in [
+        ("masstransit/send", &[("message_id", GUID)][..]),
+        ("masstransit/send", &[("type", "CancelOrder")][..]),
+        ("wolverine/masstransit-interop-publish", &[][..]),
+    ] {
+        let received = with_properties(name, properties);
+        assert_eq!(received.decoded.format, format::Format::MassTransit, "{name}");
+        assert_eq!(inbox_id(&received), text(&case(name, "inbound")["expect"]["id"]).replace('-', ""), "{name}");
+    }
+    let event = with_properties("cloudevents/json", &[("message_id", GUID), ("type", "OrderPlaced")]);
+    let original = Received::of("cloudevents/json");
+    assert_eq!((inbox_id(&event), event.payload()), (inbox_id(&original), original.payload()));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use lapin::{BasicProperties, types::ShortString};
 use sprag_connector::{REPLY_SESSION_HEADER, is_reserved_header};
 use sprag_core::{
-    format::{Format, FormatConfig, Selector},
+    format::{self, Format, FormatConfig, Selector},
     ids::{MessageId, SessionId},
     message::{Body, Message, Rare, Value, property::BAREWIRE_TYPE},
     reserved_ids::mark_unverified,
@@ -104,14 +104,28 @@ fn add_header(message: &mut Message, name: &str, value: Value) {
 /// BareWire moves these headers into AMQP properties. They must override its envelope, whose id changes each time the
 /// message is published again. Without an envelope, its messages are plain ones.
 fn restore_barewire_headers(message: &mut Message, properties: &BasicProperties, formats: &FormatConfig) {
-    let has_envelope = message.content_type.as_ref().is_some_and(|name| name.starts_with("application/vnd.barewire"));
-    if formats.format.map_or(has_envelope, |format| format == Format::BareWire) {
+    if formats.format.map_or_else(|| has_barewire_envelope(message), |format| format == Format::BareWire) {
         for (name, value) in [("message-id", properties.message_id()), (BAREWIRE_TYPE, properties.kind())] {
             if let Some(value) = non_empty(value) {
                 message.properties.entry(name.into()).or_insert_with(|| Value::string(value));
             }
         }
     }
+}
+
+/// BareWire can also write MassTransit's envelope. MassTransit sets no `type` property, and it and the other writers of
+/// that envelope repeat its id in `message_id`.
+fn has_barewire_envelope(message: &Message) -> bool {
+    let content_type = message.content_type.as_deref().unwrap_or_default();
+    let has_other_id = |id: &MessageId| {
+        let normalize = |id: &MessageId| id.as_str().replace('-', "").to_ascii_lowercase();
+        let in_envelope = format::decode(message, &FormatConfig::default()).deduplication_id;
+        in_envelope.is_some_and(|other| normalize(&other) != normalize(id))
+    };
+    content_type.starts_with("application/vnd.barewire")
+        || (content_type.starts_with("application/vnd.masstransit")
+            && message.subject.is_some()
+            && message.message_id.as_ref().is_some_and(has_other_id))
 }
 
 fn find_session(message: &Message, selector: &Selector, formats: &FormatConfig) -> Result<SessionId, String> {
