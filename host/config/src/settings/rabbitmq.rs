@@ -93,6 +93,9 @@ pub struct RabbitSource {
     /// RabbitMQ only: type with which `sprag topology apply` creates the queue.
     #[schemars(transform = one_of(&["quorum", "classic"]), extend("default" = "quorum"))]
     pub queue_type: String,
+    /// Whether the configuration states `queue_type`.
+    #[serde(skip)]
+    pub has_queue_type_key: bool,
     /// RabbitMQ only: bindings that `sprag topology apply` creates for the queue.
     #[schemars(example = json!([{ "exchange": "payments" }]))]
     pub bindings: Vec<Binding>,

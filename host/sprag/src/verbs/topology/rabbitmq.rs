@@ -5,7 +5,8 @@ use sprag_assembly::{
     failure::{Exit, Failure},
     rabbitmq::{broker, sources},
 };
-use sprag_config::Config;
+use sprag_config::{Config, Endpoint, RabbitSource};
+use sprag_core::format::{Format, PublishFormat};
 use sprag_rabbitmq::{
     Broker, Error,
     topology::{Entity, Existence, Locks, QueueCounts, TopologyClient},
@@ -70,10 +71,55 @@ pub(super) async fn run(
         (Err(error), _) => Err(error),
         (Ok(states), TopologyCommand::Show(_)) => Ok(show(&states)),
         (Ok(states), TopologyCommand::Diff(_)) => Ok(diff(&states)),
-        (Ok(states), TopologyCommand::Apply(_)) => apply(&client, &states).await,
+        (Ok(states), TopologyCommand::Apply(_)) => {
+            if let Err(refusal) = check_queue_types(config, name, &states, is_json) {
+                client.close().await;
+                return Err(refusal);
+            }
+            apply(&client, &states).await
+        }
     };
     client.close().await;
     report.map_err(failure)
+}
+
+/// MassTransit declares a `queue:` address as a classic queue, and RabbitMQ refuses that if the queue is of another
+/// type. Only the sender sees the error, and a queue's type cannot be changed later.
+fn check_queue_types(
+    config: &Config,
+    name: &str,
+    states: &[(Entity, Existence)],
+    is_json: bool,
+) -> Result<(), Failure> {
+    let is_missing = |queue: &str| {
+        states.iter().any(|it| matches!(it, (Entity::Queue { name, .. }, Existence::Missing) if name == queue))
+    };
+    for (endpoint, source) in sources(config, name).filter(|(_, it)| !it.has_queue_type_key && is_missing(&it.queue)) {
+        let queue = &source.queue;
+        let problem = format!("MassTransit's Send to queue:{queue} fails on a quorum queue");
+        let to_exchange = format!(
+            "send to exchange:{queue}, and add {{ exchange = {queue:?}, type = \"fanout\" }} to the source's `bindings`"
+        );
+        if may_get_masstransit_sends(endpoint, source) {
+            let option = if source.session_from.is_some() { "?singleactiveconsumer=true" } else { "" };
+            let text = format!("the source of endpoint {:?} needs `queue_type`, because {problem}", endpoint.name);
+            return Err(Failure::new(Exit::Configuration, text).code("SPR0105").help(format!(
+                "set queue_type = \"classic\" and send to queue:{queue}{option}; or set queue_type = \"quorum\", \
+                 {to_exchange}"
+            )));
+        }
+        if !is_json {
+            anstream::eprintln!("note: {problem}; if you use it, {to_exchange}");
+        }
+    }
+    Ok(())
+}
+
+/// `Send` goes through a fanout exchange with the queue's name.
+fn may_get_masstransit_sends(endpoint: &Endpoint, source: &RabbitSource) -> bool {
+    endpoint.formats.format == Some(Format::MassTransit)
+        || endpoint.formats.publish_format == PublishFormat::MassTransit
+        || source.bindings.iter().any(|binding| binding.exchange == source.queue && binding.kind == "fanout")
 }
 
 const UNVERIFIED: &str = "not verified (AMQP cannot list bindings); `sprag topology apply` ensures it";
