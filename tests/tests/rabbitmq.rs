@@ -2,6 +2,7 @@
 //!
 //! Starting a server is expensive, so each test runs several scenarios on one.
 
+mod declarations;
 mod frameworks;
 
 use std::{collections::BTreeMap, fs, ops::Range, path::Path};
@@ -35,7 +36,7 @@ fn project(engine: &str, url: &str, broker_keys: &str, queues: &[&str]) -> Place
     );
     for queue in queues {
         config += &format!(
-            "[[endpoint]]\nname = '{queue}'\nhandlers = ['probe']\ninbox = {{}}\n\
+            "[[endpoint]]\nname = '{queue}'\nhandlers = ['probe']\ninbox = {{}}\npublish_format = 'plain'\n\
              source = {{ queue = '{queue}', transport = 'main', \
              session_from = 'key', max_backlog = {MAX_BACKLOG}, bindings = [{{ exchange = 'in', \
              routing_key = '{queue}.#' }}] }}\n"

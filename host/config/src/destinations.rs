@@ -287,11 +287,11 @@ mod tests {
         rabbitmq.main.exchanges = [{ name = 'Shop:Paid' }]
         queue = [{ name = 'jobs' }]
         endpoint = [
-            { name = 'a', handlers = ['h'], single_host = true, source = { transport = 'eu', queue = 'orders' } },
-            { name = 'b', handlers = ['h'], source = { transport = 'us', queue = 'orders', mode = 'connector' } },
+            { name = 'a', handlers = ['h'], publish = [], single_host = true, source = { transport = 'eu', queue = 'orders' } },
+            { name = 'b', handlers = ['h'], publish = [], source = { transport = 'us', queue = 'orders', mode = 'connector' } },
             { name = 'c', handlers = ['h'], single_host = true, source = { transport = 'eu', topology = 'nimbus' } },
             { name = 'd', handlers = ['h'], single_host = true, inbox = true, source = { transport = 'us', topology = 'nimbus' } },
-            { name = 'e', handlers = ['h'], single_host = true, source = { transport = 'eu', topic = 'shop', subscription = 'e' } },
+            { name = 'e', handlers = ['h'], publish = [], single_host = true, source = { transport = 'eu', topic = 'shop', subscription = 'e' } },
         ]
     ";
 

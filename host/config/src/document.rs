@@ -35,13 +35,23 @@ pub(crate) struct Document<'a> {
     pub variables: &'a [Variable],
     /// Leave `env:` and `file:` references unresolved.
     pub is_offline: bool,
+    /// Accept an endpoint that lacks `publish_format`, because the upgrade's report has the line to add.
+    pub is_for_upgrade: bool,
     pub findings: RefCell<Vec<ConfigFinding>>,
     pub warnings: RefCell<Vec<String>>,
 }
 
 impl<'a> Document<'a> {
     pub(crate) fn new(text: &'a str, base: &'a Path, variables: &'a [Variable]) -> Self {
-        Self { text, base, variables, is_offline: false, findings: RefCell::default(), warnings: RefCell::default() }
+        Self {
+            text,
+            base,
+            variables,
+            is_offline: false,
+            is_for_upgrade: false,
+            findings: RefCell::default(),
+            warnings: RefCell::default(),
+        }
     }
 
     /// Each variable has an offset past the end of the text, so its values can be traced like those of the file.

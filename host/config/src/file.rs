@@ -118,6 +118,9 @@ impl File {
         for (node, endpoint) in root.get("endpoint").items().iter().zip(&config.endpoints) {
             endpoint.check_destinations(node, &config);
         }
+        for (node, endpoint) in root.get("endpoint").items().iter().zip(&mut config.endpoints) {
+            endpoint.check_publish_format(node, &config.rabbitmq);
+        }
         for (node, section) in root.get("ingress").items().iter().zip(self.ingress) {
             let ingress = section.resolve(node, &mut config);
             config.ingresses.extend(ingress);

@@ -21,16 +21,28 @@ pub enum ReloadError {
     MissingVariable { key: String },
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Run,
+    Upgrade,
+    Offline,
+}
+
 impl Config {
     /// Reads a file. Relative paths start from its directory.
     pub fn load(file: &Path) -> Result<Self, ConfigError> {
-        Self::read(file, &variables::from_environment(), false)
+        Self::read(file, &variables::from_environment(), Purpose::Run)
+    }
+
+    /// Like [`Self::load`], but leaves a missing `publish_format` to the upgrade's report.
+    pub fn load_for_upgrade(file: &Path) -> Result<Self, ConfigError> {
+        Self::read(file, &variables::from_environment(), Purpose::Upgrade)
     }
 
     /// Reads a file without secrets or environment overrides. References stay as they are written, and Service Bus
     /// namespaces and webhooks are left out.
     pub fn load_offline(file: &Path) -> Result<Self, ConfigError> {
-        Self::read(file, &[], true)
+        Self::read(file, &[], Purpose::Offline)
     }
 
     /// The configuration of a directory without a file: environment overrides, and [`Self::with_folder`].
@@ -68,12 +80,14 @@ impl Config {
         Ok(Self { file: self.file.clone(), text: self.text.clone(), ..parsed })
     }
 
-    fn read(file: &Path, variables: &[Variable], is_offline: bool) -> Result<Self, ConfigError> {
+    fn read(file: &Path, variables: &[Variable], purpose: Purpose) -> Result<Self, ConfigError> {
         let invalid = |findings| ConfigError { file: file.to_owned(), findings };
         let unreadable = |text| invalid(vec![ConfigFinding { at: None, variable: None, code: SYNTAX, text }]);
         let text = read_text(file).map_err(|error| unreadable(describe_read_error(&error)))?;
         let base = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-        let config = Document { is_offline, ..Document::new(&text, base, variables) }.parse().map_err(invalid)?;
+        let (is_offline, is_for_upgrade) = (purpose == Purpose::Offline, purpose == Purpose::Upgrade);
+        let document = Document { is_offline, is_for_upgrade, ..Document::new(&text, base, variables) };
+        let config = document.parse().map_err(invalid)?;
         Ok(Self { file: Some(file.to_owned()), text, ..config })
     }
 
@@ -115,7 +129,7 @@ mod tests {
         let write = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
         write(FILE, "[[endpoint]]\nname = 'a'\n[handler.a]\nenv_file = '.env'");
         write(".env", "A=1\nB=2\n");
-        let config = Config::read(&directory.path().join(FILE), &[], false).unwrap();
+        let config = Config::read(&directory.path().join(FILE), &[], Purpose::Run).unwrap();
 
         write(".env", "A=3\n");
         let error = config.reread_secrets(directory.path()).unwrap_err().to_string();

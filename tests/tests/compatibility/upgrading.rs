@@ -140,6 +140,23 @@ fn a_data_directory_waits_until_its_changed_defaults_are_stated() {
 }
 
 #[test]
+fn an_endpoint_that_may_publish_to_rabbitmq_keeps_the_plain_format() {
+    let place = Release::V0_6.unpack("embedded");
+    keep_defaults(&place);
+    let file = place.path().join("sprag.toml");
+    let broker = "\n[rabbitmq.main]\nurl = 'file:url.txt'\nexchanges = [{ name = 'labels' }]\n";
+    fs::write(&file, fs::read_to_string(&file).unwrap() + broker).unwrap();
+    // The upgrade does not connect to it.
+    fs::write(place.path().join("url.txt"), "amqp://127.0.0.1:0").unwrap();
+
+    assert_failed(&place.sprag(&["run"]), INVALID_CONFIGURATION, "needs `publish_format`");
+    assert_failed(&place.sprag(&["upgrade", "--apply"]), 1, r#"to keep it as it is, set publish_format = "plain""#);
+    let expected = ["orders", "calls", "jobs", "prices"].map(|name| format!(r#"{name}: publish_format = "plain""#));
+    assert_eq!(keep_defaults(&place), expected);
+    assert_eq!(report(&place)["status"], "ready");
+}
+
+#[test]
 fn a_postgresql_engine_waits_for_the_command_a_backup_and_stopped_hosts() {
     let place = Release::V0_6.unpack("postgres");
     let postgres = Postgres::restore(&place);

@@ -58,6 +58,15 @@ pub(super) fn changed(config: &Config, old: &OldData<'_>) -> Vec<ChangedDefault>
         // The lines must suffice together, so the inbox is judged as it is once the line above has been added.
         changes.extend(changed_inbox(endpoint, config.has_sessions(endpoint) && !would_get_sessions));
     }
+    // Hosts refuse such an endpoint whether or not it is stored.
+    changes.extend(config.endpoints.iter().filter(|endpoint| endpoint.lacks_publish_format).map(|endpoint| {
+        ChangedDefault {
+            section: Section::Endpoint,
+            name: endpoint.name.to_string(),
+            change: "be refused, because it may publish to RabbitMQ and states no format".to_owned(),
+            line: "publish_format = \"plain\"".to_owned(),
+        }
+    }));
     let queues = config.queues.iter().map(|it| (Section::Queue, &it.name, it.has_size_key, it.max_message_size));
     let topics = config.topics.iter().map(|it| (Section::Topic, &it.name, it.has_size_key, it.max_message_size));
     for (section, name, is_stated, size) in queues.chain(topics) {

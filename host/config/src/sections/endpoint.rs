@@ -46,7 +46,8 @@ pub(crate) struct EndpointSection {
     /// Format of incoming messages; `auto` detects it for each message (docs/connect/formats.md).
     #[schemars(transform = one_of(&[&["auto"], Format::NAMES].concat()), extend("default" = "auto"))]
     format: String,
-    /// Format of published messages. With the NimBus topology, the endpoint's own topic defaults to `nimbus`.
+    /// Format of published messages. Required if the endpoint may publish to a RabbitMQ exchange, except with the
+    /// NimBus topology, where the endpoint's own topic defaults to `nimbus`.
     #[schemars(transform = one_of(PublishFormat::NAMES), extend("default" = "plain"))]
     publish_format: String,
     /// Property name or JSON path that holds the event type. Default: defined by the format.

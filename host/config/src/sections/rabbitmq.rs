@@ -1,12 +1,18 @@
 //! `[rabbitmq.NAME]`, and the keys of a source on RabbitMQ.
 
-use sprag_core::ids::EntityName;
+use std::collections::BTreeMap;
+
+use sprag_core::{format::PublishFormat, ids::EntityName};
 use sprag_rabbitmq::Url;
 
 use crate::{
     config::Config,
-    document::{BAD_VALUE, DUPLICATE, Node, SECRET},
-    settings::rabbitmq::{Binding, Exchange, RabbitMq, RabbitSource},
+    document::{BAD_VALUE, DUPLICATE, MISSING, Node, SECRET},
+    settings::{
+        endpoint::Endpoint,
+        rabbitmq::{Binding, Exchange, RabbitMq, RabbitSource},
+        source::Topology,
+    },
 };
 
 /// The keys of [`RabbitSource`].
@@ -53,6 +59,32 @@ impl Exchange {
     }
 }
 
+impl Endpoint {
+    /// No format suits all of RabbitMQ's consumers, and some drop a message in the wrong one without an error.
+    pub(crate) fn check_publish_format(&mut self, node: &Node<'_>, brokers: &BTreeMap<String, RabbitMq>) {
+        // On NimBus's topology the format also applies to the endpoint's own topic, which needs the default.
+        if self.has_publish_format || self.remote.as_ref().is_some_and(|it| it.topology == Topology::Nimbus) {
+            return;
+        }
+        let mut names = brokers.values().flat_map(|broker| &broker.exchanges).map(|exchange| &exchange.name);
+        let Some(exchange) = names.find(|name| self.publish.as_ref().is_none_or(|list| list.contains(name))) else {
+            return;
+        };
+        self.lacks_publish_format = true;
+        if !node.document.is_for_upgrade {
+            let text = format!(
+                "{} may publish to the RabbitMQ exchange {exchange:?}, so it needs `publish_format`; set the format \
+                 that the consumers read, one of {}, or give it a `publish` list without exchanges. \
+                 publish_format = \"plain\" sends the body unchanged, but BareWire and MassTransit need their own \
+                 formats",
+                node.label,
+                PublishFormat::NAMES.join(", ")
+            );
+            node.report(MISSING, text);
+        }
+    }
+}
+
 impl RabbitSource {
     pub(crate) fn resolve(mut self, node: &Node<'_>, transport: String, queue: &str, config: &Config) -> Self {
         check_short_string(&node.get("queue"), queue);
@@ -67,7 +99,7 @@ impl RabbitSource {
         }
         let session_from =
             self.selector.as_ref().and_then(|text| node.get("session_from").check(BAD_VALUE, text.parse()));
-        Self { transport, queue: queue.into(), session_from, ..self }
+        Self { transport, queue: queue.into(), session_from, has_queue_type_key: node.has("queue_type"), ..self }
     }
 }
 
@@ -128,11 +160,13 @@ name = 'orders'
 source = { queue = 'orders', transport = 'main', session_from = '$.id', bindings = [{ exchange = 'orders' }] }
 handlers = ['orders']
 publish = ['orders', 'audit.inbound']
+publish_format = 'plain'
 inbox = {}
 [[endpoint]]
 name = 'audit'
 source = { queue = 'log', transport = 'main', lock_duration = '2s', session_from = false }
 handlers = ['log']
+publish = []
 ";
 
     fn parse(text: &str, is_offline: bool) -> Result<Config, String> {
@@ -173,6 +207,27 @@ handlers = ['log']
         let kinds = config.endpoints[0].rabbitmq.as_ref().unwrap().bindings.iter().map(|it| &it.kind);
         assert_eq!(Vec::from_iter(kinds), ["fanout", "topic", "topic"]);
         assert_eq!(config.rabbitmq["main"].exchanges[1].kind, "fanout");
+    }
+
+    #[test]
+    fn an_endpoint_that_may_publish_to_an_exchange_states_its_format() {
+        let choices =
+            "one of plain, cloudevents, cloudevents-binary, nimbus, barewire, masstransit, nservicebus, wolverine";
+        for (from, to, endpoint, exchange) in [
+            ("publish_format = 'plain'", "", "orders", "orders"),
+            ("publish = []", "", "audit", "orders"),
+            ("publish = []", "publish = ['replies']", "audit", "replies"),
+        ] {
+            for is_offline in [false, true] {
+                let error = parse(&TEXT.replace(from, to), is_offline).unwrap_err();
+                let expected = format!("{endpoint:?} may publish to the RabbitMQ exchange {exchange:?}");
+                assert!(error.contains(&expected) && error.contains(choices), "{error}");
+                assert_eq!(error.lines().count(), 1, "{error}");
+            }
+        }
+        for keys in ["publish = ['orders.inbound']", "publish_format = 'barewire'"] {
+            assert!(!parse(&TEXT.replace("publish = []", keys), false).unwrap().endpoints[1].lacks_publish_format);
+        }
     }
 
     #[test]

@@ -111,6 +111,9 @@ pub struct Endpoint {
     pub retry: Option<RetryPolicy>,
     #[serde(skip)]
     pub has_publish_format: bool,
+    /// It may publish to RabbitMQ, but states no format. Only a configuration for the upgrade has such an endpoint.
+    #[serde(skip)]
+    pub lacks_publish_format: bool,
     /// False in the short form.
     #[serde(skip)]
     pub has_source_key: bool,

@@ -80,7 +80,7 @@ pub(crate) fn run(args: &UpgradeArgs) -> Outcome {
 /// A project of `sprag dev` can have data without a configuration file.
 fn load(file: &Path, folder: &Path) -> Result<Config, Failure> {
     let is_project = file.ends_with(sprag_config::FILE) && !file.exists() && is_data_directory(&folder.join(".sprag"));
-    Ok(if is_project { Config::for_folder(folder) } else { Config::load(file) }?)
+    Ok(if is_project { Config::for_folder(folder) } else { Config::load_for_upgrade(file) }?)
 }
 
 fn print_findings(report: &Report) -> Result<(), Failure> {
