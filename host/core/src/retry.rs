@@ -81,17 +81,17 @@ impl RetryPolicy {
         let kind = failed.failure.kind.as_str();
         let named = self.on.iter().any(|on| on == kind);
         let would_recur = kind::is_refusal(kind) || kind == kind::BAD_BODY;
+        let would_repeat_job = [kind::HANDOFF_EXPIRED, kind::HANDOFF_FAILED].contains(&kind);
+        let needs_name = would_recur || would_repeat_job;
         let rule = self
             .rules
             .iter()
-            .filter(|rule| rule.matches(failed) && (!would_recur || named || rule.kind.is_some()))
+            .filter(|rule| rule.matches(failed) && (!needs_name || named || rule.kind.is_some()))
             .reduce(|best, rule| if rule.rank() > best.rank() { rule } else { best });
         if let Some(rule) = rule {
             return rule.schedule.as_ref();
         }
-        let needs_name =
-            !self.on.is_empty() || would_recur || [kind::HANDOFF_EXPIRED, kind::HANDOFF_FAILED].contains(&kind);
-        (named || !needs_name).then_some(&self.schedule)
+        (named || self.on.is_empty() && !needs_name).then_some(&self.schedule)
     }
 }
 
@@ -257,6 +257,24 @@ mod tests {
         assert!(delay(&policy, "timeout", "", 1, None, 0.0).is_some());
         assert!(delay(&policy, "trap", "", 1, None, 0.0).is_none());
         assert!(delay(&policy, kind::HANDOFF_EXPIRED, "", 1, None, 0.0).is_some());
+    }
+
+    #[test]
+    fn a_rule_retries_a_handoff_only_if_its_kind_is_named() {
+        for kind in [kind::HANDOFF_EXPIRED, kind::HANDOFF_FAILED] {
+            let mut policy = policy(Strategy::Fixed, Jitter::None);
+            let rule =
+                Rule { schedule: Some(Schedule { base: 3 * SECOND, ..policy.schedule.clone() }), ..Rule::default() };
+            policy.rules = vec![
+                Rule { event_type: Some("OrderPlaced".into()), ..rule.clone() },
+                Rule { text: Some("job".into()), ..rule.clone() },
+            ];
+            assert_eq!(delay(&policy, kind, "job failed", 1, None, 0.0), None, "{kind}");
+            let listed = RetryPolicy { on: vec![kind.into()], ..policy.clone() };
+            assert_eq!(delay(&listed, kind, "job failed", 1, None, 0.0), Some(3 * SECOND), "{kind}");
+            policy.rules.push(Rule { kind: Some(kind.into()), ..rule });
+            assert_eq!(delay(&policy, kind, "job failed", 1, None, 0.0), Some(3 * SECOND), "{kind}");
+        }
     }
 
     #[test]
