@@ -133,9 +133,8 @@ impl Response {
         write: &StoreWrite,
     ) -> Result<Option<Self>, Error> {
         let outcome = write.outcome.as_ref();
-        // The Resolver gets no copy of a retry or a redelivery, and already knows more about NimBus's own blocker.
-        let is_repeat = arrival.repeated || arrival.message.message_type() == MessageType::Retry;
-        if is_repeat && outcome.is_some_and(OutcomeWrite::is_left_by_nimbus) {
+        // Only the Resolver knows whether NimBus's blocker has failed or is handed off, so its copies get no response.
+        if outcome.is_some_and(OutcomeWrite::is_left_by_nimbus) {
             return Ok(None);
         }
         if let Some(outcome) = outcome.filter(|outcome| outcome.guard != OutcomeGuard::IfAbsent) {
@@ -161,7 +160,7 @@ impl Response {
             return Ok(Some(Self::duplicate(arrival, known.now)));
         }
         match known.answer.outcome {
-            Some(_) => Self::current(config, arrival).await,
+            Some(_) => Ok(Self::current(config, arrival).await?.filter(|it| !it.outcome.is_left_by_nimbus())),
             None => Ok(outcome.map(|outcome| Self::of_write(arrival, outcome))),
         }
     }

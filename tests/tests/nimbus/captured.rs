@@ -19,6 +19,19 @@ pub(super) fn messages(scenario: &str) -> Vec<Message> {
     ALL[scenario].as_array().expect(scenario).iter().map(message).collect()
 }
 
+/// An entry of the capture from NimBus 4.7.
+pub(super) fn fault_entry(case: &str, name: &str) -> Json {
+    let all: Json = serde_json::from_str(include_str!("../../captures/nimbus/faults-4.7.json")).expect("JSON");
+    all[case][name].clone()
+}
+
+/// A message of that capture. Its payload's members get the names that the test's handler reads.
+pub(super) fn fault(case: &str, name: &str) -> Message {
+    let mut captured = fault_entry(case, name);
+    captured["body"] = captured["body"].as_str().expect(name).replace("Session", "Key").replace("Script", "Do").into();
+    message(&captured)
+}
+
 fn message(captured: &Json) -> Message {
     let text = |name: &str| captured[name].as_str();
     let mut message = Message {

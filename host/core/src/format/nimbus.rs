@@ -43,6 +43,16 @@ pub fn has_headers(message: &Message) -> bool {
     message.property(ORIGINATING_FROM).is_some() && message.property(TO).is_some()
 }
 
+/// Whether the message has the form in which NimBus's drain sends a parked event back to its endpoint. The replay of a
+/// copy that Sprag has parked still has that copy's signature, which is invalid under the new message id.
+pub fn is_replay(message: &Message) -> bool {
+    let has = |name| message.property(name).is_some();
+    message.message_type() == MessageType::Event
+        && has(TO)
+        && has(property::INBOX_MESSAGE_ID)
+        && !has(property::DEFERRAL_SEQUENCE)
+}
+
 /// The headers alone are not enough: NimBus also sends CloudEvents, and other senders imitate its routing headers.
 pub(super) fn is_declared(input: &Input<'_>) -> bool {
     let starts_envelope = |body: &[u8]| {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::without_suffix;
+use super::{cloud_event, without_suffix};
 use crate::{
     action::ActionKind,
     call::Ticket,
@@ -116,7 +116,7 @@ impl Arrival {
         let signed_source = message.text_property(property::INBOX_MESSAGE_ID).filter(|_| sealed).map(MessageId::from);
         let signed_id = message.text_property(property::EVENT_ID).filter(|_| sealed);
         let unsuffixed = signed_id.and_then(without_suffix);
-        let mut as_sent = Arc::clone(message);
+        let mut as_sent = cloud_event::restore_structured(message).map_or_else(|| Arc::clone(message), Arc::new);
         if let Some(id) = unsuffixed {
             Arc::make_mut(&mut as_sent).set_property(property::EVENT_ID, Value::string(id));
         }

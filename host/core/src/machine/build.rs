@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Arrival, Ended, Known, Ownership, Rules, StoredOutcome, drain_trigger, facts::open_action, set_kind};
+use super::{
+    Arrival, Ended, Known, Ownership, Rules, StoredOutcome, cloud_event, drain_trigger, facts::open_action, set_kind,
+};
 use crate::{
     call,
     effect::{
@@ -360,7 +362,7 @@ pub(super) fn park(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commi
     if let Some(why) = known.too_large {
         return too_large_to_park(rules, arrival, known, why);
     }
-    let sequence = known.state.next_sequence;
+    let sequence = arrival.next_parking_number(known.state);
     let blocker = known.state.block.as_ref().map(|block| block.event_id.as_str());
     let blocker = blocker.or(known.state.backoff.as_ref().map(|backoff| backoff.event_id.as_str())).unwrap_or_default();
     let attempts = attempts(arrival, known);
@@ -382,9 +384,9 @@ pub(super) fn park(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commi
 }
 
 pub(super) fn parking(rules: &Rules, arrival: &Arrival, state: SessionState) -> [Effect; 3] {
-    let sequence = state.next_sequence;
-    let state =
-        SessionState { parked: state.parked.saturating_add(1), next_sequence: sequence.saturating_add(1), ..state };
+    let sequence = arrival.next_parking_number(&state);
+    let next_sequence = state.next_sequence.saturating_add(1);
+    let state = SessionState { parked: state.parked.saturating_add(1), next_sequence, ..state };
     let copy = Box::new(parked_copy(rules, arrival, sequence));
     [Effect::SetState(state), Effect::Park { sequence, copy }, Effect::Complete]
 }
@@ -479,7 +481,7 @@ fn parked_copy(rules: &Rules, arrival: &Arrival, sequence: u32) -> Message {
     put(property::ORIGINAL_SESSION_ID, arrival.session.as_ref().map(|session| Value::string(session.as_str())));
     put(property::DEFERRAL_SEQUENCE, Some(Value::Uint(sequence)));
     rules.seal.sign(&mut copy);
-    copy
+    if arrival.on_nimbus_topology { cloud_event::to_binary(&copy).unwrap_or(copy) } else { copy }
 }
 
 /// A duplicate: an entry in the history, Skipped only where no outcome exists (P8); unblocks what its own event blocks though it is done (P9).

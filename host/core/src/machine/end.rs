@@ -191,7 +191,8 @@ fn handoff(
         ..Default::default()
     };
     let mut rest = vec![];
-    if let Some(expected_by) = expected_by {
+    // NimBus finds a handoff by its job id only while it is pending, so there the time is only reported.
+    if let Some(expected_by) = expected_by.filter(|_| !arrival.on_nimbus_topology) {
         let id = rules.seal.conceal(&identity::handoff_expiry_id(&rules.endpoint, &arrival.id_source(), attempt));
         rest.push(build::stand_in(rules, arrival, known, MessageType::HandoffExpired, id, attempt, expected_by));
     }

@@ -45,10 +45,12 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
             Next::Commit(commit)
         };
     }
-    if is_backing_off(arrival, known) {
+    // NimBus replays the oldest parked messages first.
+    let follows_parked = !parked && !arrival.is_nimbus_replay();
+    if follows_parked && is_backing_off(arrival, known) {
         return Next::Commit(build::park(rules, arrival, known));
     }
-    if rules.sessions && !parked && is_drainable(arrival, known) {
+    if rules.sessions && follows_parked && is_drainable(arrival, known) {
         return Next::Drain;
     }
     let attempt = build::attempts(arrival, known).saturating_add(1);

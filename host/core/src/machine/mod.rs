@@ -11,6 +11,7 @@ pub mod arrival;
 mod batch;
 mod build;
 mod calls;
+mod cloud_event;
 mod end;
 mod event;
 mod facts;
@@ -47,8 +48,8 @@ pub use facts::{Answer, Claim, Concluded, Ended, EventOwner, Known, Lease, Next,
 pub use guards::{CrashEvidence, Crashes, after_conflict, isolation_note, next_hop, sharing_note, uncommitted_note};
 pub use ownership::Ownership;
 pub use recount::{
-    ParkedCopies, StateEvidence, after_recount, copies_former_blocker, drain_trigger, former_blockers, needs_recount,
-    requests_recount,
+    ParkedCopies, StateEvidence, after_recount, await_replays, copies_former_blocker, drain_trigger, former_blockers,
+    needs_recount, requests_recount,
 };
 pub use reuse::reuse_id;
 pub(crate) use suffix::with_suffix;

@@ -5,10 +5,11 @@
 
 use super::{Answer, Arrival, without_suffix};
 use crate::{
-    identity,
+    format, identity,
     ids::MessageId,
-    message::{MessageType, property, uuid_of},
+    message::{MessageType, Origin, property, uuid_of},
     outcome::Outcome,
+    session_state::SessionState,
 };
 
 impl Arrival {
@@ -41,28 +42,48 @@ impl Arrival {
 
     /// Corrects the store's answer to a query for the [decision id](Self::decision_id) and the source id. A final
     /// source id may be another event's, so it counts only for an event that has run and may have been reopened.
+    ///
+    /// A dead letter that is sent again runs, as in NimBus. A redelivery is no such message: it finds its decision.
     pub fn own_answer(&self, answer: Answer) -> Answer {
-        if !self.may_share_source_id() {
+        if !self.on_nimbus_topology {
             return answer;
         }
-        let is_final = answer.outcome.as_ref().is_some_and(|stored| match stored.outcome {
-            Outcome::Completed | Outcome::Skipped | Outcome::DeadLettered => true,
-            Outcome::Unsupported => false,
-            _ => answer.is_final && stored.attempts > 0,
-        });
-        Answer {
-            own_recorded: answer.own_recorded || self.kind == MessageType::Event && answer.source_recorded,
-            is_final,
-            ..answer
-        }
+        let is_event = self.kind == MessageType::Event;
+        let is_shared = self.may_share_source_id();
+        let is_final = match answer.outcome.as_ref().map(|stored| (stored.outcome, stored.attempts)) {
+            // Parking such a message makes its event deferred. Any other parked copy is older than the dead letter.
+            Some((Outcome::DeadLettered, _)) if is_event && self.origin == Origin::Main => answer.decision.is_some(),
+            Some((Outcome::Deferred, 0)) if is_event => false,
+            _ if !is_shared => answer.is_final,
+            Some((Outcome::Completed | Outcome::Skipped | Outcome::DeadLettered, _)) => true,
+            None | Some((Outcome::Unsupported, _)) => false,
+            Some((_, attempts)) => answer.is_final && attempts > 0,
+        };
+        let own_recorded = answer.own_recorded || is_shared && is_event && answer.source_recorded;
+        Answer { own_recorded, is_final, ..answer }
     }
 
-    /// Whether the event id alone shows which row is this message's. NimBus parks a copy under a new message id, and a
-    /// resubmission of a skipped event changes the row's source id.
+    /// Whether NimBus's drain has moved this message from `Deferred` back to the endpoint's subscription.
+    pub fn is_nimbus_replay(&self) -> bool {
+        let is_new_event = self.kind == MessageType::Event && self.origin == Origin::Main;
+        self.on_nimbus_topology && is_new_event && format::nimbus::is_replay(&self.message)
+    }
+
+    /// The number under which this delivery is parked. A replay is older than the messages that NimBus has left parked,
+    /// so it gets the lowest number; a drain orders equal numbers by arrival. Under a block that NimBus has written,
+    /// which has no attempt, NimBus may already have parked earlier replays again, so the replay goes last.
+    pub(super) fn next_parking_number(&self, state: &SessionState) -> u32 {
+        let is_own_block = state.block.as_ref().is_some_and(|block| block.attempt > 0);
+        if is_own_block && self.is_nimbus_replay() { 0 } else { state.next_sequence }
+    }
+
+    /// Whether the event id alone shows which row is this message's. NimBus parks and replays a copy under new message
+    /// ids, and a resubmission of a skipped event changes the row's source id.
     pub(super) fn is_known_by_event_id(&self) -> bool {
         let has = |name| self.message.property(name).is_some();
         let is_unique = uuid_of(self.producer_id.as_str()).is_some() || has(property::DEFERRAL_SEQUENCE);
-        self.on_nimbus_topology && self.was_seen() && has(property::EVENT_ID) && is_unique
+        let is_copy = self.was_seen() && is_unique || self.is_nimbus_replay();
+        self.on_nimbus_topology && has(property::EVENT_ID) && is_copy
     }
 
     /// Whether the producer gave this message and the tracked event the same id.

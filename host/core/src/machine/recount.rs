@@ -1,15 +1,21 @@
 //! Corrects a session state that another program has reset or rewritten (P42).
 
+use std::time::Duration;
+
 use super::Arrival;
 use crate::{
     call::Ticket,
     effect::{Effect, OutcomeWrite},
     format::nimbus,
-    ids::{MessageId, SessionId},
+    ids::{EventId, MessageId, SessionId},
     message::{Message, MessageType, Origin, Value, property},
     outcome::Outcome,
-    session_state::{Block, BlockKind, SessionState},
+    session_state::{Backoff, Block, BlockKind, SessionState},
+    time::Timestamp,
 };
+
+/// Ends the wait for NimBus's replays if its drain trigger has been removed from the subscription.
+const MAX_REPLAY_WAIT: Duration = Duration::from_secs(86_400);
 
 /// What is known about a session's state without reading its parked messages.
 #[derive(Debug, Clone, Copy, Default)]
@@ -62,6 +68,13 @@ pub fn after_recount(state: &SessionState, evidence: StateEvidence, found: Parke
     let next_sequence = state.next_sequence.max(found.next_sequence).max(parked.saturating_sub(1));
     let backoff = state.backoff.clone().filter(|_| parked > 0 || state.block.is_some());
     SessionState { parked, next_sequence, backoff, ..state.clone() }
+}
+
+/// Postpones the drain until `trigger` arrives, which is queued behind NimBus's replays. Meanwhile the replays run, and
+/// the new messages between them are parked.
+pub fn await_replays(state: SessionState, replay: EventId, trigger: MessageId, now: Timestamp) -> SessionState {
+    let backoff = Backoff { event_id: replay, failures: 0, until: now.after(MAX_REPLAY_WAIT), ended_by: trigger };
+    SessionState { backoff: Some(Box::new(backoff)), ..state }
 }
 
 /// The blocks that resets have cleared, from the session's events. Such an event still awaits its job, its retry or an

@@ -62,6 +62,10 @@ pub(super) fn next_attempt(arrival: &Arrival, known: &Known<'_>) -> u32 {
 
 /// A handoff's deadline acts on that same handoff only (P14).
 pub(super) fn handoff_expired(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
+    // Releases up to 0.6.0 scheduled deadlines there, and those may still arrive.
+    if arrival.on_nimbus_topology {
+        return Next::Commit(build::ignore(rules, arrival, known, "a handoff has no deadline on NimBus's topology"));
+    }
     let waits = match known.state.block_of(&arrival.event_id) {
         Some(block) => block.kind == BlockKind::Handoff && block.attempt == arrival.follows,
         None => has_outcome(arrival, known, Outcome::Handoff),

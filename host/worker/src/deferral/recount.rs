@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use sprag_core::{
     effect::OutcomeWrite,
-    ids::{SequenceNumber, SessionId},
+    format::nimbus,
+    ids::{EventId, SequenceNumber, SessionId},
     machine::{self, ParkedCopies, StateEvidence},
     message::Message,
     outcome::Outcome,
@@ -165,7 +166,7 @@ impl Recount<'_> {
         if found.count == 0 && (has_events || has_evidence) {
             found = self.count_again(deferred).await?;
         }
-        let corrected = machine::after_recount(state, evidence, found);
+        let mut corrected = machine::after_recount(state, evidence, found);
         if corrected == *state && !evidence.is_foreign {
             return Ok(());
         }
@@ -173,6 +174,9 @@ impl Recount<'_> {
             // The session's next message may be one that starts no drain, such as a skip or a duplicate.
             let mut trigger = new_trigger(self.endpoint, self.session);
             rules.seal.sign(&mut trigger);
+            if let Some((replay, id)) = self.find_replay().await?.zip(trigger.message_id.clone()) {
+                corrected = machine::await_replays(corrected, replay, id, self.endpoint.now());
+            }
             config.transport.enqueue(&config.source, trigger).await?;
         }
         self.claim.set_state(corrected.to_bytes().map(Into::into)).await?;
@@ -186,6 +190,25 @@ impl Recount<'_> {
         }
         *state = corrected;
         Ok(())
+    }
+
+    /// The first event that an interrupted drain of NimBus's has left in the endpoint's subscription.
+    async fn find_replay(&self) -> Result<Option<EventId>, Error> {
+        let config = &self.endpoint.config;
+        if !config.nimbus.has_topology {
+            return Ok(None);
+        }
+        let (session, mut from) = (Some(self.session), SequenceNumber(0));
+        while !self.endpoint.is_stopping() {
+            let page = config.transport.peek(&config.source, Part::Active, session, from, PAGE_SIZE as usize).await?;
+            let Some(last) = page.iter().map(|peeked| peeked.sequence).max() else { return Ok(None) };
+            let mut replays = page.iter().filter(|peeked| nimbus::is_replay(&peeked.message));
+            if let Some(event_id) = replays.find_map(|peeked| nimbus::event_id(&peeked.message)) {
+                return Ok(Some(event_id));
+            }
+            from = SequenceNumber(last.0.saturating_add(1));
+        }
+        Err(stopping())
     }
 
     /// The broker has not returned the expected messages, and one empty receive is no proof (P17).

@@ -1,7 +1,7 @@
 //! Events on NimBus's topology, whose message ids can repeat (P44).
 
 use super::{table::block, *};
-use crate::{format::nimbus::TO, identity};
+use crate::{format::nimbus::TO, identity, message::Body};
 
 const UUID: &str = "0f8fad5b-d9cb-469f-a165-70867728950e";
 
@@ -104,4 +104,101 @@ fn a_drain_request_needs_no_signature() {
     assert_eq!(kind(Origin::Main, untyped), MessageType::DrainTrigger);
     assert_eq!(kind(Origin::Main, |_| {}), MessageType::Event);
     assert_eq!(kind(Origin::Parked, routed), MessageType::Event);
+}
+
+fn stored(outcome: Outcome, attempts: u32) -> Answer {
+    Answer { outcome: Some(StoredOutcome { outcome, attempts }), ..Answer::default() }
+}
+
+#[test]
+fn a_handoff_has_no_deadline_and_an_earlier_one_is_ignored() {
+    let end = || End::Handoff { reason: "job".into(), external_id: None, expected_by: Some(Timestamp(3_000)) };
+    let commit = Case::default().conclude(&on_topology(Origin::Main, |_| {}), end());
+    assert_eq!(words(&commit)[1..], ["block E1 handoff attempt 1", "complete"]);
+
+    let earlier = Case::default().conclude(&arrival(Origin::Main, |_| {}), end());
+    let [_, Effect::Enqueue(deadline), Effect::SetState(state), _] = &earlier.effects[..] else {
+        panic!("no deadline: {earlier:?}");
+    };
+    let case = Case { state: state.clone(), answer: stored(Outcome::Handoff, 1), ..Case::default() };
+    let deadline = on_topology(Origin::Main, |message| *message = Message::clone(deadline));
+    assert_eq!(deadline.kind, MessageType::HandoffExpired);
+    assert_eq!(words(&committed(case.decide(&deadline))), ["store - record [] final []", "complete"]);
+}
+
+#[test]
+fn a_dead_letter_that_is_sent_again_runs_but_its_redelivery_does_not() {
+    for event_id in ["E1", "m1"] {
+        let [sent, parked] = [Origin::Main, Origin::Parked].map(|origin| on_topology(origin, with_event_id(event_id)));
+        let next = |read: &Arrival, answer: Answer| {
+            Case { answer: read.own_answer(Answer { is_final: true, ..answer }), ..Case::default() }.decide(read)
+        };
+        let dead = || stored(Outcome::DeadLettered, 1);
+        assert_eq!(next(&sent, dead()), Next::Run { attempt: 1 }, "{event_id}");
+        assert_eq!(next(&parked, stored(Outcome::Deferred, 0)), Next::Run { attempt: 1 }, "{event_id}");
+        assert_eq!(outcome(&committed(next(&parked, dead()))).reason.as_deref(), Some(DUPLICATE));
+
+        let first = Case::default().conclude(&sent, End::DeadLetter { reason: "bad".into(), text: "bad".into() });
+        let decision = first.write().and_then(|write| write.decision.clone());
+        assert_eq!(words(&committed(next(&sent, Answer { decision, ..dead() }))), ["dead-letter bad"]);
+    }
+}
+
+fn as_replay(message: &mut Message) {
+    message.set_property(TO, Value::string("e"));
+    message.set_property(property::INBOX_MESSAGE_ID, Value::string("m0"));
+}
+
+#[test]
+fn a_replay_precedes_the_parked_messages() {
+    let (replay, new) = (on_topology(Origin::Main, as_replay), on_topology(Origin::Main, |_| {}));
+    let state = SessionState { parked: 2, next_sequence: 4, ..SessionState::default() };
+    let case = Case { state: state.clone(), ..Case::default() };
+    assert_eq!([case.decide(&replay), case.decide(&new)], [Next::Run { attempt: 1 }, Next::Drain]);
+    assert_eq!(case.decide(&arrival(Origin::Main, as_replay)), Next::Drain);
+
+    let waiting = await_replays(state.clone(), "E0".into(), "trigger".into(), Timestamp(10));
+    let case = Case { state: waiting, ..Case::default() };
+    assert_eq!(case.decide(&replay), Next::Run { attempt: 1 });
+    assert_eq!(words(&committed(case.decide(&new)))[2], "park 4");
+
+    for (attempt, expected) in [(1, "park 0"), (0, "park 4")] {
+        let block = Some(Block { attempt, ..block("E0", "other") });
+        let case = Case { state: SessionState { block, ..state.clone() }, ..Case::default() };
+        assert_eq!(words(&committed(case.decide(&replay)))[2], expected);
+    }
+}
+
+#[test]
+fn a_replay_owns_the_row_of_its_event_id() {
+    let owner = EventOwner {
+        source_id: Some("parked".into()),
+        session: Some("s".into()),
+        event_type: "T".into(),
+        payload_digest: None,
+    };
+    let answer = Answer { owner: Some(owner), ..stored(Outcome::Deferred, 0) };
+    assert_eq!(on_topology(Origin::Main, as_replay).ownership(&answer), Ownership::Own);
+}
+
+#[test]
+fn a_structured_cloud_event_is_parked_in_binary_mode_and_restored() {
+    for (data, payload) in [(r#"{"Total": 10.50}"#, r#"{"Total": 10.50}"#), (r#""a \"b\"""#, r#"a "b""#)] {
+        let body = format!(r#"{{"specversion":"1.0", "data": {data} ,"id":"7","source":"/s","type":"T","n":5}}"#);
+        let event = on_topology(Origin::Main, |message| {
+            message.content_type = Some("application/cloudevents+json; charset=utf-8".into());
+            message.body = Body::Data(body.into());
+        });
+        let [_, Effect::Park { copy, .. }, _] = build::parking(&rules(true), &event, SessionState::default()) else {
+            panic!("nothing is parked");
+        };
+        assert_eq!(copy.body, Body::Data(payload.into()));
+        let attributes = ["cloudEvents:specversion", "cloudEvents:type", "cloudEvents:n"];
+        assert_eq!(attributes.map(|name| copy.text_property(name)), ["1.0", "T", "5"].map(Some));
+
+        let drained = on_topology(Origin::Parked, |message| *message = *copy);
+        assert_eq!(build::plain(&drained).body, event.message.body);
+        assert_eq!(drained.message.content_type, event.message.content_type);
+        assert!(attributes.iter().all(|name| drained.message.property(name).is_none()));
+    }
 }

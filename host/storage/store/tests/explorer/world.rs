@@ -312,8 +312,8 @@ impl World {
         if let Some(line) =
             write.history.as_ref().filter(|line| line.outcome.is_some() && outcome(self) == line.outcome)
         {
-            // Each handoff in these scopes has a deadline.
-            if line.retry_at.is_some() || line.outcome == Some(Outcome::Handoff) {
+            // Each handoff in these scopes has a deadline, except on NimBus's topology.
+            if line.retry_at.is_some() || line.outcome == Some(Outcome::Handoff) && !self.nimbus {
                 self.awaits_control_message.insert(line.event_id.to_string());
             } else {
                 self.awaits_control_message.remove(line.event_id.as_str());
