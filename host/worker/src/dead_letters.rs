@@ -24,6 +24,7 @@ use crate::{
     erasure,
     expired_copies::Expired,
     inbox::identify::{self, Identified},
+    outbox::requesters,
     signal::{Signal, SignalKind, Signals},
 };
 
@@ -240,6 +241,8 @@ pub async fn note(
             return Ok(());
         }
         crate::resolver::attach(config, &arrival, &mut write);
+        let notice = requesters::notice(config, &arrival, &answer, &write).await?;
+        write.unit.outgoing.extend(notice);
         let places = config.transport.dead_letter_places(&config.source);
         if erasure::guard_message(config, &places, dead.sequence, &mut write).await? == erasure::Presence::Gone {
             return Ok(());

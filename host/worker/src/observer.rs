@@ -210,6 +210,13 @@ impl<'a> DeliveryObserver<'a> {
         });
     }
 
+    /// Counts a message that was added to the commit after [`Self::committing`].
+    pub(crate) fn count_added_message(&mut self) {
+        if let Some(summary) = &mut self.commit {
+            summary.published += 1;
+        }
+    }
+
     /// Returns how many messages the commit may have published.
     pub(crate) fn committed(&mut self, result: &Result<Committed, CommitError>, took: Duration) -> u64 {
         let (Endpoint { signals, config, counters, .. }, arrival) = (self.endpoint, self.arrival);

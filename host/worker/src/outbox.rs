@@ -7,6 +7,7 @@ mod host;
 pub(crate) mod kafka_key;
 pub(crate) mod outgoing;
 pub(crate) mod reply_scope;
+pub(crate) mod requesters;
 pub(crate) mod sink;
 
 pub use self::host::{HOST, HostOutbox, sender_of};

@@ -2,9 +2,10 @@
 //! `ConsumeSendPipeAdapter`.
 
 use super::{
-    Decoded, ReplyTo, dotnet,
+    Decoded, Format, ReplyTo, dotnet,
     ids::{guid, parse_guid},
-    input::{Input, w3c_trace},
+    inherited::inherit_headers,
+    input::{Input, media_type_of, scalar_text, w3c_trace},
     json::{self, Object},
     publish::{Output, json_value},
 };
@@ -12,7 +13,7 @@ use crate::{
     call::entity_path,
     ids::EventType,
     message::{
-        Body,
+        Body, Message,
         property::{self, MASSTRANSIT_TYPES},
         uuid_text,
     },
@@ -110,6 +111,32 @@ fn reply_to(address: Option<String>, request_id: Option<String>) -> Option<Reply
     ReplyTo::new(&address, queue, request_id.is_some())
 }
 
+/// Whether a decoded message has MassTransit's format. `format = "barewire"` reads its envelope too.
+pub(super) fn is_sender(message: &Message, decoded: &Decoded) -> bool {
+    decoded.format == Format::MassTransit
+        || decoded.format == Format::BareWire && media_type_of(message) == CONTENT_TYPE
+}
+
+/// A member of the envelope, or the header that the raw serializer writes in its place.
+fn member_or_header(message: &Message, decoded: &Decoded, member: &str, header: &str) -> Option<String> {
+    if decoded.attributes.is_empty() {
+        return scalar_text(message.property(header)?);
+    }
+    scalar_text(decoded.attributes.iter().find(|(name, _)| name.eq_ignore_ascii_case(member))?.1)
+}
+
+/// Where a consumer would send a fault.
+pub(super) fn fault_address(message: &Message, decoded: &Decoded) -> Option<ReplyTo> {
+    let address = member_or_header(message, decoded, "faultAddress", "MT-Fault-Address");
+    if address.is_some() { reply_to(address, None) } else { decoded.reply_to.clone() }
+}
+
+/// The message's types as its sender wrote them.
+pub(super) fn declared_urns(message: &Message, decoded: &Decoded) -> Vec<String> {
+    let Some(list) = member_or_header(message, decoded, "messageType", MASSTRANSIT_TYPES) else { return Vec::new() };
+    serde_json::from_str(&list).unwrap_or_else(|_| list.split(';').map(str::to_owned).collect())
+}
+
 /// MassTransit has no message types without a namespace, so its consumers would skip the message.
 pub(super) fn check_namespaces(event_type: &str) -> Result<(), String> {
     let has_namespace = |name: &str| name.split(['[', ',']).next().is_some_and(|class| class.contains(['.', ':']));
@@ -154,6 +181,7 @@ struct Metadata {
     conversation_id: String,
     initiator_id: Option<String>,
     urns: Vec<String>,
+    inherited_headers: serde_json::Map<String, serde_json::Value>,
 }
 
 pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
@@ -163,13 +191,21 @@ pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
     // Publishing to the queue on which a requester waits answers it too.
     let is_awaited_at = |to: &ReplyTo| to.is_awaited && *to.queue == *output.context.entity.as_str();
     let is_response = reply_to.is_some_and(|to| output.is_reply || is_awaited_at(to));
+    let is_from_masstransit = is_sender(output.context.cause, request);
+    let request_id = output.cause_value(&["requestId", REQUEST_ID]).as_deref().map(guid);
+    let correlation_id = request.correlation_id.as_deref().or(output.context.cause.correlation_id.as_deref());
     let mut metadata = Metadata {
         message_id: guid(output.id.as_str()),
         request_id: None,
         correlation_id: output.message.correlation_id.as_deref().map(guid),
         conversation_id: guid(&output.conversation_id()),
-        initiator_id: output.cause_id().map(guid),
+        // A saga can find its instance by the initiator.
+        initiator_id: match is_from_masstransit || is_response {
+            true => correlation_id.map(guid).or_else(|| request_id.clone()),
+            false => output.cause_id().map(guid),
+        },
         urns: output.split_types()?.iter().map(|name| to_urn(name)).collect(),
+        inherited_headers: if is_from_masstransit { inherit_headers(output) } else { serde_json::Map::new() },
     };
     output.message.message_id = Some(metadata.message_id.replace('-', "").into());
     if let Some(trace) = output.message.trace() {
@@ -178,9 +214,7 @@ pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
     if !is_response {
         return write_envelope(output, metadata);
     }
-    metadata.request_id = output.cause_value(&["requestId", REQUEST_ID]).as_deref().map(guid);
-    let correlation_id = request.correlation_id.as_deref().or(output.context.cause.correlation_id.as_deref());
-    metadata.initiator_id = correlation_id.map(guid).or_else(|| metadata.request_id.clone());
+    metadata.request_id = request_id;
     if metadata.request_id.is_some() {
         // A request's time to live is the requester's timeout.
         output.message.time_to_live = output.context.cause.time_to_live;
@@ -201,7 +235,9 @@ fn write_envelope(output: &mut Output<'_>, metadata: Metadata) -> Result<(), Str
         property::INGRESS,
     ];
     let is_header = |name: &str| !per_message.contains(&name) && !property::RESERVED.contains(&name);
-    let headers = output.message.properties.iter().filter(|(name, _)| is_header(name));
+    let own_headers = output.message.properties.iter().filter(|(name, _)| is_header(name));
+    let own_headers = own_headers.map(|(name, value)| (name.to_string(), json_value(value)));
+    let headers = serde_json::Map::from_iter(own_headers.chain(metadata.inherited_headers));
     let mut envelope = serde_json::json!({
         "messageId": metadata.message_id,
         "correlationId": metadata.correlation_id,
@@ -209,7 +245,7 @@ fn write_envelope(output: &mut Output<'_>, metadata: Metadata) -> Result<(), Str
         "initiatorId": metadata.initiator_id,
         "messageType": metadata.urns,
         "sentTime": output.context.now.to_string(),
-        "headers": headers.map(|(name, value)| (name.to_string(), json_value(value))).collect::<serde_json::Value>(),
+        "headers": headers,
     });
     if let Some(id) = metadata.request_id {
         envelope["requestId"] = id.into();

@@ -4,7 +4,7 @@
 //! `RetryCount` and `EventTypeId`. They must decode like the original, so no format is recognised by these.
 //!
 //! Start at [`decode`] and [`encode`]. Each format has a file, which reads an `input` into a `decoded` message, and
-//! writes what `publish` has prepared. `names` lists the formats.
+//! writes what `publish` has prepared. `names` lists the formats, and `requester` reports a request's outcome.
 
 mod barewire;
 mod cloudevents;
@@ -17,6 +17,7 @@ mod dotnet;
 mod eventgrid;
 mod ids;
 pub mod ingress;
+mod inherited;
 mod input;
 mod json;
 pub mod kafka;
@@ -27,6 +28,7 @@ mod nservicebus;
 mod publish;
 mod rebus;
 mod reply_to;
+mod requester;
 mod selector;
 #[cfg(test)]
 mod tests;
@@ -43,6 +45,7 @@ pub use self::{
     names::{Format, PublishFormat},
     publish::PublishContext,
     reply_to::ReplyTo,
+    requester::{Notice, Requester},
     selector::Selector,
 };
 use self::{

@@ -1,15 +1,17 @@
 //! Wolverine, according to its `EnvelopeMapper`, `AzureServiceBusEnvelopeMapper` and `Envelope.CreateForResponse`.
 
 use super::{
-    Decoded, ReplyTo, cloudevents, dotnet,
+    Decoded, Format, ReplyTo, cloudevents, dotnet,
     ids::guid,
-    input::{Input, w3c_trace},
-    publish::{CONVERSATION_ID, Output},
+    input::{Input, scalar_text, w3c_trace},
+    publish::{CONVERSATION_ID, Output, PublishContext},
 };
+use crate::message::{Message, Value};
 
 pub(super) const PROTOCOL_VERSION: &str = "wolverine-protocol-version";
 pub(super) const MESSAGE_TYPE: &str = "message-type";
 pub(super) const MESSAGE_ID: &str = "id";
+pub(super) const IS_RESPONSE: &str = "is-response";
 
 /// On Service Bus and RabbitMQ, the type is the subject and the id is the message id. Elsewhere both are headers.
 pub(super) fn read(input: &Input<'_>) -> Result<Decoded, String> {
@@ -70,6 +72,18 @@ fn reply_to(input: &Input<'_>) -> Option<ReplyTo> {
     Some(ReplyTo { address: format!("queue:{queue}").into(), queue: queue.into(), is_awaited })
 }
 
+/// Whether the sender has called `InvokeAsync` without a result.
+pub(super) fn wants_acknowledgement(request: &Message) -> bool {
+    request.property("ack-requested").is_some_and(|value| {
+        *value == Value::Bool(true) || scalar_text(value).is_some_and(|text| text.eq_ignore_ascii_case("true"))
+    })
+}
+
+/// The id under which the sender waits, which a retry or a resubmission carries in a property.
+pub(super) fn request_id(request: &Message) -> Option<&str> {
+    request.original_request_id(|_| true).or(request.message_id.as_ref().map(AsRef::as_ref))
+}
+
 /// A consumer replaces an id that is not a GUID at every delivery. A requester finds its reply by the conversation id.
 pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
     output.split_types()?;
@@ -79,11 +93,15 @@ pub(super) fn write(output: &mut Output<'_>) -> Result<(), String> {
     output.set(MESSAGE_ID, id);
     output.set(MESSAGE_TYPE, output.event_type.clone());
     output.set(PROTOCOL_VERSION, "1.0");
-    let cause = output.context.cause;
-    let request_id = cause.original_request_id(|_| true).or(cause.message_id.as_ref().map(AsRef::as_ref));
-    if let Some(request_id) = request_id.filter(|_| output.is_reply) {
+    let PublishContext { cause, decoded_cause, .. } = *output.context;
+    if let Some(request_id) = request_id(cause).filter(|_| output.is_reply) {
         output.set(CONVERSATION_ID, guid(request_id));
-        output.set("is-response", "true");
+        // A caller that waits for an acknowledgement would stop listening at a response of another type.
+        if !wants_acknowledgement(cause) {
+            output.set(IS_RESPONSE, "true");
+        }
+    }
+    if output.is_reply || decoded_cause.format == Format::Wolverine {
         for name in ["saga-id", "tenant-id"] {
             if let Some(value) = output.cause_value(&[name]) {
                 output.set_default(name, value);

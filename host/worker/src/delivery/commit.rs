@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sprag_core::{
     circuit::Verdict,
-    effect::{Commit, StoreWrite},
+    effect::{Commit, Effect, StoreWrite},
     machine::Concluded,
     message::Origin,
     run::End,
@@ -22,7 +22,9 @@ use super::{
 use crate::{
     calls,
     context::{Live, Step, decided},
-    erasure, observer, resolver, session_changes,
+    erasure, observer,
+    outbox::requesters,
+    resolver, session_changes,
     workflows::{self, WorkflowError, WorkflowRecords},
 };
 
@@ -73,7 +75,17 @@ pub(super) async fn commit(
         context.observer.trace(),
     )
     .await;
-    let answered = answered.map_err(|error| CommitError::Unavailable(error.to_string()))?;
+    let mut answered = answered.map_err(|error| CommitError::Unavailable(error.to_string()))?;
+    if let Some(write) = commit.write().filter(|write| requesters::may_be_due(arrival, write)) {
+        let notice = Box::pin(requesters::notice(config, arrival, context.known.answer, write)).await;
+        if let Some(mut notice) = notice.map_err(|error| CommitError::Unavailable(error.to_string()))?
+            && let Some(Effect::Store(write)) = answered.get_or_insert_with(|| commit.clone()).effects.first_mut()
+        {
+            context.observer.trace().iter().for_each(|trace| notice.message.set_trace(trace));
+            context.observer.count_added_message();
+            write.unit.outgoing.push(notice);
+        }
+    }
 
     if let (Some(batch), Some(verdict)) = (context.batch.take(), verdict) {
         let staged = Staged { observer: context.observer.take(), verdict, call: context.facts.call.as_deref() };
@@ -109,8 +121,8 @@ pub(super) async fn commit(
     Ok(Step::Settled)
 }
 
-/// `answered` is the commit with a response for NimBus's resolver. The decision matters more than the response, so a
-/// refused commit is tried again without it. A SQL transaction has only one try.
+/// `answered` is the commit with a response for NimBus's resolver or a requester. The decision matters more than the
+/// response, so a refused commit is tried again without it. A SQL transaction has only one try.
 async fn submit(
     context: &DeliveryContext<'_, '_>,
     commit: Commit,
@@ -121,7 +133,11 @@ async fn submit(
     match claim.commit_one(delivery, arrival, answered).await {
         Err(CommitError::Refused(why)) if commit.write().is_none_or(|write| write.unit.transaction.is_none()) => {
             let committed = claim.commit_one(delivery, arrival, commit).await?;
-            resolver::log_unanswered(&claim.endpoint.config, arrival, &why);
+            let config = &claim.endpoint.config;
+            match config.resolver {
+                Some(_) => resolver::log_unanswered(config, arrival, &why),
+                None => requesters::log_unanswered(config, &arrival.event_id, &why),
+            }
             Ok(committed)
         }
         result => result,
