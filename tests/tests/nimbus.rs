@@ -4,10 +4,12 @@
 mod captured;
 mod outcomes;
 mod pauses;
+mod repairs;
 mod reprocess;
 mod requests;
 mod responses;
 mod routing_keys;
+mod switching;
 pub(crate) mod system;
 mod takeover;
 
@@ -137,7 +139,7 @@ fn the_managers_commands_are_applied() {
 
     let failed = system.exchange("shop", event("a", &failing()), "ErrorResponse").get("EventId");
     let parked = system.exchange("shop", event("b", &failing()), "DeferralResponse").get("EventId");
-    manage("ResubmissionRequest", &parked, &done(), "DeferralResponse");
+    manage("ResubmissionRequest", &parked, &failing(), "DeferralResponse");
     manage("ResubmissionRequest", &failed, &failing(), "ErrorResponse");
     manage("ResubmissionRequest", &failed, &done(), "ResolutionResponse");
     system.response(&parked, "ErrorResponse");
@@ -229,9 +231,9 @@ fn a_skip_frees_a_session_whose_blocker_the_broker_dead_lettered() {
     system.send("shop", event("a", &done()));
     let id = system.receive("Resolver/Resolver").get("EventId");
     system.exhaust_deliveries();
-    system.set_session_state(&json!({ "BlockedByEventId": id, "BlockedByMessageId": "a" }));
     let host = system.place.run();
     system.response(&id, "ErrorResponse");
+    system.set_session_state(&json!({ "BlockedByEventId": id, "BlockedByMessageId": "a" }));
     system.send("billing", command("SkipRequest", &id, &done()));
     system.send("billing", command("EventRequest", UNKNOWN, &done()));
     host.outcome(UNKNOWN, "completed");

@@ -24,7 +24,7 @@ use crate::{
         reuse,
     },
     lease::Lease,
-    nimbus,
+    nimbus::{self, resubmission},
     signal::Counters,
     workflows::{self, PrefetchedRecords},
 };
@@ -170,6 +170,9 @@ async fn query(
     }
     if is_overtaken_by_copy(config, &identified.arrival).await? {
         identified.answer.source_recorded = true;
+    }
+    if resubmission::may_apply(config, &identified.arrival) {
+        Box::pin(resubmission::apply_to_parked(config, &mut identified)).await?;
     }
     let Identified { arrival, answer, .. } = &identified;
     if call.is_none()

@@ -3,6 +3,7 @@
 mod commands;
 pub(crate) mod drain_requests;
 pub(crate) mod replies;
+pub(crate) mod resubmission;
 pub mod routing_keys;
 pub(crate) mod takeover;
 
@@ -178,7 +179,8 @@ pub(crate) fn read(config: &EndpointConfig, seal: &Seal, delivery: &Delivery) ->
 /// The property is unsigned, so it counts only where senders are trusted with commands.
 fn trust_source_id(config: &EndpointConfig, arrival: Arrival) -> Arrival {
     let message = &arrival.message;
-    if !config.nimbus.commands || !nimbus::has_headers(message) || message.property(property::SIGNATURE).is_some() {
+    let is_from_nimbus = message.property(property::SIGNATURE).is_none() || arrival.is_nimbus_replay();
+    if !config.nimbus.commands || !nimbus::has_headers(message) || !is_from_nimbus {
         return arrival;
     }
     let source = message.text_property(property::INBOX_MESSAGE_ID).map(MessageId::from);

@@ -200,6 +200,11 @@ impl Holder<'_> {
         };
         let is_foreign = !self.has_recounted && self.live.state.to_bytes().as_deref() != stored.as_deref();
         let is_inherited = takeover::is_inherited(&endpoint.config, &self.live.state);
+        // Before the recount, which completes the block from its event's record.
+        if let Some(block) = self.live.state.block.as_ref().filter(|_| is_inherited) {
+            let result = Box::pin(takeover::adopt_blocker(endpoint, claim, session, block)).await;
+            result.map_err(|error| self.lost(&error))?;
+        }
         let recount = Recount { endpoint, claim, session };
         let events =
             recount.unresolved_events(&self.live.state, is_foreign).await.map_err(|error| self.lost(&error))?;

@@ -22,7 +22,7 @@ use super::{
 };
 
 /// Scenario, Sprag's runs, the statuses that differ from NimBus's, and the reason.
-const DIFFERENCES: [(&str, &str, &str, &str); 11] = [
+const DIFFERENCES: [(&str, &str, &str, &str); 10] = [
     ("resubmit_twice", "a:fail a:ok b:ok c:ok", "", "NimBus runs a completed event again"),
     ("resubmit_deferred", "a:fail a:ok b:ok c:ok", "", "NimBus runs the parked event early, and then again"),
     ("duplicate_of_failed", "a:fail a:ok c:ok", "a'=Skipped", "NimBus runs a message twice in spite of its inbox"),
@@ -31,7 +31,6 @@ const DIFFERENCES: [(&str, &str, &str, &str); 11] = [
     ("purge_with_retry_due", "a:fail a:ok", "", "NimBus reports the event as completed without its retry"),
     ("transient", "a:transient a:ok b:ok", "", "NimBus lets the next event overtake"),
     ("ce_binary-other", "a:ok", "a=Completed", "NimBus dead-letters an event whose `EventTypeId` has a handler"),
-    ("handoff_resubmit", "a:handoff", "a=Pending/Handoff b=Deferred c=Deferred", "the job could be done twice"),
     ("retry_then_dead", "a:fail a:dead b:ok", "b=Completed", "an automatic retry's dead letter unblocks (P10)"),
     ("retry_exhausted_resubmit_fails", "a:fail a:fail a:fail a:fail a:fail a:fail", "", "the retries start again"),
 ];
@@ -263,7 +262,7 @@ impl<'a> Replay<'a> {
         self.receive_until(Self::has_all_responses);
     }
 
-    /// Lets time pass until no retry or deadline is left.
+    /// Lets time pass until no retry is left.
     fn release_scheduled(&mut self) {
         loop {
             self.settle();

@@ -8,7 +8,7 @@ use sprag_tests::host::{PATIENCE, until};
 
 use super::{
     captured::{self, Shop},
-    system::{Received, command, event, with},
+    system::{Received, command, event},
 };
 
 /// The next message that the Resolver gets from the endpoint.
@@ -80,9 +80,8 @@ fn later_responses_keep_the_type_and_the_handoffs_details() {
     let details = |response: &Received| ["HandoffReason", "ExternalJobId", "ExpectedBy"].map(|name| response.get(name));
     shop.system.send("Billing", handed_off);
     let first = next_response(&shop, "handoff_complete");
-    let resubmission = with(completion.clone(), &[("MessageType", "ResubmissionRequest")]);
-    shop.system.send("Billing", resubmission);
-    let refusal = next_response(&shop, "handoff_complete");
+    shop.system.send("Billing", Message { session_id: Some("other".into()), ..completion.clone() });
+    let refusal = next_response(&shop, "other");
     assert_eq!(details(&first)[..2], ["told to hand off", "job-handoff_complete"]);
     assert_eq!((details(&refusal), refusal.payload()), (details(&first), first.payload()));
     for _ in 0..2 {

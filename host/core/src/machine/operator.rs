@@ -98,12 +98,13 @@ fn resubmission(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
         ));
     }
     // NimBus runs it at once, which puts an old dead letter ahead of the newer events that wait.
-    let passes_block =
-        arrival.on_nimbus_topology && arrival.origin == Origin::Main && stored(known) != Some(Outcome::Deferred);
+    let passes_block = arrival.on_nimbus_topology && arrival.origin == Origin::Main;
+    // NimBus fails a handoff without changing the block.
+    let has_failed_in_nimbus = arrival.on_nimbus_topology && stored(known) == Some(Outcome::Failed);
     match &known.state.block {
         Some(block) if !block.is_of(&arrival.event_id) && passes_block => {}
         Some(block) if !block.is_of(&arrival.event_id) => return stand_in::wait_behind(rules, arrival, known),
-        Some(block) if block.kind == BlockKind::Handoff => {
+        Some(block) if block.kind == BlockKind::Handoff && !has_failed_in_nimbus => {
             return Next::Commit(build::ignore(rules, arrival, known, "the event waits for its handoff"));
         }
         Some(_) => {}

@@ -1,11 +1,9 @@
 //! Turns a command from NimBus's Manager into an operator action, so that it is audited and ordered like any other.
 
-use serde_json::Value as Json;
 use sprag_core::{
     action::ActionKind,
-    effect::{OutcomeWrite, StoreWrite},
-    format::{self, Format},
-    identity,
+    effect::{HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
+    format, identity,
     ids::{ActionId, MessageId},
     machine::{self, Arrival},
     message::{Body, Message, Value, property},
@@ -18,7 +16,7 @@ use sprag_store::{Error, NewAction, query::AuditEntry};
 use crate::{
     endpoint::Endpoint,
     fence::Fence,
-    nimbus::takeover,
+    nimbus::{resubmission, takeover},
     resolver::{self, OPERATOR, Response, log_refusal},
 };
 
@@ -50,7 +48,7 @@ pub(super) async fn apply(
     let mut row = resolver::find_event(config, &arrival.event_id).await?;
     // A crash, or release 0.5.0, may have left NimBus's parked copies without rows.
     if let Some(session) = arrival.session.as_ref().filter(|_| row.is_none() && state.parked > 0) {
-        takeover::adopt_parked(endpoint, session).await.map_err(|error| Error::Unavailable(error.to_string()))?;
+        takeover::adopt_parked(endpoint, session).await.map_err(unavailable)?;
         row = resolver::find_event(config, &arrival.event_id).await?;
     }
     let event = match (row, kind, block) {
@@ -58,10 +56,20 @@ pub(super) async fn apply(
         (None, ActionKind::Skip | ActionKind::HandoffComplete, None) | (None, ActionKind::HandoffFail, _) => {
             return Ok(Some(command.acknowledge()));
         }
-        (None, ..) => command.adopt(block).await?,
+        (None, ..) => command.adopt(None, block).await?,
     };
-    let can_resubmit =
-        !matches!(event.outcome, Outcome::Pending | Outcome::Deferred | Outcome::Handoff | Outcome::Completed);
+    let is_parked = match &arrival.session {
+        Some(session) if kind == ActionKind::Resubmit && event.outcome == Outcome::Deferred && block.is_none() => {
+            takeover::is_parked(endpoint, session, &event.event_id).await.map_err(unavailable)?
+        }
+        _ => false,
+    };
+    let can_resubmit = match event.outcome {
+        Outcome::Completed | Outcome::Handoff => false,
+        // In a session, a pending event's message would have come before this command, unless NimBus has taken it.
+        Outcome::Pending => endpoint.rules.sessions && config.nimbus.has_topology,
+        _ => true,
+    };
     match kind {
         _ if endpoint.rules.sessions && event.session != arrival.session => {
             command.refuse("the event belongs to another session").await
@@ -76,11 +84,21 @@ pub(super) async fn apply(
         ActionKind::Resubmit if event.outcome == Outcome::Skipped => {
             command.create_action(&event, None, newest_seen).await
         }
+        ActionKind::Resubmit if is_parked => command.resubmit_parked(event).await,
+        // NimBus fails a handoff without writing the session's state, so this command is the only evidence of that.
+        ActionKind::Resubmit if event.outcome == Outcome::Handoff && config.nimbus.has_topology => {
+            let event = command.adopt(Some(&event), block).await?;
+            command.create_action(&event, event.source_id.as_ref(), newest_seen).await
+        }
         ActionKind::Resubmit if !can_resubmit => {
             command.refuse(&format!("the event is {}", event.outcome.name())).await
         }
         _ => command.create_action(&event, event.source_id.as_ref().or(event.message_id.as_ref()), newest_seen).await,
     }
+}
+
+fn unavailable(error: sprag_engine::Error) -> Error {
+    Error::Unavailable(error.to_string())
 }
 
 struct Command<'a> {
@@ -116,16 +134,46 @@ impl Command<'_> {
         Response { payload: self.payload(), ..response }
     }
 
-    /// Records an event that only NimBus knows, such as one of its dead letters.
-    async fn adopt(&self, block: Option<&Block>) -> Result<OutcomeWrite, Error> {
-        let source_id = block.and_then(|block| block.source_id.clone());
+    /// Records an event whose latest outcome only NimBus knows, such as one of its dead letters.
+    async fn adopt(&self, own: Option<&OutcomeWrite>, block: Option<&Block>) -> Result<OutcomeWrite, Error> {
         let event = OutcomeWrite {
             session: self.arrival.session.clone(),
             event_type: self.arrival.event_type.clone(),
-            ..takeover::unresolved_event(&self.arrival.event_id, source_id, self.endpoint.now())
+            ..takeover::unresolved_event(&self.arrival.event_id, own, block, self.endpoint.now())
         };
         self.fence.track(StoreWrite { outcome: Some(event.clone()), ..StoreWrite::default() }).await?;
         Ok(event)
+    }
+
+    /// Stores the command for the drain. An action's control message would be parked behind the session's later events.
+    async fn resubmit_parked(&self, event: OutcomeWrite) -> Result<Option<Response>, Error> {
+        let config = &self.endpoint.config;
+        if self.payload().is_some() {
+            let line = HistoryLine {
+                attempt: event.attempts,
+                reason: Some("resubmitted; the command's payload runs in the event's turn".to_owned()),
+                by: Some(OPERATOR.to_owned()),
+                ..HistoryLine::new(event.event_id.clone(), HistoryKind::Action, self.endpoint.now())
+            };
+            let audit = self.audit_entry(&event, Some(self.reason()));
+            let keep = Some(Box::new(Message::clone(&self.arrival.message)));
+            let outcome = Some(OutcomeWrite { guard: OutcomeGuard::Newer, keep, ..event });
+            self.fence.track(StoreWrite { outcome, history: Some(line), ..StoreWrite::default() }).await?;
+            config.store.add_audit(audit).await?;
+        }
+        Response::current(config, self.arrival).await
+    }
+
+    fn audit_entry(&self, event: &OutcomeWrite, reason: Option<String>) -> AuditEntry {
+        AuditEntry {
+            at: self.endpoint.now(),
+            by: OPERATOR.to_owned(),
+            verb: self.kind.name().to_owned(),
+            endpoint: Some(self.endpoint.config.name.clone()),
+            target: event.event_id.to_string(),
+            reason,
+            count: 1,
+        }
     }
 
     async fn create_action(
@@ -137,7 +185,8 @@ impl Command<'_> {
         let config = &self.endpoint.config;
         let kept = config.store.kept_message(&config.name, &event.event_id).await?;
         let (message, is_edit) = match (self.kind, kept) {
-            (ActionKind::Resubmit, Some(kept)) => self.edit(&kept).map_or((kept, false), |edited| (edited, true)),
+            (ActionKind::Resubmit, Some(kept)) => resubmission::edit(&config.formats, &self.arrival.message, &kept)
+                .map_or((kept, false), |edited| (edited, true)),
             (ActionKind::Resubmit, None) if self.payload().is_none() => {
                 return self.refuse("it has no payload, and the event's message is not stored").await;
             }
@@ -151,15 +200,7 @@ impl Command<'_> {
             }
         };
         let reason = Some(self.reason() + if is_edit { " (edited)" } else { "" });
-        let audit = AuditEntry {
-            at: self.endpoint.now(),
-            by: OPERATOR.to_owned(),
-            verb: self.kind.name().to_owned(),
-            endpoint: Some(config.name.clone()),
-            target: event.event_id.to_string(),
-            reason: reason.clone(),
-            count: 1,
-        };
+        let audit = self.audit_entry(event, reason.clone());
         let action = NewAction {
             kind: self.kind,
             endpoint: config.name.clone(),
@@ -184,29 +225,6 @@ impl Command<'_> {
         Ok(None)
     }
 
-    /// The stored message with the command's payload and type. None if the operator changed neither.
-    fn edit(&self, kept: &Message) -> Option<Message> {
-        let (command, payload) = (&self.arrival.message, self.payload()?);
-        let decoded = format::decode(kept, &self.endpoint.config.formats);
-        let is_retyped = !decoded.event_types.contains(&self.arrival.event_type);
-        if !is_retyped && resolver::payload(kept, &decoded).as_ref() == Some(&payload) {
-            return None;
-        }
-        let body = match (&decoded.payload, &kept.body) {
-            _ if is_retyped => None,
-            (None, _) => Some(Body::Data(payload.into())),
-            (Some(_), Body::Data(envelope)) if decoded.attributes.contains_key("specversion") => {
-                format::nimbus::replace_cloud_event_data(envelope, &payload).map(|body| Body::Data(body.into()))
-            }
-            (Some(_), _) => (decoded.format == Format::NimBus).then(|| command.body.clone()),
-        };
-        // The stored headers would describe another type or envelope.
-        let Some(body) = body else { return Some(Message::clone(command)) };
-        let mut edited = Message { body, ..kept.clone() };
-        edited.properties.remove(format::nimbus::ROUTING_KEY);
-        Some(edited)
-    }
-
     fn control_message(&self, message: Message, event: &OutcomeWrite, source_id: Option<&MessageId>) -> Message {
         let mut message = machine::without_delivery_fields(message);
         (message.message_id, message.session_id) = (Some(self.id.clone()), event.session.clone());
@@ -222,17 +240,11 @@ impl Command<'_> {
     }
 
     fn reason(&self) -> String {
-        clip(self.envelope_text("/ErrorContent/ErrorText").as_deref().unwrap_or("requested through NimBus"))
+        let text = resubmission::envelope_text(&self.arrival.message, "/ErrorContent/ErrorText");
+        clip(text.as_deref().unwrap_or("requested through NimBus"))
     }
 
     fn payload(&self) -> Option<String> {
-        self.envelope_text("/EventContent/EventJson")
-    }
-
-    /// Commands are in NimBus's envelope whatever the endpoint's `format` is.
-    fn envelope_text(&self, pointer: &str) -> Option<String> {
-        let Body::Data(body) = &self.arrival.message.body else { return None };
-        let envelope: Json = serde_json::from_slice(body).ok()?;
-        envelope.pointer(pointer)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned)
+        resubmission::payload(&self.arrival.message)
     }
 }

@@ -6,14 +6,16 @@ use std::{sync::Arc, time::Duration};
 
 use sprag_clock::Backoff;
 use sprag_core::{
-    effect::{OutcomeGuard, OutcomeWrite, StoreWrite},
-    ids::{EventId, MessageId, SequenceNumber, SessionId},
+    effect::{ExpectedEvent, OutcomeGuard, OutcomeWrite, StoreWrite},
+    format::nimbus,
+    ids::{EventId, SequenceNumber, SessionId},
+    message::MessageType,
     outcome::{Failure, Outcome},
     session_state::{Block, SessionState},
     time::Timestamp,
 };
 use sprag_engine::{Claim, Error};
-use sprag_transport::{Part, SessionInfo};
+use sprag_transport::{Part, Peeked, SessionInfo};
 use tracing::{info, warn};
 
 use crate::{config::EndpointConfig, dead_letters, deferral::recount, endpoint::Endpoint, resolver::find_event};
@@ -77,7 +79,8 @@ fn may_be_unfinished(config: &EndpointConfig, info: &SessionInfo) -> bool {
     })
 }
 
-/// Records the blocker and the parked messages that NimBus has left, and then dates the block. This is repeatable.
+/// Records the parked messages that NimBus has left, and then dates the block. This is repeatable. An inherited block
+/// needs [`adopt_blocker`] first.
 pub(crate) async fn adopt(
     endpoint: &Endpoint,
     claim: &dyn Claim,
@@ -86,7 +89,6 @@ pub(crate) async fn adopt(
 ) -> Result<(), Error> {
     let parked = adopt_parked(endpoint, session).await?;
     let Some(block) = &mut state.block else { return Ok(()) };
-    adopt_blocker(endpoint, session, block).await.map_err(store_error)?;
     info!(endpoint = %endpoint.config.name, %session, event = %block.event_id, parked, "took over a blocked session");
     if block.since == Timestamp::default() {
         block.since = endpoint.now();
@@ -94,44 +96,55 @@ pub(crate) async fn adopt(
     claim.set_state(state.to_bytes().map(Into::into)).await
 }
 
-/// The row of an event that NimBus has failed or handed off. Only NimBus's Resolver has its type and its message.
-pub(super) fn unresolved_event(event_id: &EventId, source_id: Option<MessageId>, now: Timestamp) -> OutcomeWrite {
+/// The row of an event that NimBus has failed or handed off. It overrules `own`, Sprag's record from before NimBus took
+/// the endpoint back. Only NimBus's Resolver has the event's error and its latest message.
+pub(super) fn unresolved_event(
+    event_id: &EventId,
+    own: Option<&OutcomeWrite>,
+    block: Option<&Block>,
+    now: Timestamp,
+) -> OutcomeWrite {
+    let source_id = own.and_then(|own| own.source_id.clone()).or_else(|| block?.source_id.clone());
     let source_id = source_id.unwrap_or_else(|| event_id.as_str().into());
     OutcomeWrite {
         outcome: Outcome::Failed,
-        guard: OutcomeGuard::Newer,
+        guard: if own.is_some() { OutcomeGuard::Resubmitted } else { OutcomeGuard::Newer },
         error: Some(Failure::left_by_nimbus()),
         message_id: Some(source_id.clone()),
         source_id: Some(source_id),
-        enqueued_at: now,
+        attempts: own.map_or(0, |own| own.attempts),
+        enqueued_at: own.map_or(now, |own| own.enqueued_at),
         ..OutcomeWrite::pending(event_id.clone(), now)
     }
 }
 
-async fn adopt_blocker(endpoint: &Endpoint, session: &SessionId, block: &Block) -> Result<(), sprag_store::Error> {
+/// Records the event of a block that NimBus has written. The block is newer than any record that Sprag has of it.
+pub(crate) async fn adopt_blocker(
+    endpoint: &Endpoint,
+    claim: &dyn Claim,
+    session: &SessionId,
+    block: &Block,
+) -> Result<(), Error> {
     let config = &endpoint.config;
-    let event = match find_event(config, &block.event_id).await?.map(|row| row.outcome) {
-        None => unresolved_event(&block.event_id, block.source_id.clone(), endpoint.now()),
-        // It was waiting here when NimBus took the endpoint back, and has run there.
-        Some(own) if matches!(own.outcome, Outcome::Deferred | Outcome::Pending) => OutcomeWrite {
-            attempts: own.attempts,
-            enqueued_at: own.enqueued_at,
-            ..unresolved_event(&block.event_id, own.source_id, endpoint.now())
-        },
-        Some(_) => return Ok(()),
+    let own = find_event(config, &block.event_id).await.map_err(store_error)?.map(|row| row.outcome);
+    // This fails after a lost lock, when the record could be the work of the session's next holder.
+    claim.state().await?;
+    let expected = match own.as_ref().filter(|own| own.outcome != Outcome::Pending) {
+        Some(own) => ExpectedEvent::Decided { outcome: own.outcome, attempts: own.attempts },
+        None => ExpectedEvent::Undecided,
     };
+    let event = unresolved_event(&block.event_id, own.as_ref(), Some(block), endpoint.now());
     let outcome = Some(OutcomeWrite { session: Some(session.clone()), ..event });
-    config.store.write(&config.name, StoreWrite { outcome, ..StoreWrite::default() }).await.map(drop)
+    let write = StoreWrite { outcome, expects: Some(expected), ..StoreWrite::default() };
+    config.store.write(&config.name, write).await.map(drop).map_err(store_error)
 }
 
 /// Returns the number of parked messages.
 pub(super) async fn adopt_parked(endpoint: &Endpoint, session: &SessionId) -> Result<usize, Error> {
     let Endpoint { config, rules, .. } = endpoint;
-    let mut from = SequenceNumber(0);
+    let mut pages = ParkedPages::new(endpoint, session);
     let mut count = 0;
-    while !endpoint.is_stopping() {
-        let page = config.transport.peek(&config.source, Part::Parked, Some(session), from, PAGE_SIZE).await?;
-        let Some(last) = page.iter().map(|copy| copy.sequence).max() else { return Ok(count) };
+    while let Some(page) = pages.next_page().await? {
         for copy in &page {
             let arrival = dead_letters::identify(config, &rules.seal, copy).await.map_err(store_error)?;
             let outcome = Some(OutcomeWrite {
@@ -144,9 +157,50 @@ pub(super) async fn adopt_parked(endpoint: &Endpoint, session: &SessionId) -> Re
             config.store.write(&config.name, write).await.map_err(store_error)?;
         }
         count += page.len();
-        from = SequenceNumber(last.0.saturating_add(1));
     }
-    Err(recount::stopping())
+    Ok(count)
+}
+
+/// Whether a deferred event still has its message or its retry parked. NimBus may have replayed or purged it.
+pub(super) async fn is_parked(endpoint: &Endpoint, session: &SessionId, event_id: &EventId) -> Result<bool, Error> {
+    let Endpoint { config, rules, .. } = endpoint;
+    let mut pages = ParkedPages::new(endpoint, session);
+    while let Some(page) = pages.next_page().await? {
+        for copy in page.iter().filter(|copy| copy.message.message_type() != MessageType::Resubmission) {
+            let id = match nimbus::event_id(&copy.message) {
+                Some(id) => id,
+                None => dead_letters::identify(config, &rules.seal, copy).await.map_err(store_error)?.event_id,
+            };
+            if id == *event_id {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+struct ParkedPages<'a> {
+    endpoint: &'a Endpoint,
+    session: &'a SessionId,
+    from: SequenceNumber,
+}
+
+impl<'a> ParkedPages<'a> {
+    fn new(endpoint: &'a Endpoint, session: &'a SessionId) -> Self {
+        Self { endpoint, session, from: SequenceNumber(0) }
+    }
+
+    async fn next_page(&mut self) -> Result<Option<Vec<Peeked>>, Error> {
+        if self.endpoint.is_stopping() {
+            return Err(recount::stopping());
+        }
+        let config = &self.endpoint.config;
+        let page =
+            config.transport.peek(&config.source, Part::Parked, Some(self.session), self.from, PAGE_SIZE).await?;
+        let Some(last) = page.iter().map(|copy| copy.sequence).max() else { return Ok(None) };
+        self.from = SequenceNumber(last.0.saturating_add(1));
+        Ok(Some(page))
+    }
 }
 
 fn store_error(error: sprag_store::Error) -> Error {
