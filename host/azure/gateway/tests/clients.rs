@@ -335,7 +335,7 @@ async fn transfer_dead_letters_are_read() {
     assert_eq!(broker.engine.entity(&"q".into()).unwrap().counts, Default::default());
 }
 
-/// .NET's `EnableNonExclusiveSession`. The SDK turns this refusal into a `NotSupportedException`.
+/// .NET's `EnableNonExclusiveSession`. The SDK turns this refusal into an `InvalidOperationException`.
 #[tokio::test]
 async fn an_unknown_filter_is_refused() {
     let broker = Broker::start(vec![EntitySpec::queue("s").with_sessions(), EntitySpec::queue("q")]).await;
