@@ -8,6 +8,9 @@
 //! for it: they are given back, and so is what there was no time for, before its claim lapses and another relay sends it as well. Without a session
 //! none waits for one that cannot be sent, but those of one run still leave one after another.
 //!
+//! An endpoint with `concurrency = 1` has an *ordered* relay of its own, with one lane for each destination. Only a
+//! message that the broker refuses is overtaken there, because it may never leave.
+//!
 //! Consecutive rows of a lane leave in one send. If the broker refuses it, they are sent singly to find the poison row.
 //!
 //! Each [`Target`] gets its own batches. One can hang while the others work, so the relay continues to claim rows while
@@ -89,6 +92,8 @@ pub(crate) struct Relay {
     pub(crate) lease: Duration,
     /// Those whose messages leave through this transport.
     pub(crate) endpoints: Vec<EndpointName>,
+    /// Each destination gets all messages in the order of their commits.
+    pub(crate) is_ordered: bool,
     pub(crate) mode_tokens: mode_tokens::ModeTokens,
     /// The endpoints that can have [`delayed`] messages.
     pub(crate) delaying: Vec<EndpointName>,
@@ -137,6 +142,14 @@ struct Batch {
     claimed_at: Instant,
     stop: Stop,
     load: Arc<Load>,
+    is_ordered: bool,
+}
+
+impl Batch {
+    /// Whether all later rows for the row's destination wait for it.
+    fn keeps_order(&self, row: &OutboxRow) -> bool {
+        self.is_ordered && !is_for_source(row)
+    }
 }
 
 /// What will not mend itself. All else may, however long it takes.
@@ -150,13 +163,14 @@ pub(crate) fn lease(has_connectors: bool, lock_duration: Duration) -> Duration {
 }
 
 /// Rows that are sent one after another, in their order: of one session at one entity, or of one run without a session.
-fn lanes(rows: Vec<OutboxRow>) -> Vec<Vec<OutboxRow>> {
+/// An ordered batch has one lane for each entity.
+fn lanes(rows: Vec<OutboxRow>, batch: &Batch) -> Vec<Vec<OutboxRow>> {
     let mut lanes: Vec<Vec<OutboxRow>> = vec![];
     let mut places = HashMap::new();
     for row in rows {
         let session = row.message.session_id.clone();
         let parent = row.message.text_property(property::PARENT_MESSAGE_ID).filter(|_| session.is_none());
-        let key = (row.entity.clone(), session, parent.map(str::to_owned));
+        let key = (row.entity.clone(), (!batch.keeps_order(&row)).then(|| (session, parent.map(str::to_owned))));
         let place = *places.entry(key).or_insert(lanes.len());
         match lanes.get_mut(place) {
             Some(lane) => lane.push(row),
@@ -262,7 +276,8 @@ impl Relay {
         let limit = self.targets.claim_size();
         let has_room = |index| in_flight.has_room(index, self.targets.get(index).kind(), limit);
         let Some(destinations) = self.targets.claimable(has_room, in_flight.busy_destinations()) else { return false };
-        let (filter, claimed_at) = (ClaimFilter { destinations, bytes: BATCH_BYTES }, Instant::now());
+        let is_ordered = self.is_ordered && which == Try::First;
+        let (filter, claimed_at) = (ClaimFilter { destinations, bytes: BATCH_BYTES, is_ordered }, Instant::now());
         let rows = match self.store.outbox_claim_filtered(&self.endpoints, which, limit, self.lease, &filter).await {
             Ok(rows) => rows,
             Err(error) => {
@@ -293,7 +308,7 @@ impl Relay {
         for (index, rows) in by_target {
             let target = self.targets.get(index);
             let load = Load::new(index, target.kind(), &rows);
-            let batch = Batch { target, claimed_at, stop: stop.clone(), load: Arc::clone(&load) };
+            let batch = Batch { target, claimed_at, stop: stop.clone(), load: Arc::clone(&load), is_ordered };
             started.insert(in_flight.spawn(load, Arc::clone(self).send(rows, Arc::new(batch))));
         }
         let expected = in_flight.count() - started.len();
@@ -322,7 +337,7 @@ impl Relay {
             let concurrency = if kind == TargetKind::Sink || is_group { usize::MAX } else { SIDE_BY_SIDE };
             // In a namespace the limit is per entity, so that a stalled one cannot use it up.
             let mut queues: BTreeMap<Option<EntityName>, Vec<_>> = BTreeMap::new();
-            for lane in merge(lanes(rows), &batch.target) {
+            for lane in merge(lanes(rows, &batch), &batch.target) {
                 let entity = (kind == TargetKind::Namespace).then(|| lane[0].entity.clone());
                 queues.entry(entity).or_default().push(lane);
             }
@@ -348,7 +363,7 @@ impl Relay {
         while running.join_next().await.is_some() {}
     }
 
-    /// In a session the rows behind one that is not sent are given back.
+    /// In a session or an ordered lane, the rows behind an unsent one are released.
     async fn send_lane(self: Arc<Self>, lane: Vec<OutboxRow>, batch: Arc<Batch>, notes: mpsc::Sender<(i64, Became)>) {
         let Batch { target, claimed_at, stop, .. } = &*batch;
         let (mut rest, mut may_batch, mut is_blocked) = (&lane[..], target.accepts_batch(&lane[0]), false);
@@ -385,10 +400,11 @@ impl Relay {
                     }
                     // It is counted when it reaches the broker.
                     (Some(Ok(())), _) if held_until(target, row).is_some() => Became::Sent,
-                    (Some(sent), None) if !is_blocked => self.conclude(row, sent.clone()).await,
+                    (Some(sent), None) if !is_blocked => self.conclude(row, sent.clone(), batch.keeps_order(row)).await,
                     _ => Became::GivenBack,
                 };
-                is_blocked = !matches!(became, Became::Sent) && row.message.session_id.is_some();
+                let is_awaited = row.message.session_id.is_some() || batch.keeps_order(row);
+                is_blocked = !matches!(became, Became::Sent) && is_awaited;
                 // Who takes notes ends after the last lane.
                 let _ = notes.send((row.id, became)).await;
             }
@@ -432,7 +448,7 @@ impl Relay {
         sent
     }
 
-    async fn conclude(&self, row: &OutboxRow, sent: Result<(), Error>) -> Became {
+    async fn conclude(&self, row: &OutboxRow, sent: Result<(), Error>, keeps_order: bool) -> Became {
         let (OutboxRow { endpoint, entity, .. }, action) = (row, action_of(row));
         let Err(error) = sent else {
             let counters = self.counters.of(endpoint);
@@ -450,7 +466,11 @@ impl Relay {
         }
         Counters::add(&self.counters.of(endpoint).outbox_failed);
         // An action's is never given up: until it has come, nobody could act on its event.
-        let failure = failure_after(row.tries, &error, is_for_good(&error) && action.is_none());
+        let mut failure = failure_after(row.tries, &error, is_for_good(&error) && action.is_none());
+        if keeps_order && !is_for_good(&error) {
+            // A counted failure would let the destination's later rows pass.
+            failure.tries = 0;
+        }
         if failure.again.is_none() {
             error!(%endpoint, %entity, %error, tried = failure.tries, "a message could not be sent; it blocks its session's later sends until an operator retries or drops it");
         } else if self.told.is_news(Some(entity)) {

@@ -305,17 +305,20 @@ impl Worker {
         self.running.clone()
     }
 
-    /// One for each pair of a store and the transport that its messages leave through.
+    /// One for each pair of a store and the transport that its messages leave through, and one for each endpoint
+    /// that runs a single message at a time.
     fn relays(&self) -> Vec<Relay> {
         let mut relays: Vec<(&Arc<dyn Transport>, Relay)> = vec![];
         for endpoint in &self.endpoints {
             let EndpointConfig { name, source, records, transport, outbox, has_connector, .. } = &endpoint.config;
-            let found =
-                relays.iter().position(|(own, it)| it.store.name == records.name && Arc::ptr_eq(own, transport));
+            let is_ordered = endpoint.config.concurrency == 1 && endpoint.config.growth.is_none();
+            let found = relays.iter().position(|(own, it)| {
+                !is_ordered && !it.is_ordered && it.store.name == records.name && Arc::ptr_eq(own, transport)
+            });
             let index = found.unwrap_or(relays.len());
             if found.is_none() {
                 let own = Broker { transport: Arc::clone(transport), source: Some(source.clone()) };
-                relays.push((transport, self.empty_relay(records, &own, outbox)));
+                relays.push((transport, Relay { is_ordered, ..self.empty_relay(records, &own, outbox) }));
             }
             let (_, relay) = &mut relays[index];
             let lease = relay::lease(*has_connector || !self.sinks.is_empty(), endpoint.lock_duration);
@@ -344,6 +347,7 @@ impl Worker {
             targets: relay::Targets::new(own, &self.sinks, &self.brokers),
             lease: relay::LEASE,
             endpoints: Vec::new(),
+            is_ordered: false,
             mode_tokens: Default::default(),
             delaying: Vec::new(),
             nudge: nudge.clone(),

@@ -44,6 +44,12 @@ macro_rules! claim {
     };
 }
 const CLAIM_FIRST: &str = claim!("o.tries = 0 AND o.id >= (SELECT $8::bigint)");
+/// For [`ClaimFilter::is_ordered`].
+const CLAIM_ORDERED: &str = claim!(
+    "o.tries = 0 AND o.id >= (SELECT $8::bigint) AND o.entity NOT IN (SELECT q.entity FROM sprag_outbox q \
+     WHERE q.id >= (SELECT $8::bigint) AND q.endpoint = ANY($3::text[]) AND q.tries = 0 \
+     AND greatest(q.again_at, q.claimed_until) > (SELECT now FROM clock))"
+);
 /// The subquery saves a scan of the primary key while no row has failed.
 const CLAIM_AGAIN: &str =
     claim!("o.tries > 0 AND (SELECT tries FROM sprag_outbox WHERE tries > 0 ORDER BY tries LIMIT (SELECT 1)) > 0");
@@ -91,8 +97,9 @@ pub(crate) async fn claim(
 ) -> Result<Vec<Row>, Fault> {
     let floor = connection.outbox_floor.lock().for_next_claim();
     let key = Box::new(AdvisoryLock::OutboxClaim.key());
+    let first_sql = if filter.is_ordered { CLAIM_ORDERED } else { CLAIM_FIRST };
     let (lock, claim_sql) = match which {
-        Try::First => (Step { sql: OBSERVE_AND_LOCK, values: vec![key, Box::new(floor.id)] }, CLAIM_FIRST),
+        Try::First => (Step { sql: OBSERVE_AND_LOCK, values: vec![key, Box::new(floor.id)] }, first_sql),
         Try::Again => (Step { sql: LOCK, values: vec![key] }, CLAIM_AGAIN),
     };
     let endpoints: Vec<_> = endpoints.iter().map(Text).collect();

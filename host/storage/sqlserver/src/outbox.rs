@@ -21,8 +21,12 @@ use super::{
 /// that are due, and in each lane none behind one that is claimed, failing or poison. One that has failed comes behind none. The second list of endpoints
 /// keeps rows that another relay sends from holding up this one's. Only ids are given back: an answer that a host does not take must not fill the line
 /// before the transaction has ended.
-fn claim_sql(endpoints: &str, entities: &str, which: Try) -> String {
+fn claim_sql(endpoints: &str, entities: &str, which: Try, is_ordered: bool) -> String {
     let tries = match which {
+        Try::First if is_ordered => {
+            "o.tries = 0 AND NOT EXISTS (SELECT 1 FROM #outbox AS q WHERE q.endpoint_key = o.endpoint_key \
+             AND q.entity = o.entity AND q.tries = 0 AND (q.again_at > g.passed OR q.claimed_until > g.passed))"
+        }
         Try::First => "o.tries = 0",
         Try::Again => "o.tries > 0",
     };
@@ -78,7 +82,8 @@ pub(crate) async fn claim(
         let names = script.list(entities.iter().map(|name| name.as_str().into()));
         format!(" AND {negation}(o.entity IN {names} OR LEFT(o.entity, CHARINDEX(':', o.entity)) IN {names})")
     };
-    script.add(&claim_sql(&endpoints, &entities, which), vec![millis(lease).into(), i64::from(max).into()]);
+    let sql = claim_sql(&endpoints, &entities, which, filter.is_ordered);
+    script.add(&sql, vec![millis(lease).into(), i64::from(max).into()]);
     let ids = connection.rows(script.in_one_transaction()).await?;
     let ids = ids.iter().map(|row| number(row, 0)).collect::<Result<Vec<_>, _>>()?;
     let ids = if ids.len() > 1 { release_excess(connection, ids, filter.bytes).await? } else { ids };

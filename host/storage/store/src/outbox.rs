@@ -67,10 +67,13 @@ pub struct ClaimFilter {
     pub destinations: Destinations,
     /// The claim ends with the row that reaches this many bytes, so a larger row is still claimed.
     pub bytes: u32,
+    /// For [`Try::First`]: no row is claimed while an earlier one for its destination is claimed or backing off,
+    /// whatever their sessions. A row whose failures are counted in `tries` still holds back only its session.
+    pub is_ordered: bool,
 }
 
 impl ClaimFilter {
-    pub const ALL: Self = Self { destinations: Destinations::Except(Vec::new()), bytes: u32::MAX };
+    pub const ALL: Self = Self { destinations: Destinations::Except(Vec::new()), bytes: u32::MAX, is_ordered: false };
 }
 
 /// Splits the destination `prod:orders` into its broker's prefix `prod:` and the entity.
@@ -117,13 +120,16 @@ pub struct ClaimSelector<'a> {
     /// The lanes (entity and session) that have had a row, and those whose later rows must wait.
     seen: HashSet<(String, String)>,
     blocked: HashSet<(String, String)>,
+    /// `None` unless the claim [is ordered](ClaimFilter::is_ordered).
+    blocked_entities: Option<HashSet<String>>,
 }
 
 impl<'a> ClaimSelector<'a> {
     pub fn new(which: Try, max: u32, filter: &'a ClaimFilter) -> Self {
         let (seen, blocked) = Default::default();
         let (destinations, bytes_left) = (&filter.destinations, filter.bytes as usize);
-        Self { which, destinations, rows_left: max, bytes_left, seen, blocked }
+        let blocked_entities = (filter.is_ordered && which == Try::First).then(HashSet::new);
+        Self { which, destinations, rows_left: max, bytes_left, seen, blocked, blocked_entities }
     }
 
     pub fn is_full(&self) -> bool {
@@ -132,6 +138,14 @@ impl<'a> ClaimSelector<'a> {
 
     /// Whether to claim the next row. A row is due unless it is claimed, backing off or poison.
     pub fn select(&mut self, entity: &str, session: Option<&str>, is_due: bool, tries: u32, bytes: usize) -> bool {
+        if let Some(blocked) = &mut self.blocked_entities {
+            if blocked.contains(entity) {
+                return false;
+            }
+            if !is_due && tries == 0 {
+                blocked.insert(entity.to_owned());
+            }
+        }
         let lane = session.map(|session| (entity.to_owned(), session.to_owned()));
         if !self.destinations.includes(entity) || lane.as_ref().is_some_and(|lane| self.blocked.contains(lane)) {
             return false;

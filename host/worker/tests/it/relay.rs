@@ -53,6 +53,7 @@ simulated! {
     rows_that_are_being_released_are_not_overtaken
     a_throttled_sink_gets_each_message_once
     delayed_messages_reach_a_sink_by_time_and_block_nothing
+    an_endpoint_with_a_concurrency_of_one_publishes_in_order
 }
 
 /// Longer than any pause between two tries.
@@ -486,6 +487,51 @@ async fn a_throttled_sink_gets_each_message_once() {
     let received = sink.received.lock().clone();
     assert_eq!(received.len(), 100);
     are_in_order(&received, 50);
+    world.end().await;
+}
+
+/// A fake broker on which concurrent sends overtake each other. It is full for the first two sends of message 120, and
+/// always refuses message 150.
+#[derive(Default)]
+struct UnevenSink {
+    rejections: AtomicU64,
+    received: parking_lot::Mutex<Vec<u64>>,
+}
+
+#[sprag_macros::async_trait]
+impl Sink for UnevenSink {
+    async fn send(&self, message: &Message) -> Result<(), Error> {
+        let number: u64 = message.message_id.as_ref().and_then(|id| id.as_str().parse().ok()).expect("a number");
+        sleep(Duration::from_millis(50 - number % 5 * 10)).await;
+        if number == 120 && self.rejections.fetch_add(1, Ordering::SeqCst) < 2 {
+            return Err(Error::Unavailable("the queue is full".to_owned()));
+        }
+        if number == 150 {
+            return Err(Error::Refused("no queue is bound".to_owned()));
+        }
+        self.received.lock().push(number);
+        Ok(())
+    }
+
+    async fn probe(&self) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// The messages need several claims, and a killed host has left a claim on the first ten.
+async fn an_endpoint_with_a_concurrency_of_one_publishes_in_order() {
+    let handle = |_, _| async { (End::Done, UnitOfWork::default()) };
+    let mut world = World::build(Bench::Memory, Setup { concurrency: 1, ..Setup::default() }, handle).await;
+    let sink = Arc::new(UnevenSink::default());
+    world.sinks.insert("topic".into(), Arc::<UnevenSink>::clone(&sink));
+    for number in 0..200 {
+        let session = if number % 3 == 1 { format!("s{number}") } else { String::new() };
+        leave_for(&world, "topic", &[(&session, &number.to_string())]).await;
+    }
+    world.store.outbox_claim(&[ENDPOINT.into()], Try::First, 10, Duration::from_secs(5)).await.expect("a claim");
+    world.go().await;
+    until_within(WITH_PAUSES, "only the refused message is left", async || waiting(&world).await.len() == 1).await;
+    assert_eq!(*sink.received.lock(), Vec::from_iter((0..200).filter(|number| *number != 150)));
     world.end().await;
 }
 

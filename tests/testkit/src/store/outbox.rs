@@ -225,9 +225,23 @@ pub async fn a_claim_keeps_to_its_destinations_and_bytes(store: &Subject) {
         (Destinations::Only(vec!["c".into()]), u32::MAX, &["6"]),
         (Destinations::Except(vec![]), u32::MAX, &["4", "5"]),
     ] {
-        let filter = ClaimFilter { destinations, bytes };
+        let filter = ClaimFilter { destinations, bytes, is_ordered: false };
         let rows = store.outbox_claim_filtered(&[sample::endpoint()], Try::First, 10, LONG, &filter).await;
         assert_eq!(ids(&rows.expect("the claim succeeds")), expected, "{filter:?}");
+    }
+}
+
+pub async fn an_ordered_claim_waits_for_earlier_rows_of_its_destination(store: &Subject) {
+    let filter = ClaimFilter { is_ordered: true, ..ClaimFilter::ALL };
+    let endpoints = [sample::endpoint()];
+    write(store, sends(&[("q", None, "1"), ("q", None, "2"), ("q", Some("s"), "3"), ("r", None, "4")])).await;
+    let first = claim(store, 1, LONG).await;
+    let rows = store.outbox_claim_filtered(&endpoints, Try::First, 10, LONG, &filter).await;
+    assert_eq!(ids(&rows.expect("the claim succeeds")), ["4"], "the first row is claimed");
+    for (tries, expected) in [(0, &[][..]), (1, &["2", "3"])] {
+        failed(store, &first[0], tries, Some(LONG)).await;
+        let rows = store.outbox_claim_filtered(&endpoints, Try::First, 10, LONG, &filter).await;
+        assert_eq!(ids(&rows.expect("the claim succeeds")), expected, "after {tries} counted failures");
     }
 }
 

@@ -71,6 +71,7 @@ macro_rules! store_conformance {
             outbox::a_failed_row_backs_off_and_holds_its_session
             outbox::a_relay_gets_rows_of_its_endpoints_only
             outbox::a_claim_keeps_to_its_destinations_and_bytes
+            outbox::an_ordered_claim_waits_for_earlier_rows_of_its_destination
             outbox::a_poison_row_waits_for_an_operator
             outbox::a_prefix_selects_all_entities_of_a_broker
             outbox::only_a_current_claim_is_renewed
