@@ -4,6 +4,7 @@
 
 mod declarations;
 mod frameworks;
+mod hand_over;
 
 use std::{collections::BTreeMap, fs, ops::Range, path::Path};
 

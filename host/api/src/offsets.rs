@@ -1,4 +1,4 @@
-//! The offsets up to which endpoints have stored their Kafka topics.
+//! The offsets up to which endpoints have stored their Kafka topics, and hand-overs to other consumers.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,9 +11,9 @@ use crate::{Caller, Result, view::Listing};
 pub trait Offsets: Send + Sync {
     /// This host's sources on Kafka, as it last saw them. With `endpoint`, only that endpoint's.
     fn offsets(&self, endpoint: Option<&EndpointName>) -> Listing<SourceOffsets>;
-    /// Sets the offsets from which an endpoint continues to read.
+    /// Sets the offsets from which an endpoint continues to read. On RabbitMQ, it only ends a hand-over.
     async fn seek(&self, endpoint: &EndpointName, request: Seek, caller: &Caller) -> Result<SeekResult>;
-    /// Stops reading until the next seek, and commits the exact offsets for another consumer. It can be repeated.
+    /// Stops reading until the next seek, so that another consumer can continue exactly. It can be repeated.
     async fn hand_over(&self, endpoint: &EndpointName, request: HandOver, caller: &Caller) -> Result<HandOverResult>;
 }
 
@@ -86,7 +86,9 @@ pub struct Seek {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SeekResult {
+    /// The Kafka topic or the RabbitMQ queue.
     pub topic: String,
+    /// Empty on RabbitMQ.
     pub partitions: Vec<OffsetChange>,
     /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
@@ -110,7 +112,10 @@ pub struct HandOver {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HandOverResult {
-    pub group: String,
+    /// The Kafka consumer group. Null on RabbitMQ.
+    pub group: Option<String>,
+    /// The RabbitMQ queue. Null on Kafka.
+    pub queue: Option<String>,
     /// The work that Sprag has read but not finished. Start the other consumer only when this is empty.
     pub unfinished: Vec<UnfinishedWork>,
     /// Why the audit entry could not be written; null on success. The action took effect in either case.
@@ -119,7 +124,7 @@ pub struct HandOverResult {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnfinishedWork {
-    /// `queued`, `parked`, `scheduled`, `dead-letters`, `unresolved`, `workflows` or `outbox`.
+    /// `reading`, `queued`, `parked`, `scheduled`, `delayed`, `dead-letters`, `unresolved`, `workflows` or `outbox`.
     pub kind: String,
     /// How much there is, and how to finish it.
     pub text: String,

@@ -67,7 +67,7 @@ pub(crate) async fn assemble(
     let observers =
         Observers::subscribe(plan, &stores, &handlers, Arc::clone(&endpoints.counters), kafka.monitors.clone())?;
     let service_bus = ServiceBusConnectors::new(config, &stores.resources, &endpoints);
-    let connectors = Connectors::new(config, foundation.engine.ingress(), &endpoints)?;
+    let connectors = Connectors::new(config, &foundation.engine, &endpoints)?;
     foundation.engine.set_external(sprag_config::DestinationNames::new(config).outside_engine());
     // As late as possible: a new forwarding rule moves messages at once, which a failed start cannot undo.
     foundation.engine.declare(config).await?;
@@ -87,7 +87,14 @@ pub(crate) async fn assemble(
         requests: reload_requests,
     };
     let files = Arc::clone(&handlers.releases.files);
-    let context = services::ServiceContext { config, foundation: &foundation, stores: &stores, observers: &observers };
+    let queues = connectors.hand_overs();
+    let context = services::ServiceContext {
+        config,
+        foundation: &foundation,
+        stores: &stores,
+        observers: &observers,
+        queues: &queues,
+    };
     let services = Services::build(context, handlers.releases, inventory, worker.running(), lifecycle.health()).await?;
     foundation.handover.finish().await?;
 

@@ -18,6 +18,7 @@ const DEFAULT_BACKLOG: u64 = 10_000;
 type Task = BoxFuture<'static, ()>;
 
 /// What the connectors know about their endpoints.
+#[derive(Clone)]
 pub(crate) struct EndpointView {
     pub(crate) handlers: Arc<dyn Handlers>,
     pub(crate) counters: Arc<CountersByEndpoint>,

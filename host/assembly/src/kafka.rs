@@ -1,10 +1,8 @@
 //! Turns `[kafka.NAME]` into clients, and checks a configuration's topics without a host.
 
 pub(crate) mod connectors;
-pub(crate) mod offsets;
 mod registry;
-mod rollback;
-mod unfinished;
+pub(crate) mod rollback;
 
 use std::sync::Arc;
 

@@ -37,6 +37,7 @@ pub mod migrations;
 pub mod move_engine;
 pub mod namespaces;
 mod network;
+mod offsets;
 mod parts;
 mod pass_rule;
 mod persistent;
@@ -59,6 +60,7 @@ mod signals;
 mod storage;
 mod telemetry;
 pub mod terminal;
+mod unfinished;
 pub mod upgrade;
 mod workflow_sources;
 

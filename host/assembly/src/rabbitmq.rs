@@ -1,21 +1,23 @@
 //! Builds the RabbitMQ connectors from the configuration, and starts and stops them.
 
+pub(crate) mod hand_over;
+
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use sprag_config::{Config, RabbitMq, RabbitSource};
 use sprag_connector::{Connector, ConnectorStatus};
 use sprag_core::message::Message;
-use sprag_engine::Ingress;
 use sprag_macros::async_trait;
 use sprag_rabbitmq::{
     Broker, BrokerOptions, Destination, DestinationOptions, Publisher, QueueSource, SourceOptions, Url, UrlSource,
-    run_connector,
 };
 use sprag_worker::{Sink, Sinks, Stop};
 
+use self::hand_over::QueueHandOver;
 use crate::{
     connector_tasks::{ConnectorTasks, EndpointView, health_check},
+    engine::HostEngine,
     failure::{Exit, Failure},
     lifecycle::{HealthProbe, Part, StopStep},
 };
@@ -68,23 +70,28 @@ impl ConnectorChecks {
     }
 }
 
+struct QueueReader {
+    hand_over: Arc<QueueHandOver>,
+    /// A hand-over ends the connector, so reading resumes with a new one.
+    create_connector: Box<dyn Fn() -> Connector<QueueSource> + Send>,
+    status: ConnectorStatus,
+}
+
 pub(crate) struct Connectors {
-    sources: Vec<Connector<QueueSource>>,
+    sources: Vec<QueueReader>,
     publishers: Vec<Publisher>,
     pub sinks: Sinks,
     health: ConnectorChecks,
-    ingress: Arc<dyn Ingress>,
 }
 
 impl Connectors {
     /// Does not connect yet.
-    pub(crate) fn new(config: &Config, ingress: Arc<dyn Ingress>, endpoints: &EndpointView) -> Result<Self, Failure> {
+    pub(crate) fn new(config: &Config, engine: &HostEngine, endpoints: &EndpointView) -> Result<Self, Failure> {
         let mut this = Self {
             sources: Vec::new(),
             publishers: Vec::new(),
             sinks: Sinks::new(),
             health: ConnectorChecks::default(),
-            ingress,
         };
         for (name, section) in &config.rabbitmq {
             let broker = broker(name, section)?;
@@ -98,10 +105,17 @@ impl Connectors {
                     session_from: source.session_from.clone(),
                     formats: endpoint.formats.clone(),
                 };
-                let queue = QueueSource::new(broker.clone(), options);
-                let options = endpoints.connector_options(endpoint, source.max_backlog);
+                let hand_over = Arc::new(QueueHandOver::new(endpoint, &source.queue, engine));
                 let status = this.health.add(&format!("connector {}", endpoint.name));
-                this.sources.push(Connector::new(queue, options, status));
+                let create_connector = {
+                    let (broker, status) = (broker.clone(), status.clone());
+                    let (endpoints, endpoint, max_backlog) = (endpoints.clone(), endpoint.clone(), source.max_backlog);
+                    Box::new(move || {
+                        let queue = QueueSource::new(broker.clone(), options.clone());
+                        Connector::new(queue, endpoints.connector_options(&endpoint, max_backlog), status.clone())
+                    })
+                };
+                this.sources.push(QueueReader { hand_over, create_connector, status });
             }
             let reply_outboxes =
                 Vec::from_iter(sources(config, name).filter_map(|(endpoint, _)| endpoint.reply_outbox()));
@@ -125,6 +139,10 @@ impl Connectors {
         }
         Ok(this)
     }
+
+    pub(crate) fn hand_overs(&self) -> Vec<Arc<QueueHandOver>> {
+        self.sources.iter().map(|source| Arc::clone(&source.hand_over)).collect()
+    }
 }
 
 impl Part for Connectors {
@@ -135,8 +153,9 @@ impl Part for Connectors {
 
     fn start(self: Box<Self>, stop: &Stop) -> Result<Vec<StopStep>, Failure> {
         let mut tasks = ConnectorTasks::new(stop);
-        for source in self.sources {
-            tasks.spawn_reader(|shutdown| run_connector(source, Arc::clone(&self.ingress), shutdown));
+        for QueueReader { hand_over, create_connector, status } in self.sources {
+            // It waits for the stop repeatedly, which the one-time signal does not allow.
+            tasks.spawn_reader(|_| Box::pin(hand_over.read(create_connector, status, stop.clone())));
         }
         for publisher in self.publishers {
             tasks.spawn_publisher(|shutdown| publisher.run(shutdown));

@@ -171,7 +171,7 @@ Examples:
     #[command(after_help = "Examples:\n  sprag schedules\n  sprag schedules trigger daily-total\n\n\
                             For single messages with a delivery time, see `sprag scheduled`.")]
     Schedules(WithDefault<SchedulesCommand, PlainArgs>),
-    /// Show the offsets and lag of sources on Kafka, or move the offsets
+    /// Show or move offsets on Kafka, or hand a Kafka or RabbitMQ source over to another consumer
     #[command(after_help = "Examples:\n  sprag offsets\n  sprag offsets seek billing --to 2026-11-29T12:00:00Z")]
     Offsets(WithDefault<OffsetsCommand, PlainArgs>),
     /// Show the progress of group actions, erasures and moves of workflows

@@ -14,8 +14,8 @@ use sprag_worker::{Running, handlers::Handlers};
 
 use super::stages::{EndpointStores, Foundation, Observers, ReleaseInputs};
 use crate::{
-    backup, erasure, failure::Failure, inventory::Inventory, kafka::offsets::OffsetService, lifecycle::PartHealth,
-    parts::supervision::ReleasesPart, reserved_ids, schedules, shared,
+    backup, erasure, failure::Failure, inventory::Inventory, lifecycle::PartHealth, offsets::OffsetService,
+    parts::supervision::ReleasesPart, rabbitmq::hand_over::QueueHandOver, reserved_ids, schedules, shared,
 };
 
 /// The stages that the services are built from.
@@ -25,6 +25,7 @@ pub(super) struct ServiceContext<'a> {
     pub foundation: &'a Foundation,
     pub stores: &'a EndpointStores,
     pub observers: &'a Observers,
+    pub queues: &'a [Arc<QueueHandOver>],
 }
 
 pub(super) struct Services {
@@ -46,7 +47,7 @@ impl Services {
         running: Running,
         part_health: PartHealth,
     ) -> Result<Self, Failure> {
-        let ServiceContext { config, foundation, stores, observers } = context;
+        let ServiceContext { config, foundation, stores, observers, queues } = context;
         let engine = &foundation.engine;
         let ReleaseInputs { versions, files, folder } = releases;
         let handlers = versions.router();
@@ -97,7 +98,8 @@ impl Services {
         });
         let releases = ReleasesPart { service: Arc::new(service), tasks, actions: Arc::clone(&operations.actions) };
         let actions = Arc::clone(&operations.actions);
-        let offsets = Arc::new(OffsetService { monitors: observers.kafka_monitors.clone(), directory, audit, actions });
+        let monitors = observers.kafka_monitors.clone();
+        let offsets = Arc::new(OffsetService { monitors, queues: queues.to_vec(), directory, audit, actions });
         let server = &foundation.server;
         let routes = sprag_console::routes(server, operations.clone(), releases.service.clone(), schedules, offsets)
             .merge(sprag_applications::routes(applications, server.shutdown().clone()));

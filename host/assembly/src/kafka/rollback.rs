@@ -10,8 +10,7 @@ use sprag_worker::config::EndpointConfig;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::unfinished::unfinished_work;
-use crate::terminal;
+use crate::{terminal, unfinished::unfinished_work};
 
 /// The reason in the history of a record that is skipped.
 const SUPERSEDED: &str = "another consumer of the Kafka group has processed this record";
@@ -79,7 +78,7 @@ impl KafkaEndpoint {
 }
 
 /// Unblocks the sessions whose failed records another consumer has processed. The worker discards the queued ones.
-pub(super) async fn skip_superseded(
+pub(crate) async fn skip_superseded(
     monitor: Arc<Monitor>,
     actions: SharedActions,
     caller: Caller,

@@ -78,6 +78,12 @@ pub trait BrokerSubscription: Send {
         receipt: Self::Receipt,
     ) -> impl Future<Output = Result<Option<SourceBatch<Self::Receipt>>, Self::Error>> + Send;
 
+    /// Whether deliveries must stop although the queue has room. The subscription wakes the connector with a batch,
+    /// which may be empty. After the pause, [`BrokerConnection::wait_until_ready`] decides when they resume.
+    fn must_pause(&self) -> bool {
+        false
+    }
+
     /// Acknowledges the stored messages.
     fn acknowledge(&mut self) -> impl Future<Output = Result<(), Self::Error>> + Send;
 

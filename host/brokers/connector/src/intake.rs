@@ -67,8 +67,8 @@ impl SourceIntake<'_> {
         }
     }
 
-    /// Stores and acknowledges batches until shutdown, or until the queue is full. The backlog is read again only when
-    /// `room` is used up.
+    /// Stores and acknowledges batches until shutdown, the queue is full, or the subscription must pause. The backlog
+    /// is read again only when `room` is used up.
     async fn fill<S: BrokerSubscription>(
         &self,
         subscription: &mut S,
@@ -78,6 +78,9 @@ impl SourceIntake<'_> {
             let batch = batch?;
             room = room.saturating_sub(batch.received);
             self.store(subscription, batch).await?;
+            if subscription.must_pause() {
+                break;
+            }
             if room == 0 {
                 room = self.target.room().await;
             }

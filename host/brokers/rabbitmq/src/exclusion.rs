@@ -7,13 +7,19 @@
 //!
 //! A cluster keeps the lock and the consumer of a dead node until that node returns. A dead lock does not respond, so
 //! it is skipped. A dead consumer is only a number, so it is ignored once its messages must have been requeued.
+//!
+//! Other applications ignore the lock, so the holder keeps counting consumers, and pauses when another one joins. It
+//! subscribes only after its own earlier consumers have left the count, and standby hosts never subscribe.
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
+use lapin::Channel;
+use parking_lot::Mutex;
 use sprag_clock::Backoff;
 use sprag_connector::ConnectorStatus;
 use tokio::time::{Instant, sleep};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::{
     Broker, Error,
@@ -23,40 +29,43 @@ use crate::{
 
 /// Polling for the predecessor's departure.
 const POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+/// How often the consumers are counted during a subscription.
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 /// A cluster notices a silent node within 75 s by default. RabbitMQ 4.3 requeues 60 s after it has lost a node.
 const REQUEUE_TIME: Duration = Duration::from_secs(90);
 
+#[derive(Clone)]
 pub(crate) struct Exclusion {
     broker: Broker,
     connection: Arc<Connection>,
     queue: String,
     status: ConnectorStatus,
-    consumers: OtherConsumers,
+    consumers: Arc<Mutex<OtherConsumers>>,
 }
 
 impl Exclusion {
     pub(crate) fn new(broker: Broker, connection: Arc<Connection>, queue: String, status: ConnectorStatus) -> Self {
         // Without the lock, only the heartbeat removes a frozen predecessor.
         let patience = REQUEUE_TIME.max(broker.heartbeat() * 4);
-        Self { broker, connection, queue, status, consumers: OtherConsumers::new(patience) }
+        Self { broker, connection, queue, status, consumers: Arc::new(Mutex::new(OtherConsumers::new(patience))) }
     }
 
     /// Waits for the predecessor to leave, and takes a lock that lasts as long as the connection.
-    pub(crate) async fn lock(&mut self) -> Result<(), Error> {
+    pub(crate) async fn lock(&self) -> Result<(), Error> {
         let mut backoff = POLL;
         loop {
             let Locks { dead, free, .. } = self.wait_for_live_locks().await?;
             if dead > 0 {
                 warn!(queue = self.queue, "the previous consumer's RabbitMQ node is down; ignoring its lock");
             }
-            self.consumers.dead_locks = dead;
+            self.consumers.lock().dead_locks = dead;
             self.wait_for_other_consumers().await?;
             let locked = match free {
                 Some(name) => topology::lock(&self.connection, &name).await,
                 None => Err(Error::Refused("all lock queues are on nodes that are down".to_owned())),
             };
             match locked {
-                Err(Error::Locked(_)) => self.report_other_consumer(),
+                Err(Error::Locked(_)) => self.report_lock(),
                 Err(Error::Refused(error)) => {
                     warn!(queue = self.queue, error, "cannot create the lock queue; see `sprag explain SPR0506`");
                     return Ok(());
@@ -77,19 +86,20 @@ impl Exclusion {
                 client.close().await;
                 return Ok(locks);
             }
-            self.report_other_consumer();
+            self.report_lock();
             sleep(backoff.next_delay()).await;
             self.connection.ensure_connected()?;
         }
     }
 
-    pub(crate) async fn wait_for_other_consumers(&mut self) -> Result<(), Error> {
+    pub(crate) async fn wait_for_other_consumers(&self) -> Result<(), Error> {
         let queue = &self.queue;
         let began = Instant::now();
         let mut backoff = POLL;
         loop {
             let counts = topology::inspect_queue(&self.connection, queue).await?;
-            match self.consumers.observe(counts, Instant::now()) {
+            let verdict = self.consumers.lock().observe(counts, Instant::now());
+            match verdict {
                 Verdict::Gone => break,
                 Verdict::Dead => {
                     warn!(
@@ -107,10 +117,49 @@ impl Exclusion {
         Ok(())
     }
 
+    /// Completes when another consumer has joined this host's, and reports it.
+    ///
+    /// The caller must keep taking deliveries meanwhile, because the replies arrive behind them.
+    pub(crate) fn watch_for_other_consumer(&self) -> BoxFuture<'static, ()> {
+        let this = self.clone();
+        Box::pin(async move {
+            let mut channel = None;
+            loop {
+                sleep(WATCH_INTERVAL).await;
+                match this.count_consumers(&mut channel).await {
+                    Ok(count) if this.consumers.lock().observe_while_subscribed(count) == Verdict::Present => break,
+                    Ok(_) => {}
+                    // The consumer reports a lost connection or a deleted queue.
+                    Err(error) => debug!(queue = this.queue, %error, "cannot count the queue's consumers"),
+                }
+            }
+            this.report_other_consumer();
+        })
+    }
+
+    /// Reuses `channel` until an error closes it.
+    async fn count_consumers(&self, channel: &mut Option<Channel>) -> Result<u32, Error> {
+        let open = match channel.take() {
+            Some(open) => open,
+            None => self.connection.channel().await?,
+        };
+        let counts = topology::count_queue(&open, &self.queue).await?;
+        *channel = Some(open);
+        Ok(counts.consumers)
+    }
+
+    fn report_lock(&self) {
+        let queue = &self.queue;
+        self.status.set_problem(format!(
+            "queue {queue:?} is locked by another Sprag host, or by an earlier connection of this one; to preserve \
+             order, waiting until it disconnects"
+        ));
+    }
+
     fn report_other_consumer(&self) {
         let queue = &self.queue;
         self.status.set_problem(format!(
-            "queue {queue:?} has another consumer; to preserve order, waiting until it disconnects"
+            "queue {queue:?} has another consumer; to preserve order, Sprag reads nothing until it disconnects"
         ));
     }
 }
@@ -129,13 +178,23 @@ struct OtherConsumers {
     dead_locks: u32,
     /// Consumers that were found dead, and are still counted.
     ignored: u32,
+    /// A consumer joined while this host was subscribed, so it is alive however slow it is.
+    has_joined: bool,
     /// The previous counts, and since when no consumer has shown a sign of life.
     previous: Option<(QueueCounts, Instant)>,
 }
 
 impl OtherConsumers {
     fn new(patience: Duration) -> Self {
-        Self { patience, dead_locks: 0, ignored: 0, previous: None }
+        Self { patience, dead_locks: 0, ignored: 0, has_joined: false, previous: None }
+    }
+
+    /// `consumers` includes this host's, except that a quorum queue without a leader reports none.
+    fn observe_while_subscribed(&mut self, consumers: u32) -> Verdict {
+        let Some(others) = consumers.checked_sub(1) else { return Verdict::Gone };
+        self.ignored = self.ignored.min(others);
+        self.has_joined = others > self.ignored;
+        if self.has_joined { Verdict::Present } else { Verdict::Gone }
     }
 
     fn observe(&mut self, counts: QueueCounts, now: Instant) -> Verdict {
@@ -143,7 +202,11 @@ impl OtherConsumers {
         if counts.consumers <= self.ignored {
             self.ignored = counts.consumers;
             self.dead_locks = counts.consumers;
+            self.has_joined = false;
             return Verdict::Gone;
+        }
+        if self.has_joined {
+            return Verdict::Present;
         }
         // RabbitMQ 3 deletes a dead node's lock. The only evidence is then that nothing takes the waiting messages.
         let seems_dead = |before: QueueCounts| {
@@ -172,6 +235,20 @@ mod tests {
             others.observe(QueueCounts { messages, consumers }, start + Duration::from_secs(60 * minute))
         };
         (0_u64..).zip(counts).map(observe).collect()
+    }
+
+    #[test]
+    fn a_consumer_that_joins_is_neither_confused_with_a_dead_one_nor_ignored() {
+        use Verdict::{Gone, Present};
+        let mut others = OtherConsumers { ignored: 1, ..OtherConsumers::new(REQUEUE_TIME) };
+        // The queue loses its leader, the dead consumer's node returns, and then a consumer joins.
+        let seen = [2, 0, 2, 1, 2].map(|consumers| others.observe_while_subscribed(consumers));
+        assert_eq!(seen, [Gone, Gone, Gone, Gone, Present]);
+        let start = Instant::now();
+        for (minute, consumers, expected) in [(0, 1, Present), (5, 1, Present), (6, 0, Gone)] {
+            let counts = QueueCounts { messages: 9, consumers };
+            assert_eq!(others.observe(counts, start + Duration::from_secs(60 * minute)), expected);
+        }
     }
 
     #[test]

@@ -93,7 +93,7 @@ impl BrokerConnection for QueueConnection {
     }
 
     async fn take_over(&mut self) -> Result<(), Error> {
-        match &mut self.exclusion {
+        match &self.exclusion {
             Some(exclusion) => exclusion.lock().await,
             None => Ok(()),
         }
@@ -104,15 +104,19 @@ impl BrokerConnection for QueueConnection {
     }
 
     async fn wait_until_ready(&mut self) -> Result<(), Error> {
-        match &mut self.exclusion {
+        match &self.exclusion {
             Some(exclusion) => exclusion.wait_for_other_consumers().await,
             None => Ok(()),
         }
     }
 
     async fn subscribe(&self) -> Result<QueueSubscription, Error> {
-        let Self { broker, connection, options, converter, status, progress, .. } = self;
-        QueueSubscription::open(broker, connection, options, converter, status, progress.clone()).await
+        let Self { broker, connection, options, converter, status, exclusion, progress } = self;
+        let other_consumer: BoxFuture<'static, ()> = match exclusion {
+            Some(exclusion) => exclusion.watch_for_other_consumer(),
+            None => Box::pin(std::future::pending()),
+        };
+        QueueSubscription::open(broker, connection, options, converter, status, progress.clone(), other_consumer).await
     }
 
     async fn close(&self) {

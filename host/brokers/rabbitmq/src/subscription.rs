@@ -48,6 +48,9 @@ pub struct QueueReceipt {
 pub struct QueueSubscription {
     /// Polled only while the connector waits for a batch.
     starvation: BoxFuture<'static, Infallible>,
+    /// Completes when an ordered queue gets another consumer. Polled like `starvation`.
+    other_consumer: BoxFuture<'static, ()>,
+    has_other_consumer: bool,
     has_received: Arc<AtomicBool>,
     consumer: OrderedConsumer,
     progress: watch::Sender<ConsumerProgress>,
@@ -66,6 +69,7 @@ impl QueueSubscription {
         converter: &Arc<DeliveryConverter>,
         status: &ConnectorStatus,
         progress: watch::Sender<ConsumerProgress>,
+        other_consumer: BoxFuture<'static, ()>,
     ) -> Result<Self, Error> {
         let consumer = OrderedConsumer::open(Arc::clone(connection), &options.queue, options.prefetch).await?;
         progress.send_modify(|progress| progress.channel = Some(consumer.channel().clone()));
@@ -74,6 +78,8 @@ impl QueueSubscription {
             starvation::watch(Arc::clone(connection), Arc::clone(options), status.clone(), Arc::clone(&has_received));
         Ok(Self {
             starvation: Box::pin(starvation),
+            other_consumer,
+            has_other_consumer: false,
             has_received,
             consumer,
             progress,
@@ -146,6 +152,10 @@ impl BrokerSubscription for QueueSubscription {
         tokio::select! {
             biased;
             Some(moved) = self.moving.join_next() => self.dead_letter(moved),
+            () = &mut self.other_consumer => {
+                self.has_other_consumer = true;
+                Ok(self.batch(Vec::new()))
+            }
             never = &mut self.starvation => match never {},
             deliveries = self.consumer.next_batch() => {
                 let deliveries = deliveries?;
@@ -173,6 +183,10 @@ impl BrokerSubscription for QueueSubscription {
         Ok(None)
     }
 
+    fn must_pause(&self) -> bool {
+        self.has_other_consumer
+    }
+
     async fn acknowledge(&mut self) -> Result<(), Error> {
         self.consumer.acknowledge().await
     }
@@ -185,8 +199,11 @@ impl BrokerSubscription for QueueSubscription {
     }
 
     /// Holding prefetched messages during a pause would trip `consumer_timeout`, and requeueing them would count
-    /// against a quorum queue's delivery limit.
+    /// against a quorum queue's delivery limit. They are requeued only for another consumer, which needs them next.
     async fn remaining_batch(&mut self) -> Result<Option<QueueBatch>, Error> {
+        if self.has_other_consumer {
+            return Ok(None);
+        }
         let deliveries = self.consumer.remaining_batch().await?;
         Ok(deliveries.map(|deliveries| self.batch(deliveries)))
     }

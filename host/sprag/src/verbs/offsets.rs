@@ -23,18 +23,19 @@ pub(crate) enum OffsetsCommand {
     /// Set the offsets from which an endpoint continues to read
     #[command(after_help = "Examples:\n  sprag offsets seek billing --to 2026-11-29T12:00:00Z --dry-run\n  \
                             sprag offsets seek billing --partitions 3 --to earliest\n\n\
-                            Records that are read again run again, unless the inbox still has their ids.")]
+                            Records that are read again run again, unless the inbox still has their ids.\n\
+                            A RabbitMQ source takes only `--to committed`, which ends a hand-over.")]
     Seek(SeekArgs),
-    /// Stop reading, so that another consumer of the group can continue
+    /// Stop reading, so that another consumer of the Kafka group or RabbitMQ queue can continue
     #[command(after_help = "Examples:\n  sprag offsets hand-over billing --reason rollback\n\n\
-                            Exits with 75 while stored records are unfinished; repeat it until it succeeds.\n\
+                            Exits with 75 while stored messages are unfinished; repeat it until it succeeds.\n\
                             `sprag offsets seek billing --to committed` resumes reading.")]
     HandOver(HandOverArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct HandOverArgs {
-    /// An endpoint whose source is on Kafka
+    /// An endpoint whose source is on Kafka or RabbitMQ
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     endpoint: String,
     #[command(flatten)]
@@ -45,7 +46,7 @@ pub(crate) struct HandOverArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct SeekArgs {
-    /// An endpoint whose source is on Kafka
+    /// An endpoint whose source is on Kafka or RabbitMQ
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     endpoint: String,
     #[command(flatten)]
@@ -113,13 +114,15 @@ fn list(args: &PlainArgs) -> Outcome {
 fn seek(args: &SeekArgs) -> Outcome {
     let path = format!("offsets/{}/seek", encode(&args.endpoint));
     let result: SeekResult = Client::connect(&args.plain.host)?.submit(&path, &args.request)?;
-    if !args.plain.json {
+    let has_offsets = !result.partitions.is_empty();
+    if has_offsets && !args.plain.json {
         let columns: &[Column<OffsetChange>] =
             &[("PARTITION", |it| cell(it.partition)), ("FROM", |it| it.from.into()), ("TO", |it| cell(it.to))];
         output::table(&result.partitions, columns)?;
     }
     let verb = if args.request.dry_run { "would continue" } else { "continues" };
-    let text = format!("{} {verb} at these offsets of {}", terminal::id(&args.endpoint), terminal::id(&result.topic));
+    let place = if has_offsets { "at these offsets of" } else { "to read" };
+    let text = format!("{} {verb} {place} {}", terminal::id(&args.endpoint), terminal::id(&result.topic));
     output::result(args.plain.json, &result, &text)
 }
 
@@ -128,8 +131,13 @@ fn hand_over(args: &HandOverArgs) -> Outcome {
     let result: HandOverResult = Client::connect(&args.plain.host)?.submit(&path, &args.request)?;
     let endpoint = terminal::id(&args.endpoint);
     if result.unfinished.is_empty() {
-        let group = terminal::id(&result.group);
-        let text = format!("{endpoint} has finished its records; the consumers of the group {group} can start");
+        let text = match &result.group {
+            Some(group) => {
+                let group = terminal::id(group);
+                format!("{endpoint} has finished its records; the consumers of the group {group} can start")
+            }
+            None => format!("{endpoint} has finished its messages; the queue's other consumer can start"),
+        };
         return output::result(args.plain.json, &result, &text);
     }
     let mut lines = vec![format!("{endpoint} has stopped reading, but has unfinished work:")];

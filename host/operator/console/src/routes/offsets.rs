@@ -1,4 +1,4 @@
-//! Routes that show and set the offsets of sources on Kafka.
+//! Routes that show and set the offsets of sources on Kafka, and hand sources over to other consumers.
 
 use std::sync::Arc;
 
@@ -20,10 +20,14 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
     vec![
         route(Method::GET, "/offsets", Role::Reader, list)
             .doc("offsets", "List the sources on Kafka with their offsets, lag and problems"),
-        route(Method::POST, "/offsets/{endpoint}/seek", Role::Operator, seek)
-            .doc("seek", "Set the offsets from which an endpoint continues to read its Kafka topic"),
-        route(Method::POST, "/offsets/{endpoint}/hand-over", Role::Operator, hand_over)
-            .doc("handOver", "Stop reading from Kafka, and list the work that another consumer must wait for"),
+        route(Method::POST, "/offsets/{endpoint}/seek", Role::Operator, seek).doc(
+            "seek",
+            "Set the offsets from which an endpoint continues to read its Kafka topic, or resume a RabbitMQ source",
+        ),
+        route(Method::POST, "/offsets/{endpoint}/hand-over", Role::Operator, hand_over).doc(
+            "handOver",
+            "Stop reading from Kafka or RabbitMQ, and list the work that another consumer must wait for",
+        ),
     ]
 }
 

@@ -6,9 +6,12 @@ use sprag_store::{
     query::{EventFilter, Page},
     workflows::WorkflowQuery,
 };
-use sprag_worker::config::EndpointConfig;
+use sprag_worker::{
+    config::EndpointConfig,
+    outbox::{delayed, sender_of},
+};
 
-pub(super) async fn unfinished_work(endpoint: &EndpointConfig) -> Result<Vec<UnfinishedWork>> {
+pub(crate) async fn unfinished_work(endpoint: &EndpointConfig) -> Result<Vec<UnfinishedWork>> {
     let found = find_work(endpoint).await?;
     // The counts are not one snapshot, so work can move to a place that was already counted.
     if found.is_empty() { find_work(endpoint).await } else { Ok(found) }
@@ -18,12 +21,15 @@ async fn find_work(endpoint: &EndpointConfig) -> Result<Vec<UnfinishedWork>> {
     let queue = endpoint.transport.describe(&endpoint.source).await?;
     let unresolved = count_unresolved(endpoint).await?;
     let workflows = count_workflows(endpoint).await?;
+    let delayed = delayed::find(&*endpoint.store, &endpoint.name, &|_| true).await?.len() as u64;
     let sizes = endpoint.store.outbox_size().await?;
-    let outbox = sizes.iter().find(|(name, _)| *name == endpoint.name).map_or(0, |(_, it)| it.waiting + it.poison);
+    let own_sizes = sizes.iter().filter(|(name, _)| sender_of(name) == endpoint.name);
+    let outbox: u64 = own_sizes.map(|(_, it)| it.waiting + it.poison).sum();
     let all = [
         ("queued", queue.active, "queued messages", "wait, or resume the endpoint if it is paused"),
         ("parked", queue.parked, "parked messages", "they run once their session's blocking event is resolved"),
         ("scheduled", queue.scheduled, "retries and timers", "wait until they are due"),
+        ("delayed", delayed, "delayed outgoing messages", "wait, or cancel them; see `sprag scheduled`"),
         ("dead-letters", queue.dead_letters, "dead letters", "replay or drop them; see `sprag dead-letters`"),
         ("unresolved", unresolved, "failed events and handoffs", "resubmit, settle or skip them; see `sprag events`"),
         ("workflows", workflows, "unfinished workflows", "wait, or cancel them; see `sprag workflows`"),
