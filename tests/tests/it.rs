@@ -24,6 +24,7 @@ mod migrations;
 mod pause;
 mod query;
 mod replay;
+mod requesters;
 mod reserved_ids;
 mod retried_sends;
 mod safe_defaults;

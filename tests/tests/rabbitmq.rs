@@ -5,6 +5,7 @@
 mod declarations;
 mod frameworks;
 mod hand_over;
+mod sagas;
 
 use std::{collections::BTreeMap, fs, ops::Range, path::Path};
 

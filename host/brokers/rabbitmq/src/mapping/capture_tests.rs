@@ -1,5 +1,7 @@
 //! Compares the mapping and the formats with messages that were captured from running .NET frameworks.
 
+mod sagas;
+
 use std::{fs, sync::Arc};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
