@@ -131,31 +131,37 @@ fn repairs_apply_to_events_that_nimbus_has_run_since() {
     exchange(&shop, event("untouched", "b", "ok"), "DeferralResponse");
     exchange(&shop, event("replayed", "a", "fail"), "ErrorResponse");
     exchange(&shop, event("replayed", "b", "ok"), "DeferralResponse");
+    exchange(&shop, event("completed", "a", "ok"), "ResolutionResponse");
     host.stop();
 
     // NimBus runs resubmissions that hand off.
     block_as_nimbus(&shop, dead, &dead_id);
     block_as_nimbus(&shop, "unsupported", "unsupported-a");
-    // It fails two handoffs, and writes a session's state only if it also parks a message there.
+    block_as_nimbus(&shop, "completed", "completed-a");
+    // It fails those of `completed` and two of Sprag's, and writes a state only if it also parks a message.
     block_as_nimbus(&shop, "rewritten", "rewritten-a");
     // It skips a blocker, and dead-letters the replay of the parked event.
     shop.system.receive_in("Billing/Deferred", "replayed");
     shop.system.set_state_of("replayed", &json!({ "BlockedByEventId": null, "DeferredCount": 1 }));
 
     let host = shop.run();
+    host.outcome("rewritten-b", "deferred");
+    // Its job could still be running.
+    host.outcome("rewritten-a", "handoff");
     let other_completion = Message { session_id: Some("unsupported".into()), message_id: None, ..completion.clone() };
     let cases = [
         (completion, "a:dead b:ok"),
         (with(other_completion, &[("EventId", "unsupported-a")]), "b:ok"),
         (resubmission("rewritten", "a", "handoff,ok"), "a:handoff a:ok b:ok"),
         (resubmission("untouched", "a", "handoff,ok"), "a:handoff a:ok b:ok"),
+        (resubmission("completed", "a", "ok"), "a:ok a:ok b:ok"),
         (resubmission("replayed", "b", "ok"), "a:fail b:ok"),
     ];
     for (command, runs) in cases {
         let session = command.session_id.clone().expect("a session");
         shop.system.send("Billing", command.clone());
-        host.outcome(&Received(command.into()).get("EventId"), "completed");
         host.outcome(&format!("{session}-b"), "completed");
+        host.outcome(&Received(command.into()).get("EventId"), "completed");
         assert_eq!(shop.runs(session.as_str()), runs, "{session}");
     }
 }

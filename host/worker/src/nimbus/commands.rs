@@ -60,7 +60,7 @@ pub(super) async fn apply(
     };
     let is_parked = match &arrival.session {
         Some(session) if kind == ActionKind::Resubmit && event.outcome == Outcome::Deferred && block.is_none() => {
-            takeover::is_parked(endpoint, session, &event.event_id).await.map_err(unavailable)?
+            takeover::is_parked(endpoint, fence.claim, session, &event.event_id).await.map_err(unavailable)?
         }
         _ => false,
     };
@@ -139,7 +139,7 @@ impl Command<'_> {
         let event = OutcomeWrite {
             session: self.arrival.session.clone(),
             event_type: self.arrival.event_type.clone(),
-            ..takeover::unresolved_event(&self.arrival.event_id, own, block, self.endpoint.now())
+            ..takeover::unresolved_event(self.endpoint, &self.arrival.event_id, own, block)
         };
         self.fence.track(StoreWrite { outcome: Some(event.clone()), ..StoreWrite::default() }).await?;
         Ok(event)

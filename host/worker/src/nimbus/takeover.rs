@@ -8,17 +8,24 @@ use sprag_clock::Backoff;
 use sprag_core::{
     effect::{ExpectedEvent, OutcomeGuard, OutcomeWrite, StoreWrite},
     format::nimbus,
+    identity,
     ids::{EventId, SequenceNumber, SessionId},
     message::MessageType,
     outcome::{Failure, Outcome},
     session_state::{Block, SessionState},
     time::Timestamp,
 };
-use sprag_engine::{Claim, Error};
+use sprag_engine::{Claim, Error, Parked};
 use sprag_transport::{Part, Peeked, SessionInfo};
 use tracing::{info, warn};
 
-use crate::{config::EndpointConfig, dead_letters, deferral::recount, endpoint::Endpoint, resolver::find_event};
+use crate::{
+    config::EndpointConfig,
+    dead_letters,
+    deferral::recount,
+    endpoint::Endpoint,
+    resolver::{OPERATOR, find_event},
+};
 
 /// Sessions per listing, and messages per peek.
 const PAGE_SIZE: usize = 100;
@@ -99,12 +106,19 @@ pub(crate) async fn adopt(
 /// The row of an event that NimBus has failed or handed off. It overrules `own`, Sprag's record from before NimBus took
 /// the endpoint back. Only NimBus's Resolver has the event's error and its latest message.
 pub(super) fn unresolved_event(
+    endpoint: &Endpoint,
     event_id: &EventId,
     own: Option<&OutcomeWrite>,
     block: Option<&Block>,
-    now: Timestamp,
 ) -> OutcomeWrite {
-    let source_id = own.and_then(|own| own.source_id.clone()).or_else(|| block?.source_id.clone());
+    let now = endpoint.now();
+    let source_id = match own {
+        // NimBus has run a resolved event again. The inbox may have its old id, which would suppress a resubmission.
+        Some(own) if matches!(own.outcome, Outcome::Completed | Outcome::Skipped) => {
+            Some(identity::outgoing_id(&endpoint.config.name, &format!("{event_id}@{}", now.0), OPERATOR, 0))
+        }
+        _ => own.and_then(|own| own.source_id.clone()).or_else(|| block?.source_id.clone()),
+    };
     let source_id = source_id.unwrap_or_else(|| event_id.as_str().into());
     OutcomeWrite {
         outcome: Outcome::Failed,
@@ -127,13 +141,17 @@ pub(crate) async fn adopt_blocker(
 ) -> Result<(), Error> {
     let config = &endpoint.config;
     let own = find_event(config, &block.event_id).await.map_err(store_error)?.map(|row| row.outcome);
+    // NimBus also writes the block when it only parks a message. The job may be running, and must not look failed.
+    if own.as_ref().is_some_and(|own| own.outcome == Outcome::Handoff) {
+        return Ok(());
+    }
     // This fails after a lost lock, when the record could be the work of the session's next holder.
     claim.state().await?;
     let expected = match own.as_ref().filter(|own| own.outcome != Outcome::Pending) {
         Some(own) => ExpectedEvent::Decided { outcome: own.outcome, attempts: own.attempts },
         None => ExpectedEvent::Undecided,
     };
-    let event = unresolved_event(&block.event_id, own.as_ref(), Some(block), endpoint.now());
+    let event = unresolved_event(endpoint, &block.event_id, own.as_ref(), Some(block));
     let outcome = Some(OutcomeWrite { session: Some(session.clone()), ..event });
     let write = StoreWrite { outcome, expects: Some(expected), ..StoreWrite::default() };
     config.store.write(&config.name, write).await.map(drop).map_err(store_error)
@@ -162,7 +180,29 @@ pub(super) async fn adopt_parked(endpoint: &Endpoint, session: &SessionId) -> Re
 }
 
 /// Whether a deferred event still has its message or its retry parked. NimBus may have replayed or purged it.
-pub(super) async fn is_parked(endpoint: &Endpoint, session: &SessionId, event_id: &EventId) -> Result<bool, Error> {
+pub(super) async fn is_parked(
+    endpoint: &Endpoint,
+    claim: &dyn Claim,
+    session: &SessionId,
+    event_id: &EventId,
+) -> Result<bool, Error> {
+    if endpoint.config.transport.metered().is_none() {
+        return peek_for_event(endpoint, session, event_id).await;
+    }
+    // Receiving locks the parked messages, and Azure peeks a session reliably only for its holder.
+    match claim.fetch_parked().await? {
+        Parked::Busy => Err(Error::Unavailable("another receiver holds the session's parked messages".to_owned())),
+        // One empty receive is no proof.
+        Parked::Empty { .. } => peek_for_event(endpoint, session, event_id).await,
+        Parked::Copy(first) => {
+            let found = peek_for_event(endpoint, session, event_id).await;
+            claim.put_back(&first, false).await?;
+            found
+        }
+    }
+}
+
+async fn peek_for_event(endpoint: &Endpoint, session: &SessionId, event_id: &EventId) -> Result<bool, Error> {
     let Endpoint { config, rules, .. } = endpoint;
     let mut pages = ParkedPages::new(endpoint, session);
     while let Some(page) = pages.next_page().await? {
