@@ -52,6 +52,9 @@ pub struct Backoff {
     pub until: Timestamp,
     /// The scheduled message that ends the wait, whatever the clock of the host that receives it says.
     pub ended_by: MessageId,
+    /// No message has had a transient result. The drain waits until NimBus's replays have run (P45).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_replays: bool,
 }
 
 /// An operator gave up on everything parked below a sequence.
@@ -259,6 +262,7 @@ mod tests {
                 failures: 2,
                 until: Timestamp(8),
                 ended_by: "w".into(),
+                awaits_replays: false,
             })),
             unknown: Map::from_iter([("Theirs".to_owned(), Value::from(1))]),
         };

@@ -103,6 +103,24 @@ fn a_dead_letter_that_is_sent_again_runs_in_its_turn() {
     assert_eq!(shop.runs(&session), "a:dead a:dead z:fail a:ok");
 }
 
+/// A crash between parking a message and completing it leaves both the original and its copy.
+#[test]
+fn the_original_of_a_dead_lettered_copy_does_not_run() {
+    let shop = Shop::new(true);
+    let original = fault("9", "dead letter, sent again");
+    let (session, id) = (session_of(&original), event_id(&original));
+    let source = original.message_id.as_ref().expect("an id").as_str();
+    let headers = [("EventId", &*id), ("InboxMessageId", source), ("OriginalSessionId", &*session)];
+    let copy = Message { session_id: original.session_id.clone(), body: original.body.clone(), ..fault("2", PARKED) };
+    shop.system.send("Billing", original.clone());
+    shop.system.send("Billing", with(copy, &headers));
+    let _host = shop.run();
+    for _ in 0..2 {
+        assert_eq!(next_response(&shop, &session).get("DeadLetterReason"), "FormatException");
+    }
+    assert_eq!(shop.runs(&session), "a:dead");
+}
+
 const DRAINED: &str = "C-drainS672";
 const REPLAY: &str = "last replay in Billing/Billing";
 const PARKED: &str = "first message in Billing/Deferred";

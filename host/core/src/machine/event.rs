@@ -45,8 +45,9 @@ pub(super) fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Nex
             Next::Commit(commit)
         };
     }
-    // NimBus replays the oldest parked messages first.
-    let follows_parked = !parked && !arrival.is_nimbus_replay();
+    // NimBus replays the oldest parked messages first, but an earlier replay may be parked for its next try.
+    let has_waiting_try = known.state.backoff.as_ref().is_some_and(|backoff| !backoff.awaits_replays);
+    let follows_parked = !parked && (has_waiting_try || !arrival.is_nimbus_replay());
     if follows_parked && is_backing_off(arrival, known) {
         return Next::Commit(build::park(rules, arrival, known));
     }

@@ -43,7 +43,8 @@ impl Arrival {
     /// Corrects the store's answer to a query for the [decision id](Self::decision_id) and the source id. A final
     /// source id may be another event's, so it counts only for an event that has run and may have been reopened.
     ///
-    /// A dead letter that is sent again runs, as in NimBus. A redelivery is no such message: it finds its decision.
+    /// A dead letter that is sent again runs, as in NimBus. A redelivery finds its decision instead, or the worker
+    /// recognises it by its enqueue time.
     pub fn own_answer(&self, answer: Answer) -> Answer {
         if !self.on_nimbus_topology {
             return answer;
@@ -73,8 +74,8 @@ impl Arrival {
     /// so it gets the lowest number; a drain orders equal numbers by arrival. Under a block that NimBus has written,
     /// which has no attempt, NimBus may already have parked earlier replays again, so the replay goes last.
     pub(super) fn next_parking_number(&self, state: &SessionState) -> u32 {
-        let is_own_block = state.block.as_ref().is_some_and(|block| block.attempt > 0);
-        if is_own_block && self.is_nimbus_replay() { 0 } else { state.next_sequence }
+        let is_blocked_by_nimbus = state.block.as_ref().is_some_and(|block| block.attempt == 0);
+        if !is_blocked_by_nimbus && self.is_nimbus_replay() { 0 } else { state.next_sequence }
     }
 
     /// Whether the event id alone shows which row is this message's. NimBus parks and replays a copy under new message

@@ -73,7 +73,8 @@ pub fn after_recount(state: &SessionState, evidence: StateEvidence, found: Parke
 /// Postpones the drain until `trigger` arrives, which is queued behind NimBus's replays. Meanwhile the replays run, and
 /// the new messages between them are parked.
 pub fn await_replays(state: SessionState, replay: EventId, trigger: MessageId, now: Timestamp) -> SessionState {
-    let backoff = Backoff { event_id: replay, failures: 0, until: now.after(MAX_REPLAY_WAIT), ended_by: trigger };
+    let until = now.after(MAX_REPLAY_WAIT);
+    let backoff = Backoff { event_id: replay, failures: 0, until, ended_by: trigger, awaits_replays: true };
     SessionState { backoff: Some(Box::new(backoff)), ..state }
 }
 

@@ -63,7 +63,7 @@ pub(super) fn conclude(
     let until = known.now.after(delay);
     let ended_by = identity::derived(&["backoff", &arrival.place, &failures.to_string(), &until.0.to_string()]);
     let ended_by = rules.seal.conceal(&ended_by);
-    let backoff = Backoff { event_id: arrival.event_id.clone(), failures, until, ended_by };
+    let backoff = Backoff { event_id: arrival.event_id.clone(), failures, until, ended_by, awaits_replays: false };
     let line = HistoryLine {
         error: Some(Failure::new("transient", clip(text))),
         ..build::run_line(arrival, known, ended, None)
@@ -138,7 +138,8 @@ pub fn pause_drain(rules: &Rules, next: &Arrival, state: &SessionState, now: Tim
         .as_ref()
         .filter(|backoff| backoff.event_id == next.event_id)
         .map_or(0, |backoff| backoff.failures);
-    let backoff = Backoff { event_id: next.event_id.clone(), failures, until: now.after(MAX_BACKOFF), ended_by };
+    let until = now.after(MAX_BACKOFF);
+    let backoff = Backoff { event_id: next.event_id.clone(), failures, until, ended_by, awaits_replays: false };
     let state = SessionState { backoff: Some(Box::new(backoff)), parked: state.parked.max(1), ..state.clone() };
     (build::commit(rules, vec![trigger, Effect::SetState(state.clone())]), state)
 }

@@ -255,7 +255,20 @@ pub async fn check(config: &EndpointConfig, arrival: &Arrival) -> Result<Answer,
     if may_lack_block && answer.decision.is_none() && arrival.was_seen() && decision_id != arrival.message_id {
         answer.decision = config.store.check(question(config, arrival, arrival.message_id.as_ref())).await?.decision;
     }
-    Ok(arrival.own_answer(answer))
+    let mut answer = arrival.own_answer(answer);
+    let is_dead_letter = answer.outcome.as_ref().is_some_and(|stored| stored.outcome == Outcome::DeadLettered);
+    if arrival.on_nimbus_topology && is_dead_letter && !answer.is_final {
+        answer.is_final = !Box::pin(is_sent_again(config, arrival)).await?;
+    }
+    Ok(answer)
+}
+
+/// Whether the broker enqueued the delivery after the message that was dead-lettered. Otherwise it is the original of a
+/// parked copy, which a crash has left uncompleted. Both times are the broker's.
+async fn is_sent_again(config: &EndpointConfig, arrival: &Arrival) -> Result<bool, Error> {
+    let rows = config.store.find_events(arrival.event_id.as_str()).await?;
+    let own = rows.iter().find(|row| row.endpoint == config.name && row.outcome.event_id == arrival.event_id);
+    Ok(own.is_none_or(|row| arrival.enqueued_at > row.outcome.enqueued_at))
 }
 
 fn question<'a>(config: &'a EndpointConfig, arrival: &'a Arrival, decision_id: Option<&'a MessageId>) -> Question<'a> {

@@ -202,3 +202,19 @@ fn a_structured_cloud_event_is_parked_in_binary_mode_and_restored() {
         assert!(attributes.iter().all(|name| drained.message.property(name).is_none()));
     }
 }
+
+#[test]
+fn a_replay_waits_behind_one_that_is_parked_for_its_next_try() {
+    let replay = on_topology(Origin::Main, as_replay);
+    let case = |until| {
+        let ended_by = "wake".into();
+        let backoff = Backoff { event_id: "E0".into(), failures: 0, until, ended_by, awaits_replays: false };
+        let backoff = Some(Box::new(backoff));
+        Case {
+            state: SessionState { parked: 1, next_sequence: 1, backoff, ..SessionState::default() },
+            ..Case::default()
+        }
+    };
+    assert_eq!(words(&committed(case(Timestamp(20)).decide(&replay)))[2], "park 0");
+    assert_eq!(case(Timestamp(5)).decide(&replay), Next::Drain);
+}

@@ -53,7 +53,13 @@ fn a_recount_lowers_only_a_foreign_count() {
 
 #[test]
 fn a_backoff_ends_if_a_recount_finds_nothing_that_waits() {
-    let backoff = Backoff { event_id: "E1".into(), failures: 1, until: Timestamp(20), ended_by: "wake".into() };
+    let backoff = Backoff {
+        event_id: "E1".into(),
+        failures: 1,
+        until: Timestamp(20),
+        ended_by: "wake".into(),
+        awaits_replays: false,
+    };
     let keeps_backoff = |count, block| {
         let state = SessionState { backoff: Some(Box::new(backoff.clone())), block, ..counts(1, 1) };
         let evidence = StateEvidence { is_foreign: true, expected: 0 };

@@ -130,7 +130,13 @@ impl Situation {
             "skipping" => state.skip_parked = Some(SkipParked { below: 3, reason: "why".into(), by: "op".into() }),
             "backoff" => {
                 let (event_id, ended_by) = (value.into(), "wake".into());
-                state.backoff = Some(Box::new(Backoff { event_id, failures: 2, until: Timestamp(20), ended_by }));
+                state.backoff = Some(Box::new(Backoff {
+                    event_id,
+                    failures: 2,
+                    until: Timestamp(20),
+                    ended_by,
+                    awaits_replays: false,
+                }));
             }
             "over" => state.backoff.as_mut().expect(word).until = NOW,
             // The store.

@@ -107,7 +107,11 @@ pub(super) async fn of_queue(endpoint: &EndpointConfig, info: SessionInfo) -> Re
     let state = SessionState::from_bytes(info.state.as_deref()).unwrap_or_default();
     let line = sessions::line(endpoint, info).await?;
     if let Some(backoff) = state.backoff.filter(|_| line.blocked_by.is_none()) {
-        let text = format!("An event has had a transient error, and waits for delivery {}", backoff.failures + 1);
+        let text = if backoff.awaits_replays {
+            "The parked messages wait for the older ones that NimBus has replayed".to_owned()
+        } else {
+            format!("An event has had a transient error, and waits for delivery {}", backoff.failures + 1)
+        };
         waits.push(SessionWait {
             since: line.oldest_parked_at,
             until: Some(backoff.until.into()),
