@@ -9,7 +9,7 @@ use super::{
 use crate::message::{Message, Value, property};
 
 /// These describe one message or one delivery. The first four are the ids of MassTransit's raw serializer.
-const OWN_NAMES: [&str; 19] = [
+const OWN_NAMES: [&str; 20] = [
     "MessageId",
     "CorrelationId",
     "ConversationId",
@@ -17,6 +17,7 @@ const OWN_NAMES: [&str; 19] = [
     "Content-Type",
     "message-id",
     "session-id",
+    "reply-to-session-id",
     "publishId",
     "timestamp_in_ms",
     "x-death",
