@@ -8,8 +8,8 @@
 //! for it: they are given back, and so is what there was no time for, before its claim lapses and another relay sends it as well. Without a session
 //! none waits for one that cannot be sent, but those of one run still leave one after another.
 //!
-//! An endpoint with `concurrency = 1` has an *ordered* relay of its own, with one lane for each destination. Only a
-//! message that the broker refuses is overtaken there, because it may never leave.
+//! An endpoint with `concurrency = 1` has an *ordered* relay of its own, with one lane for each destination. A failing
+//! row holds back its whole lane. Once it is poison, it holds back only its session, and other rows overtake both.
 //!
 //! Consecutive rows of a lane leave in one send. If the broker refuses it, they are sent singly to find the poison row.
 //!
@@ -400,7 +400,7 @@ impl Relay {
                     }
                     // It is counted when it reaches the broker.
                     (Some(Ok(())), _) if held_until(target, row).is_some() => Became::Sent,
-                    (Some(sent), None) if !is_blocked => self.conclude(row, sent.clone(), batch.keeps_order(row)).await,
+                    (Some(sent), None) if !is_blocked => self.conclude(row, sent.clone()).await,
                     _ => Became::GivenBack,
                 };
                 let is_awaited = row.message.session_id.is_some() || batch.keeps_order(row);
@@ -448,7 +448,7 @@ impl Relay {
         sent
     }
 
-    async fn conclude(&self, row: &OutboxRow, sent: Result<(), Error>, keeps_order: bool) -> Became {
+    async fn conclude(&self, row: &OutboxRow, sent: Result<(), Error>) -> Became {
         let (OutboxRow { endpoint, entity, .. }, action) = (row, action_of(row));
         let Err(error) = sent else {
             let counters = self.counters.of(endpoint);
@@ -466,11 +466,7 @@ impl Relay {
         }
         Counters::add(&self.counters.of(endpoint).outbox_failed);
         // An action's is never given up: until it has come, nobody could act on its event.
-        let mut failure = failure_after(row.tries, &error, is_for_good(&error) && action.is_none());
-        if keeps_order && !is_for_good(&error) {
-            // A counted failure would let the destination's later rows pass.
-            failure.tries = 0;
-        }
+        let failure = failure_after(row.tries, &error, is_for_good(&error) && action.is_none());
         if failure.again.is_none() {
             error!(%endpoint, %entity, %error, tried = failure.tries, "a message could not be sent; it blocks its session's later sends until an operator retries or drops it");
         } else if self.told.is_news(Some(entity)) {

@@ -178,7 +178,10 @@ struct OtherConsumers {
     dead_locks: u32,
     /// Consumers that were found dead, and are still counted.
     ignored: u32,
-    /// A consumer joined while this host was subscribed, so it is alive however slow it is.
+    /// A count during this subscription has shown no other consumer. The count before it proves nothing, because a
+    /// quorum queue without a leader hides a dead consumer.
+    was_alone: bool,
+    /// A consumer joined after that count, so it is alive however slow it is.
     has_joined: bool,
     /// The previous counts, and since when no consumer has shown a sign of life.
     previous: Option<(QueueCounts, Instant)>,
@@ -186,19 +189,24 @@ struct OtherConsumers {
 
 impl OtherConsumers {
     fn new(patience: Duration) -> Self {
-        Self { patience, dead_locks: 0, ignored: 0, has_joined: false, previous: None }
+        Self { patience, dead_locks: 0, ignored: 0, was_alone: false, has_joined: false, previous: None }
     }
 
     /// `consumers` includes this host's, except that a quorum queue without a leader reports none.
     fn observe_while_subscribed(&mut self, consumers: u32) -> Verdict {
         let Some(others) = consumers.checked_sub(1) else { return Verdict::Gone };
         self.ignored = self.ignored.min(others);
-        self.has_joined = others > self.ignored;
-        if self.has_joined { Verdict::Present } else { Verdict::Gone }
+        if others > self.ignored {
+            self.has_joined = self.was_alone;
+            return Verdict::Present;
+        }
+        self.was_alone = true;
+        Verdict::Gone
     }
 
     fn observe(&mut self, counts: QueueCounts, now: Instant) -> Verdict {
         let previous = self.previous.take();
+        self.was_alone = false;
         if counts.consumers <= self.ignored {
             self.ignored = counts.consumers;
             self.dead_locks = counts.consumers;
@@ -249,6 +257,18 @@ mod tests {
             let counts = QueueCounts { messages: 9, consumers };
             assert_eq!(others.observe(counts, start + Duration::from_secs(60 * minute)), expected);
         }
+    }
+
+    #[test]
+    fn a_dead_consumer_that_an_election_has_hidden_is_still_ignored() {
+        use Verdict::{Dead, Gone, Present};
+        let mut others = OtherConsumers::new(REQUEUE_TIME);
+        let start = Instant::now();
+        assert_eq!(others.observe_while_subscribed(1), Gone);
+        assert_eq!(others.observe(QueueCounts { messages: 0, consumers: 0 }, start), Gone);
+        assert_eq!([0, 2].map(|consumers| others.observe_while_subscribed(consumers)), [Gone, Present]);
+        let stalled = QueueCounts { messages: 9, consumers: 1 };
+        assert_eq!([start, start + REQUEUE_TIME].map(|now| others.observe(stalled, now)), [Present, Dead]);
     }
 
     #[test]

@@ -20,16 +20,24 @@ pub(crate) fn claim(
         let names: Vec<&str> = endpoints.iter().map(EndpointName::as_str).collect();
         let mut statement = tx.connection.prepare_cached(
             "SELECT id, entity, session, tries, coalesce(again_at <= ?2 AND claimed_until <= ?2, 0), \
-             length(header) + length(body) FROM outbox \
+             again_at IS NULL, length(header) + length(body) FROM outbox \
              WHERE endpoint IN (SELECT id FROM endpoint WHERE name IN (SELECT value FROM json_each(?1))) ORDER BY id",
         )?;
         let mut rows = statement.query((serde_json::json!(names).to_string(), tx.now.0))?;
         while !selector.is_full()
             && let Some(row) = rows.next()?
         {
-            let (id, entity, session, tries, is_due, bytes): (i64, String, Option<String>, u32, bool, u32) =
-                row.try_into()?;
-            ids.extend(selector.select(&entity, session.as_deref(), is_due, tries, bytes as usize).then_some(id));
+            let (id, entity, session, tries, is_due, is_poison, bytes): (
+                i64,
+                String,
+                Option<String>,
+                u32,
+                bool,
+                bool,
+                u32,
+            ) = row.try_into()?;
+            let is_selected = selector.select(&entity, session.as_deref(), is_due, is_poison, tries, bytes as usize);
+            ids.extend(is_selected.then_some(id));
         }
     }
     let until = tx.now.after(lease).0;

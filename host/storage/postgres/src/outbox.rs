@@ -47,8 +47,8 @@ const CLAIM_FIRST: &str = claim!("o.tries = 0 AND o.id >= (SELECT $8::bigint)");
 /// For [`ClaimFilter::is_ordered`].
 const CLAIM_ORDERED: &str = claim!(
     "o.tries = 0 AND o.id >= (SELECT $8::bigint) AND o.entity NOT IN (SELECT q.entity FROM sprag_outbox q \
-     WHERE q.id >= (SELECT $8::bigint) AND q.endpoint = ANY($3::text[]) AND q.tries = 0 \
-     AND greatest(q.again_at, q.claimed_until) > (SELECT now FROM clock))"
+     WHERE q.id >= (SELECT $8::bigint) AND q.endpoint = ANY($3::text[]) AND q.again_at IS NOT NULL \
+     AND (q.tries > 0 OR greatest(q.again_at, q.claimed_until) > (SELECT now FROM clock)))"
 );
 /// The subquery saves a scan of the primary key while no row has failed.
 const CLAIM_AGAIN: &str =

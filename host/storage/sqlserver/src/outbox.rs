@@ -25,7 +25,8 @@ fn claim_sql(endpoints: &str, entities: &str, which: Try, is_ordered: bool) -> S
     let tries = match which {
         Try::First if is_ordered => {
             "o.tries = 0 AND NOT EXISTS (SELECT 1 FROM #outbox AS q WHERE q.endpoint_key = o.endpoint_key \
-             AND q.entity = o.entity AND q.tries = 0 AND (q.again_at > g.passed OR q.claimed_until > g.passed))"
+             AND q.entity = o.entity AND q.again_at IS NOT NULL \
+             AND (q.tries > 0 OR q.again_at > g.passed OR q.claimed_until > g.passed))"
         }
         Try::First => "o.tries = 0",
         Try::Again => "o.tries > 0",

@@ -67,8 +67,8 @@ pub struct ClaimFilter {
     pub destinations: Destinations,
     /// The claim ends with the row that reaches this many bytes, so a larger row is still claimed.
     pub bytes: u32,
-    /// For [`Try::First`]: no row is claimed while an earlier one for its destination is claimed or backing off,
-    /// whatever their sessions. A row whose failures are counted in `tries` still holds back only its session.
+    /// For [`Try::First`]: no row is claimed while an earlier one for its destination is claimed or failing,
+    /// whatever their sessions. A poison row still holds back only its session.
     pub is_ordered: bool,
 }
 
@@ -137,12 +137,20 @@ impl<'a> ClaimSelector<'a> {
     }
 
     /// Whether to claim the next row. A row is due unless it is claimed, backing off or poison.
-    pub fn select(&mut self, entity: &str, session: Option<&str>, is_due: bool, tries: u32, bytes: usize) -> bool {
+    pub fn select(
+        &mut self,
+        entity: &str,
+        session: Option<&str>,
+        is_due: bool,
+        is_poison: bool,
+        tries: u32,
+        bytes: usize,
+    ) -> bool {
         if let Some(blocked) = &mut self.blocked_entities {
             if blocked.contains(entity) {
                 return false;
             }
-            if !is_due && tries == 0 {
+            if !is_poison && (!is_due || tries > 0) {
                 blocked.insert(entity.to_owned());
             }
         }

@@ -530,7 +530,10 @@ async fn an_endpoint_with_a_concurrency_of_one_publishes_in_order() {
     }
     world.store.outbox_claim(&[ENDPOINT.into()], Try::First, 10, Duration::from_secs(5)).await.expect("a claim");
     world.go().await;
-    until_within(WITH_PAUSES, "only the refused message is left", async || waiting(&world).await.len() == 1).await;
+    until_within(WITH_PAUSES, "both rejections are counted", async || waiting(&world).await[0].tries == 2).await;
+    assert_eq!(*sink.received.lock(), Vec::from_iter(0..120));
+    until_within(10 * WITH_PAUSES, "only the refused message is left", async || waiting(&world).await.len() == 1).await;
+    assert!(waiting(&world).await[0].poison);
     assert_eq!(*sink.received.lock(), Vec::from_iter((0..200).filter(|number| *number != 150)));
     world.end().await;
 }

@@ -238,10 +238,10 @@ pub async fn an_ordered_claim_waits_for_earlier_rows_of_its_destination(store: &
     let first = claim(store, 1, LONG).await;
     let rows = store.outbox_claim_filtered(&endpoints, Try::First, 10, LONG, &filter).await;
     assert_eq!(ids(&rows.expect("the claim succeeds")), ["4"], "the first row is claimed");
-    for (tries, expected) in [(0, &[][..]), (1, &["2", "3"])] {
-        failed(store, &first[0], tries, Some(LONG)).await;
+    for (again, expected) in [(Some(LONG), &[][..]), (Some(Duration::ZERO), &[]), (None, &["2", "3"])] {
+        failed(store, &first[0], 1, again).await;
         let rows = store.outbox_claim_filtered(&endpoints, Try::First, 10, LONG, &filter).await;
-        assert_eq!(ids(&rows.expect("the claim succeeds")), expected, "after {tries} counted failures");
+        assert_eq!(ids(&rows.expect("the claim succeeds")), expected, "the first row is retried after {again:?}");
     }
 }
 

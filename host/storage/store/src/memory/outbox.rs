@@ -39,7 +39,8 @@ impl Outbox for MemoryStore {
             let Outgoing { entity, message } = &row.outgoing;
             let is_due = row.due_at.is_some_and(|at| at <= now) && row.claimed_until.is_none_or(|until| until <= now);
             let session = message.session_id.as_ref().map(SessionId::as_str);
-            if selector.select(entity.as_str(), session, is_due, row.tries, message.body.len() + header_size(message)) {
+            let bytes = message.body.len() + header_size(message);
+            if selector.select(entity.as_str(), session, is_due, row.due_at.is_none(), row.tries, bytes) {
                 row.claimed_until = Some(now.after(lease));
                 let (endpoint, entity, message) = (row.endpoint.clone(), entity.clone(), message.clone());
                 claimed.push(OutboxRow { id, endpoint, entity, message, created_at: row.created_at, tries: row.tries });
