@@ -122,6 +122,8 @@ fn a_request_that_the_broker_dead_letters_sends_a_fault() {
     place.sprag(&["endpoints", "pause", "orders", "--reason", "test"]).done();
     let mut request = masstransit("late", "a", &failing());
     request["ttl_ms"] = 1.into();
+    // The response to a request with an id has the request's time to live, and would expire too.
+    request["body"]["requestId"] = Value::Null;
     host.send("orders", &[request]);
     host.outcome("late", "dead-lettered");
     // This notice leaves through the outbox.

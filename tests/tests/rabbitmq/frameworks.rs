@@ -21,7 +21,7 @@ fn project(server: &RabbitMq) -> Place {
         "embedded = {{ listen = 'off', administration = 'off' }}\nhost = {{ console = '127.0.0.1:0' }}\n\
          [handler.echo]\nlimits.time = '1h'\ngrant = ['state', 'http:127.0.0.1']\nconfig = {{ unused = 1 }}\n\
          {example}\n[[endpoint]]\nname = 'orders'\nsource = {{ queue = 'Orders', transport = 'main', \
-         session_from = false }}\nhandlers = ['echo']\nreply_queues = ['*_bus_*']\n"
+         session_from = false }}\nhandlers = ['echo']\nreply_queues = ['*_bus_*']\npublish_format = 'plain'\n"
     );
     let place = Place::new(&config, &[("conformance-rust", "echo")]);
     fs::write(place.path().join("url.txt"), server.url()).expect("write the URL");

@@ -38,8 +38,11 @@ fn project_with_backlog(engine: &str, server: &RabbitMq) -> Place {
 
 /// Empties the queue, and returns the ids in their order.
 fn take_ids(server: &RabbitMq, queue: &str) -> Vec<String> {
+    let ready = counts(server, queue).0;
     let ids = server.pika(&format!(
-        "ids = []\nwhile (got := channel.basic_get('{queue}', True))[0]: ids.append(got[1].message_id)\nprint(json.dumps(ids))"
+        "
+        deliveries = channel.consume('{queue}', auto_ack=True)
+        print(json.dumps([next(deliveries)[1].message_id for _ in range({ready})]))"
     ));
     serde_json::from_str(&ids).expect("a list of ids")
 }
@@ -111,9 +114,17 @@ fn a_reconnect_is_not_another_consumer(server: &RabbitMq, host: &Host) {
     assert!(!host.log().contains("has another consumer"), "{}", host.log());
 }
 
-/// The queue has `x-single-active-consumer`, so the other consumer gets a message only if Sprag leaves.
-fn an_ordered_source_yields_to_another_consumer(server: &RabbitMq, place: &Place, host: &Host) {
-    server.pika("channel.queue_declare('release', durable=True)");
+/// The queue is declared as BareWire does, so the broker would divide the messages between its consumers.
+fn an_ordered_source_yields_to_another_consumer(server: &RabbitMq) {
+    server.pika(
+        "
+        channel.queue_delete('work')
+        for name in ['work', 'release']: channel.queue_declare(name, durable=True)
+        channel.queue_bind('work', 'in', 'work')",
+    );
+    let place = &project_with_backlog(EMBEDDED, server);
+    let host = &place.run();
+    round_trip(server, 1_990..2_000);
     std::thread::scope(|scope| {
         let other = scope.spawn(|| {
             server.pika(
@@ -217,10 +228,10 @@ fn another_consumer_continues_where_sprag_stopped() {
     let host = a_hand_over_survives_a_kill(&server, &place);
     a_seek_resumes_reading(&server, &place);
     a_reconnect_is_not_another_consumer(&server, &host);
-    an_ordered_source_yields_to_another_consumer(&server, &place, &host);
     a_hand_over_lists_failures_and_delayed_messages(&server, &place, &host);
     assert_eq!(host.stop(), Some(0));
     a_running_endpoint_is_handed_over_midway(&server);
     a_concurrency_of_one_publishes_in_order(&server);
     two_hosts_hand_over_on_postgresql(&server);
+    an_ordered_source_yields_to_another_consumer(&server);
 }
