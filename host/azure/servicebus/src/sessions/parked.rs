@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -46,6 +46,8 @@ pub(crate) struct ParkedMessages {
     route: Route,
     id: SessionId,
     drain: Mutex<Option<Drain>>,
+    /// The drain's link, so that a renewal does not wait while the drain passes many copies.
+    link: parking_lot::Mutex<Weak<ReceiveLink>>,
     /// At most one copy.
     unsettled: Unsettled,
 }
@@ -55,8 +57,11 @@ struct Drain {
     link: Arc<ReceiveLink>,
     /// Copies that were peeked or received, and not yet returned.
     upcoming: BTreeSet<Position>,
-    /// Copies that arrived before one with a lower parking number.
-    early: BTreeMap<Position, Arrival>,
+    /// Copies that arrived before one with a lower parking number. Only [`SCAN_LIMIT`] of them are kept in memory. The
+    /// others are `None`, and the drain restarts to receive them again.
+    early: BTreeMap<Position, Option<Arrival>>,
+    /// On NimBus's topology the next copy can be behind any number of others, because replays are parked late (P45).
+    peeks_all: bool,
     peek_from: SequenceNumber,
     previous: Option<Position>,
 }
@@ -75,10 +80,11 @@ impl Drain {
     }
 
     /// Peeks until a page of copies is known, so the cost of starting a drain does not depend on its length. Among
-    /// messages that cannot be received it stops after [`SCAN_LIMIT`], and the next call continues.
+    /// messages that cannot be received it stops after [`SCAN_LIMIT`], and the next call continues. Neither limit
+    /// applies with `peeks_all`.
     async fn look_ahead(&mut self) -> Result<(), Fault> {
         let mut examined = 0;
-        while self.upcoming.len() < PAGE && examined < SCAN_LIMIT {
+        while self.peeks_all || self.upcoming.len() < PAGE && examined < SCAN_LIMIT {
             let from = self.peek_from;
             let page = Management::of_link(&self.link).peek(from, PAGE).await?;
             examined += page.len();
@@ -95,15 +101,18 @@ impl Drain {
     /// `None` if no copy arrives. `upcoming` then shows whether one was expected.
     async fn next(&mut self) -> Result<Option<Arrival>, Fault> {
         self.look_ahead().await?;
+        // The copies that have arrived although the broker enqueued them after the awaited one.
+        let mut overtaking = 0;
         loop {
-            if let Some(arrival) = self.upcoming.first().and_then(|first| self.early.remove(first)) {
+            if let Some(kept) = self.upcoming.first().and_then(|first| self.early.remove(first)) {
+                let Some(arrival) = kept else { return Ok(None) };
                 let position = self.upcoming.pop_first();
                 if position < std::mem::replace(&mut self.previous, position) {
                     warn!(session = ?self.link.session, "a replayed parked message runs after newer ones");
                 }
                 return Ok(Some(arrival));
             }
-            if self.early.len() >= SCAN_LIMIT {
+            if overtaking >= SCAN_LIMIT {
                 let session = &self.link.session;
                 warn!(?session, "a peeked parked message is not among the next {SCAN_LIMIT}; restarting the drain");
                 return Ok(None);
@@ -114,7 +123,10 @@ impl Drain {
             let position = self.track(&arrival.received);
             // A delivered message counts whatever its state annotation says.
             self.upcoming.insert(position);
-            self.early.insert(position, arrival);
+            let awaited = self.upcoming.first().copied().unwrap_or(position);
+            overtaking += usize::from(position.1 > awaited.1);
+            let is_kept = position == awaited || self.early.len() < SCAN_LIMIT;
+            self.early.insert(position, is_kept.then_some(arrival));
         }
     }
 }
@@ -123,7 +135,16 @@ impl ParkedMessages {
     pub(super) fn new(namespace: Arc<Namespace>, source: &EntityName, id: SessionId) -> Self {
         let route = namespace.route(source);
         let (entity, entry) = (route.parked(source), route.parked_entry(source));
-        Self { namespace, entity, entry, route, id, drain: Mutex::default(), unsettled: Unsettled::default() }
+        Self {
+            namespace,
+            entity,
+            entry,
+            route,
+            id,
+            drain: Mutex::default(),
+            link: parking_lot::Mutex::default(),
+            unsettled: Unsettled::default(),
+        }
     }
 
     /// Locks the copy with the lowest parking number.
@@ -148,8 +169,11 @@ impl ParkedMessages {
             Some(drain) => drain,
             None => {
                 let (link, _requested_at) = self.namespace.lock_session(&self.entity, &self.id, BUSY_AFTER).await?;
+                let link = self.namespace.register(&self.entity, &self.id, link);
+                *self.link.lock() = Arc::downgrade(&link);
                 slot.insert(Drain {
-                    link: self.namespace.register(&self.entity, &self.id, link),
+                    link,
+                    peeks_all: matches!(self.route, Route::Nimbus(_)),
                     upcoming: BTreeSet::new(),
                     early: BTreeMap::new(),
                     peek_from: SequenceNumber(0),
@@ -189,8 +213,13 @@ impl ParkedMessages {
     }
 
     pub(super) async fn renew(&self) -> Result<(), Error> {
-        let Some(drain) = &*self.drain.lock().await else { return Ok(()) };
-        Management::of_link(&drain.link).renew_session().await.map(drop).for_entity(&self.entity)
+        let Some(link) = self.link.lock().upgrade() else { return Ok(()) };
+        let result = Management::of_link(&link).renew_session().await.map(drop);
+        // A drain that has ended meanwhile needs no lock.
+        if result.is_err() && self.drain.lock().await.as_ref().is_none_or(|drain| !Arc::ptr_eq(&drain.link, &link)) {
+            return Ok(());
+        }
+        result.for_entity(&self.entity)
     }
 
     /// Releases the lock and all received copies.
