@@ -3,7 +3,7 @@
 use std::{borrow::Cow, time::Duration};
 
 use sprag_core::{
-    action::Action,
+    action::{Action, ActionState},
     call::StoredCall,
     machine::{self, Arrival, CrashEvidence, Crashes, Known},
     session_state::SessionState,
@@ -191,6 +191,11 @@ async fn query(
     if !evidence.is_empty() && answer.decision.is_none() {
         let history = config.store.history(&config.name, &arrival.event_id).await?;
         crashes = evidence.weigh(&endpoint.rules, arrival, history);
+    }
+    // A resubmission with an open action runs as such.
+    if arrival.may_be_sent_again(answer) && action.as_ref().is_none_or(|action| action.state != ActionState::Open) {
+        let history = config.store.history(&config.name, &arrival.event_id).await?;
+        identified.arrival.is_sent_again = arrival.follows_own_dead_letter(&history);
     }
     Ok(Facts {
         identified,

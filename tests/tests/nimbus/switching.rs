@@ -1,8 +1,11 @@
 //! Handoffs, dead letters and interrupted drains, with the messages that were captured from NimBus 4.7.
 
 use serde_json::Value as Json;
-use sprag_core::message::{Body, Message, Value};
-use sprag_transport::{MessageSender as _, SCAN_LIMIT};
+use sprag_core::{
+    ids::SequenceNumber,
+    message::{Body, Message, Value},
+};
+use sprag_transport::{MessageBrowser as _, MessageSender as _, Part, SCAN_LIMIT};
 
 use super::{
     captured::{self, Shop, fault},
@@ -102,6 +105,59 @@ fn a_dead_letter_that_is_sent_again_runs_in_its_turn() {
     shop.system.place.sprag(&["skip", &blocker, "--reason", "test"]).done();
     host.outcome(&event_id(&letter), "completed");
     assert_eq!(shop.runs(&session), "a:dead a:dead z:fail a:ok");
+}
+
+/// Sends a copy of the endpoint's last dead letter to its topic, as a broker tool does.
+fn send_dead_letter_again(shop: &Shop) {
+    let (system, source) = (&shop.system, "Billing/Billing".into());
+    let peek = system.client.peek(&source, Part::DeadLetters, None, SequenceNumber(0), 100);
+    let mut letter = system.runtime.block_on(peek).expect("the broker answers").pop().expect("a dead letter").message;
+    letter.properties.retain(|name, _| !name.starts_with("DeadLetter"));
+    letter.rare_mut().dead_letter_source = None;
+    system.release(letter);
+}
+
+#[test]
+fn the_dead_letter_of_a_retry_runs_when_it_is_sent_again_but_a_second_copy_of_the_retry_does_not() {
+    let shop = Shop::new(true);
+    let host = shop.run();
+    let event = edit_body(fault("9", "dead letter, sent again"), "dead,ok", "fail,dead,ok");
+    let event = with(edit_body(event, "OrderPlaced", "OrderRetried"), &[("EventTypeId", "OrderRetried")]);
+    let session = session_of(&event);
+    exchange(&shop, event.clone(), "ErrorResponse");
+    assert_no_response(&shop, &session);
+    host.stop();
+
+    let retry = shop.system.scheduled(&session).remove(0);
+    shop.system.release(retry.clone());
+    shop.system.release(retry);
+    let host = shop.run();
+    assert_eq!(next_response(&shop, &session).get("DeadLetterReason"), "FormatException");
+    // The heartbeat is answered after both copies are settled.
+    let probe = captured::messages("heartbeat").remove(0);
+    shop.system.send("Billing", Message { message_id: None, session_id: event.session_id.clone(), ..probe });
+    while next_response(&shop, &session).get("EventTypeId") != "NimBus.Platform.Heartbeat" {}
+    assert_eq!(shop.runs(&session), "a:fail a:dead");
+
+    send_dead_letter_again(&shop);
+    host.outcome(&event_id(&event), "completed");
+    assert_eq!(shop.runs(&session), "a:fail a:dead a:ok");
+}
+
+#[test]
+fn the_dead_letter_of_a_resubmission_runs_when_it_is_sent_again() {
+    let shop = Shop::new(true);
+    let host = shop.run();
+    let event = edit_body(fault("9", "dead letter, sent again"), "dead,ok", "dead,dead,ok");
+    let session = session_of(&event);
+    exchange(&shop, event.clone(), "ErrorResponse");
+    shop.system.place.sprag(&["resubmit", &event_id(&event)]);
+    assert_eq!(next_response(&shop, &session).get("DeadLetterReason"), "FormatException");
+    assert_no_response(&shop, &session);
+
+    send_dead_letter_again(&shop);
+    host.outcome(&event_id(&event), "completed");
+    assert_eq!(shop.runs(&session), "a:dead a:dead a:ok");
 }
 
 /// A crash between parking a message and completing it leaves both the original and its copy.

@@ -90,6 +90,8 @@ pub struct Arrival {
     pub return_address: Option<Box<ReturnAddress>>,
     /// Set by the worker. It selects the rules in `nimbus`.
     pub on_nimbus_topology: bool,
+    /// Set by the worker if this retry or resubmission was dead-lettered, and a broker tool has sent it again (P44).
+    pub is_sent_again: bool,
     /// Set by the worker if a different message has used this one's id. The ids above are then substitutes.
     pub reuse: Option<Difference>,
 }
@@ -178,6 +180,7 @@ impl Arrival {
             reserved_ids: reserved_ids.clone(),
             return_address: if is_call { ReturnAddress::of(message, seal).map(Box::new) } else { None },
             on_nimbus_topology: false,
+            is_sent_again: false,
             reuse: None,
         };
         if !sealed {

@@ -106,7 +106,7 @@ pub(super) fn outcome(arrival: &Arrival, known: &Known<'_>, outcome: Outcome, at
             MessageType::Skip if stored == Some(Outcome::Unsupported) => OutcomeGuard::Resubmitted,
             // Only a workflow's dismissal skips a dead letter.
             MessageType::Skip if stored == Some(Outcome::DeadLettered) => OutcomeGuard::Resubmitted,
-            _ if starts_over(arrival, known) => OutcomeGuard::Resubmitted,
+            _ if arrival.is_sent_again || starts_over(arrival, known) => OutcomeGuard::Resubmitted,
             _ => OutcomeGuard::Newer,
         },
         attempts,
@@ -364,7 +364,8 @@ pub(super) fn park(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commi
     }
     let sequence = arrival.next_parking_number(known.state);
     let blocker = known.state.block.as_ref().map(|block| block.event_id.as_str());
-    let blocker = blocker.or(known.state.backoff.as_ref().map(|backoff| backoff.event_id.as_str())).unwrap_or_default();
+    let blocker = blocker.or(known.state.backoff.as_ref().map(|backoff| backoff.event_id.as_str()));
+    let blocker = blocker.unwrap_or(if arrival.is_sent_again { "the session's earlier messages" } else { "" });
     let attempts = attempts(arrival, known);
     let write = StoreWrite {
         outcome: Some(OutcomeWrite {

@@ -89,6 +89,9 @@ fn by_kind(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
             None => left,
         });
     }
+    if arrival.is_sent_again {
+        return stand_in::sent_again(rules, arrival, known);
+    }
     match arrival.kind {
         MessageType::Event => match arrival.reuse {
             Some(difference) => Next::Commit(reuse::decide(rules, arrival, known, difference)),

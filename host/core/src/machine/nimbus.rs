@@ -3,11 +3,14 @@
 //! NimBus derives a message id from the payload, and gives each publication its own `EventId`. So the message id is
 //! only the inbox's key there, and the event id identifies the event's decisions, outcome and copies.
 
-use super::{Answer, Arrival, without_suffix};
+use std::sync::Arc;
+
+use super::{Answer, Arrival, build, without_suffix};
 use crate::{
+    effect::HistoryLine,
     format, identity,
     ids::MessageId,
-    message::{MessageType, Origin, property, uuid_of},
+    message::{MessageType, Origin, Value, property, uuid_of},
     outcome::Outcome,
     session_state::SessionState,
 };
@@ -62,6 +65,46 @@ impl Arrival {
         };
         let own_recorded = answer.own_recorded || is_shared && is_event && answer.source_recorded;
         Answer { own_recorded, is_final, ..answer }
+    }
+
+    /// Whether this may be the dead letter of a retry or a resubmission. Its event is deferred without an attempt if a
+    /// crash has interrupted its parking.
+    pub fn may_be_sent_again(&self, answer: &Answer) -> bool {
+        let runs_event = matches!(self.kind, MessageType::Retry | MessageType::Resubmission);
+        let stored = answer.outcome.as_ref().map(|stored| (stored.outcome, stored.attempts));
+        self.on_nimbus_topology
+            && self.origin == Origin::Main
+            && runs_event
+            && !self.requests_next_try()
+            && answer.decision.is_none()
+            && !answer.is_recorded()
+            && matches!(stored, Some((Outcome::DeadLettered, _) | (Outcome::Deferred, 0)))
+    }
+
+    /// Whether the event's history has a dead letter with this message's id, and none since the message was enqueued.
+    /// The id excludes an outdated retry, and the time excludes a retry that was scheduled twice.
+    pub fn follows_own_dead_letter(&self, history: &[HistoryLine]) -> bool {
+        let dead_letters = || history.iter().filter(|line| line.outcome == Some(Outcome::DeadLettered));
+        dead_letters().any(|line| line.message_id == self.message_id)
+            && dead_letters().all(|line| line.at < self.enqueued_at)
+    }
+
+    /// The event that this retry or resubmission carries.
+    pub(super) fn to_event(&self) -> Self {
+        let mut message = build::plain(self);
+        if message.property(property::MESSAGE_TYPE).is_none() {
+            message.set_property(property::MESSAGE_TYPE, Value::string(MessageType::Event.name()));
+        }
+        Self {
+            kind: MessageType::Event,
+            wire_id: message.message_id.clone(),
+            message_id: message.message_id.clone(),
+            stands_for: None,
+            follows: 0,
+            action: None,
+            message: Arc::new(message),
+            ..self.clone()
+        }
     }
 
     /// Whether NimBus's drain has moved this message from `Deferred` back to the endpoint's subscription.

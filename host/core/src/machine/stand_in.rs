@@ -1,6 +1,6 @@
 //! Messages that the host sends to itself: a retry, a handoff's deadline, a drain trigger.
 
-use super::{Arrival, Known, Next, Rules, build, calls, event, facts::is_drainable};
+use super::{Answer, Arrival, Known, Next, Rules, build, calls, event, facts::is_drainable};
 use crate::{
     effect::{Effect, HistoryKind},
     outcome::{Failure, Outcome, kind},
@@ -33,6 +33,24 @@ pub(super) fn retry(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next
         return Next::Commit(build::ignore(rules, arrival, known, "the event has changed since it was scheduled"));
     }
     event::run_or(rules, arrival, known, arrival.follows.saturating_add(1), no_handler_for_stand_in)
+}
+
+/// The dead letter of a retry or a resubmission was sent again (P44). It is parked as its event, which the drain then
+/// starts over in its turn. After a crash the redelivery parks a second copy, which is a duplicate.
+pub(super) fn sent_again(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
+    // The broker has dead-lettered it, which leaves the event's block in place.
+    if known.state.is_blocked_by(&arrival.event_id) {
+        return event::run_or(rules, arrival, known, next_attempt(arrival, known), no_handler_for_stand_in);
+    }
+    if known.too_large.is_some() {
+        return Next::Commit(build::park(rules, arrival, known));
+    }
+    let answer = Answer { is_final: false, ..known.answer.clone() };
+    let mut commit = build::park(rules, &arrival.to_event(), &Known { answer: &answer, ..known.clone() });
+    if known.state.block.is_none() {
+        commit.effects.insert(1, build::trigger(rules, arrival, known));
+    }
+    Next::Commit(commit)
 }
 
 /// Whether the event has this outcome from the attempt that the retry or deadline follows.

@@ -1,7 +1,12 @@
 //! Events on NimBus's topology, whose message ids can repeat (P44).
 
 use super::{table::block, *};
-use crate::{format::nimbus::TO, identity, message::Body};
+use crate::{
+    effect::{HistoryKind, HistoryLine},
+    format::nimbus::TO,
+    identity,
+    message::Body,
+};
 
 const UUID: &str = "0f8fad5b-d9cb-469f-a165-70867728950e";
 
@@ -141,6 +146,66 @@ fn a_dead_letter_that_is_sent_again_runs_but_its_redelivery_does_not() {
         let first = Case::default().conclude(&sent, End::DeadLetter { reason: "bad".into(), text: "bad".into() });
         let decision = first.write().and_then(|write| write.decision.clone());
         assert_eq!(words(&committed(next(&sent, Answer { decision, ..dead() }))), ["dead-letter bad"]);
+    }
+}
+
+/// A retry or resubmission of `m1`, whose own id is `r1`.
+fn control(kind: MessageType) -> Arrival {
+    on_topology(Origin::Main, |message| {
+        message.message_id = Some("r1".into());
+        set_kind(message, kind);
+        message.set_property(property::INBOX_MESSAGE_ID, Value::string("m1"));
+        message.set_property(property::RETRY_COUNT, Value::Int((kind == MessageType::Retry).into()));
+        Seal::new(b"k").sign(message);
+    })
+}
+
+#[test]
+fn a_retry_is_sent_again_only_after_its_own_dead_letter() {
+    let retry = control(MessageType::Retry);
+    let line = |id: &str, at| HistoryLine {
+        message_id: Some(id.into()),
+        outcome: Some(Outcome::DeadLettered),
+        ..HistoryLine::new("E1".into(), HistoryKind::Run, Timestamp(at))
+    };
+    assert!(retry.follows_own_dead_letter(&[line("r1", 0)]));
+    assert!(!retry.follows_own_dead_letter(&[line("r1", 2)]), "it was scheduled twice");
+    assert!(!retry.follows_own_dead_letter(&[line("r2", 0)]), "it is outdated");
+    assert!(!retry.follows_own_dead_letter(&[line("r1", 0), line("m1", 2)]), "the event has run since");
+
+    let dead = stored(Outcome::DeadLettered, 2);
+    assert!(retry.may_be_sent_again(&dead) && retry.may_be_sent_again(&stored(Outcome::Deferred, 0)));
+    assert!(!retry.may_be_sent_again(&stored(Outcome::Completed, 2)));
+    let first = Case::default().conclude(&retry, End::DeadLetter { reason: "bad".into(), text: "bad".into() });
+    let decision = first.write().and_then(|write| write.decision.clone());
+    assert!(!retry.may_be_sent_again(&Answer { decision, ..dead.clone() }), "it is a redelivery");
+    assert!(!Arrival { on_nimbus_topology: false, ..retry }.may_be_sent_again(&dead));
+}
+
+#[test]
+fn a_retry_or_resubmission_that_is_sent_again_is_parked_as_its_event() {
+    for kind in [MessageType::Retry, MessageType::Resubmission] {
+        let sent = Arrival { is_sent_again: true, ..control(kind) };
+        let dead = Answer { is_final: true, ..stored(Outcome::DeadLettered, 2) };
+        // The second answer is that of a redelivery after the store's write.
+        for answer in [dead.clone(), stored(Outcome::Deferred, 0)] {
+            let commit = committed(Case { answer, ..Case::default() }.decide(&sent));
+            assert_eq!((outcome(&commit).outcome, outcome(&commit).attempts), (Outcome::Deferred, 0));
+            let [_, Effect::Enqueue(trigger), Effect::SetState(_), Effect::Park { copy, .. }, Effect::Complete] =
+                &commit.effects[..]
+            else {
+                panic!("nothing is parked: {commit:?}");
+            };
+            assert_eq!(trigger.message_type(), MessageType::DrainTrigger);
+            let drained = on_topology(Origin::Parked, |message| *message = Message::clone(copy));
+            assert_eq!((drained.kind, drained.source_id()), (MessageType::Event, Some(&"m1".into())));
+            let case = Case { answer: stored(Outcome::Deferred, 0), ..Case::default() };
+            assert_eq!(case.decide(&drained), Next::Run { attempt: 1 });
+        }
+        let state = SessionState { block: Some(block("E1", "m1")), ..SessionState::default() };
+        let case = Case { state, answer: dead, ..Case::default() };
+        assert_eq!(case.decide(&sent), Next::Run { attempt: 3 });
+        assert_eq!(outcome(&case.conclude(&sent, End::Done)).guard, OutcomeGuard::Resubmitted);
     }
 }
 
