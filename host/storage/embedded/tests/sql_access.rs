@@ -26,6 +26,7 @@ async fn open() -> (Engine, TempDir) {
         "CREATE TABLE card (id serial PRIMARY KEY, name text REFERENCES account ON DELETE CASCADE)",
         "CREATE TABLE log (n bigint)",
         "CREATE VIEW rich AS SELECT name FROM account WHERE balance > 50",
+        "CREATE VIEW holder AS SELECT 1 AS found FROM account JOIN card USING (name)",
     ] {
         execute(&engine, id, &Mode::Untyped, text).await;
     }
@@ -47,6 +48,7 @@ async fn queries_and_writes_name_their_tables() {
         ("WITH a AS MATERIALIZED (SELECT n FROM log) SELECT count(*) FROM a", "log"),
         ("SELECT 1 FROM log WHERE EXISTS (SELECT 1 FROM card)", "card log"),
         ("SELECT count(*) FROM account JOIN card USING (name)", "account card"),
+        ("SELECT found FROM holder", "account card"),
     ];
     let writes = [
         ("INSERT INTO account SELECT 'ada', count(*) FROM log", "account"),

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use sprag_core::sql::{Rows, Statement, StatementError, TransactionId, Value};
 use sprag_embedded::{Engine, Options};
+use sprag_migrations::{Dialect, MigrationError};
 use sprag_store::{Error, Records as _, Sql as _, Written};
 use sprag_testkit::store::sample;
 use tempfile::TempDir;
@@ -78,6 +79,67 @@ async fn what_is_not_for_handlers() {
     // The host's own statements still do.
     engine.roll_back(id);
     sample::write(&(engine.clone() as Arc<dyn sprag_store::Store>), sample::record(&["m"])).await;
+}
+
+/// SQLite's authorizer reports no read of `counter` for this query.
+const PROBE: &str = "SELECT 1 AS found FROM (SELECT 'upgraded_to' AS name) JOIN counter USING (name)";
+const RESERVED: &str = "\"counter\" is a table name reserved for the host";
+
+async fn migrate(engine: &Engine, script: &str) -> Result<Vec<usize>, MigrationError> {
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    std::fs::write(dir.path().join("001_test.sql"), script).expect("the migration is written");
+    let loaded = sprag_migrations::load(dir.path(), Dialect::Sqlite, &[]).expect("the migration loads");
+    engine.migrate_next(&loaded.migrations).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_join_by_column_name_cannot_read_a_table_of_the_host() {
+    let (engine, _dir) = fresh().await;
+    // The writer's connection has cached the view's earlier definition.
+    migrate(&engine, &format!("DROP VIEW rich; CREATE VIEW rich AS {PROBE};")).await.unwrap();
+    let id = engine.begin(&sample::endpoint()).await.unwrap();
+    let texts = [
+        "SELECT value FROM counter",
+        PROBE,
+        "SELECT 1 FROM (SELECT 'upgraded_to' AS name) NATURAL JOIN counter",
+        "/* a */ ; -- b\n ; SELECT * FROM rich",
+        "INSERT INTO note (id) SELECT count(*) FROM rich",
+        "UPDATE account SET balance = 1 FROM rich",
+        "DELETE FROM account WHERE EXISTS (SELECT 1 FROM rich)",
+        "CREATE TABLE copied AS SELECT * FROM rich",
+    ];
+    // The second round of queries uses the writer's connection.
+    for text in texts.iter().chain(&texts) {
+        let result = statement(&engine, id, text, LONG).await;
+        assert_eq!(result, Err(StatementError::Refused(RESERVED.to_owned())), "{text}");
+    }
+    let effects = "SELECT sum(balance), (SELECT count(*) FROM note), \
+        (SELECT count(*) FROM sqlite_schema WHERE name = 'copied') FROM account";
+    let rows = statement(&engine, id, effects, LONG).await.unwrap();
+    assert_eq!(rows.rows, [[100, 0, 0].map(Value::Integer)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_cannot_join_a_table_of_the_host() {
+    let (engine, _dir) = fresh().await;
+    for script in [
+        format!("CREATE TABLE copied AS {PROBE};"),
+        format!("CREATE VIEW probe AS {PROBE};; INSERT INTO note (id) SELECT found FROM probe;"),
+    ] {
+        let error = migrate(&engine, &script).await.unwrap_err().to_string();
+        assert!(error.contains(&format!("same restrictions as handlers: {RESERVED}")), "{script}: {error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_check_of_a_program_does_not_change_its_result() {
+    let (engine, _dir) = fresh().await;
+    let id = engine.begin(&sample::endpoint()).await.unwrap();
+    for text in ["EXPLAIN SELECT * FROM rich", "/* a */ ; -- b\n ; UPDATE account SET balance = 1"] {
+        statement(&engine, id, text, LONG).await.unwrap();
+    }
+    let rows = statement(&engine, id, "INSERT INTO note (id) VALUES (changes()) RETURNING id", LONG).await.unwrap();
+    assert_eq!(rows.rows, [[Value::Integer(2)]]);
 }
 
 /// P36: a run that holds the writer for longer than its time is rolled back; others wait that long, and no longer.

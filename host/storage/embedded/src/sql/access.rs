@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 
 use rusqlite::{Connection, hooks::AuthAction};
-use sprag_core::sql::{Mode, Rows, Statement, StatementError};
+use sprag_core::sql::{Rows, StatementError};
 
 use super::results::failed;
 
@@ -55,6 +55,11 @@ pub(super) fn note(action: &AuthAction<'_>) {
     });
 }
 
+/// For a table that an untyped statement's program opens, which the authorizer may have omitted.
+pub(super) fn note_read(table: &str) {
+    RUNNING.with_borrow_mut(|access| add(&mut access.read, table));
+}
+
 /// For a typed statement's time, which SQLite receives as a parameter.
 pub(super) fn note_time() {
     RUNNING.with_borrow_mut(|access| access.draws = true);
@@ -77,7 +82,7 @@ pub(super) fn begin() {
 }
 
 /// Sets [`Rows::tables`] and [`Rows::is_drawn`] for the statement that this thread has just executed.
-pub(super) fn describe(connection: &Connection, statement: &Statement, mut rows: Rows) -> Result<Rows, StatementError> {
+pub(super) fn describe(connection: &Connection, mut rows: Rows) -> Result<Rows, StatementError> {
     let Access { read, written, draws, uses_transaction } = RUNNING.take();
     let mut tables = Vec::new();
     for name in if rows.is_write { written } else { read } {
@@ -85,44 +90,9 @@ pub(super) fn describe(connection: &Connection, statement: &Statement, mut rows:
             tables.push(name);
         }
     }
-    let is_drawn = |tables: &[String]| draws && !uses_transaction && !rows.is_write && tables.is_empty();
-    // The authorizer omits a table if only a `USING` or `NATURAL` join reads its columns. A typed statement has
-    // reported each table during its translation. The words only decide whether the program is worth examining.
-    if statement.mode == Mode::Untyped && !rows.is_write && (is_drawn(&tables) || may_join_by_name(&statement.text)) {
-        opened_tables(connection, &statement.text)?.iter().for_each(|name| add(&mut tables, name));
-    }
-    rows.is_drawn = is_drawn(&tables);
+    rows.is_drawn = draws && !uses_transaction && !rows.is_write && tables.is_empty();
     // The translation reads SQLite's schema table, and DDL writes it.
     tables.retain(|name| !name.starts_with("sqlite_"));
     *(if rows.is_write { &mut rows.tables.written } else { &mut rows.tables.read }) = tables;
     Ok(rows)
-}
-
-fn may_join_by_name(text: &str) -> bool {
-    let mut words = text.split(|it: char| !it.is_alphanumeric());
-    words.any(|word| word.eq_ignore_ascii_case("using") || word.eq_ignore_ascii_case("natural"))
-}
-
-/// The tables that a query's program opens, by themselves or through an index.
-fn opened_tables(connection: &Connection, query: &str) -> Result<Vec<String>, StatementError> {
-    let mut pages: Vec<i64> = Vec::new();
-    let mut program = connection.prepare(query).map_err(failed)?;
-    // A handler's own `EXPLAIN` opens no table, and cannot be explained.
-    if program.is_explain() == 0 {
-        let query = query.trim_start_matches(|it: char| it == ';' || it.is_whitespace());
-        program = connection.prepare(&format!("EXPLAIN {query}")).map_err(failed)?;
-        let mut instructions = program.raw_query();
-        while let Some(instruction) = instructions.next().map_err(failed)? {
-            if matches!(instruction.get::<_, String>("opcode").map_err(failed)?.as_str(), "OpenRead" | "ReopenIdx") {
-                pages.push(instruction.get("p2").map_err(failed)?);
-            }
-        }
-    }
-    let find =
-        |page| connection.query_row("SELECT tbl_name FROM sqlite_schema WHERE rootpage = ?1", [page], |row| row.get(0));
-    // The schema table is on the first page, and does not list itself.
-    pages
-        .into_iter()
-        .map(|page| if page == 1 { Ok("sqlite_master".to_owned()) } else { find(page).map_err(failed) })
-        .collect()
 }

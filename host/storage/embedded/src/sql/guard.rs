@@ -1,6 +1,6 @@
 //! What of the file a handler's statement may touch (P37): tables that handlers made, and nothing of the host's, no pragma, no other file.
 //!
-//! SQLite asks while it prepares a statement, for everything that the statement will do.
+//! SQLite's authorizer reports a statement's actions while it is prepared. [`program`] finds the reads that it omits.
 
 use std::{
     sync::{
@@ -12,11 +12,16 @@ use std::{
 
 use parking_lot::Mutex;
 use rusqlite::{
-    Connection,
+    Connection, Statement,
     hooks::{AuthAction, AuthContext, Authorization},
 };
+use sprag_core::sql::StatementError;
 
-use super::{access, results::REFUSED};
+use super::{
+    access,
+    program::{self, RootPages},
+    results::{REFUSED, failed},
+};
 use crate::schema;
 
 /// Virtual machine instructions between two looks at the clock: well under a millisecond.
@@ -32,6 +37,7 @@ pub(crate) struct Guard {
 impl Guard {
     pub(crate) fn watch(&self, connection: &mut Connection) -> rusqlite::Result<()> {
         super::typed::register(connection)?;
+        program::register(connection)?;
         let guard = self.clone();
         connection.authorizer(Some(move |context: AuthContext<'_>| {
             if !guard.watches.load(Relaxed) {
@@ -63,6 +69,23 @@ impl Guard {
         result
     }
 
+    /// Refuses an untyped statement whose program reads a table of the host. Call it before the statement is executed.
+    pub(super) fn check_program(
+        &self,
+        connection: &Connection,
+        prepared: &Statement<'_>,
+        text: &str,
+    ) -> Result<(), StatementError> {
+        let pages = self.as_host(|| RootPages::load(connection)).map_err(failed)?;
+        for table in pages.tables_read(connection, prepared, text).map_err(failed)? {
+            if let Some(refusal) = of_host(table) {
+                return Err(StatementError::Refused(refusal));
+            }
+            access::note_read(table);
+        }
+        Ok(())
+    }
+
     /// Lets the host read its own tables in the middle of a handler's statement.
     pub(crate) fn as_host<T>(&self, work: impl FnOnce() -> T) -> T {
         let was_watching = self.watches.swap(false, Relaxed);
@@ -72,7 +95,7 @@ impl Guard {
     }
 }
 
-fn of_host(table: &str) -> Option<String> {
+pub(super) fn of_host(table: &str) -> Option<String> {
     let name = table.to_ascii_lowercase();
     (schema::TABLES.contains(&name.as_str()) || name.starts_with("sprag_"))
         .then(|| format!("{table:?} is a table name reserved for the host"))

@@ -12,8 +12,9 @@ use sprag_migrations::{History, Migration, MigrationError, pending};
 use sprag_store::Sql;
 
 use super::{
-    guard::why_not,
+    guard::{of_host, why_not},
     migration_hint::migration_hint,
+    program::{self, RootPages},
     typed::{self, Draws, migration::Division},
 };
 use crate::{
@@ -135,7 +136,7 @@ fn apply(shared: &Shared, migrations: &[Migration]) -> Result<Vec<usize>, Migrat
     let times = shared.sql_clock.start_statement(None);
     let executed = times.during(|| execute(&transaction, migration, sql, &authorizer));
     if let Some(refusal) = std::mem::take(&mut *authorizer.lock()).refusal {
-        return Err(migration.failed(None, format!("migrations have the same restrictions as handlers: {refusal}")));
+        return Err(restricted(migration, &refusal));
     }
     executed?;
     let orphan = transaction.query_row("PRAGMA foreign_key_check", [], |row| row.get::<_, String>(0)).optional();
@@ -149,6 +150,10 @@ fn apply(shared: &Shared, migrations: &[Migration]) -> Result<Vec<usize>, Migrat
     Ok(pending)
 }
 
+fn restricted(migration: &Migration, refusal: &str) -> MigrationError {
+    migration.failed(None, format!("migrations have the same restrictions as handlers: {refusal}"))
+}
+
 /// SQLite changes a column by rebuilding its table, and dropping the old one must not cascade. Foreign keys are
 /// therefore checked at the end, which needs a connection other than the writer's.
 fn connect(shared: &Shared, authorizer: Arc<Mutex<Authorizer>>) -> rusqlite::Result<Connection> {
@@ -157,6 +162,7 @@ fn connect(shared: &Shared, authorizer: Arc<Mutex<Authorizer>>) -> rusqlite::Res
     connection.pragma_update(None, "foreign_keys", false)?;
     shared.options.set_durability(&connection)?;
     typed::register(&connection)?;
+    program::register(&connection)?;
     connection.authorizer(Some(move |context: AuthContext<'_>| authorizer.lock().check(&context.action)))?;
     Ok(connection)
 }
@@ -184,6 +190,12 @@ fn execute(
         let start = script[end..].find(&text).map(|offset| end + offset);
         end = start.map_or(end, |start| start + text.len());
         let refused = |error| migration.failed(start.map(|start| first_line(script, start)), error);
+
+        let pages = RootPages::load(connection).map_err(failed)?;
+        let tables = pages.tables_read(connection, &statement, &text).map_err(failed)?;
+        if let Some(refusal) = tables.into_iter().find_map(of_host) {
+            return Err(restricted(migration, &refusal));
+        }
 
         let division = Division::find(connection, &text).map_err(refused)?;
         if let Some(division) = &division {

@@ -7,6 +7,7 @@ mod guard;
 mod handlers;
 mod migration_hint;
 mod migrations;
+mod program;
 mod read_set;
 mod results;
 mod serial_snapshots;

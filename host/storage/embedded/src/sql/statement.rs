@@ -17,12 +17,12 @@ use crate::{serials::SerialColumn, writer::Tx};
 type Answer = Result<Rows, StatementError>;
 
 /// Carries out a statement that only reads. None: it writes, and was not carried out.
-pub(super) fn read(connection: &Connection, statement: &Statement) -> Option<Answer> {
+pub(super) fn read(connection: &Connection, guard: &Guard, statement: &Statement) -> Option<Answer> {
     if statement.mode != Mode::Untyped {
         return typed::read(connection, statement);
     }
     match connection.prepare(&statement.text) {
-        Ok(prepared) if prepared.readonly() => Some(run(prepared, statement)),
+        Ok(prepared) if prepared.readonly() => Some(run(connection, guard, prepared, statement)),
         Ok(_) => None,
         Err(error) => Some(Err(failed(error))),
     }
@@ -42,7 +42,7 @@ pub(super) fn write(tx: &mut Tx<'_>, guard: &Guard, statement: &Statement) -> An
     let before = tx.connection.total_changes();
     let prepared = tx.connection.prepare(&statement.text).map_err(failed)?;
     let reads = prepared.readonly();
-    let rows = run(prepared, statement)?;
+    let rows = run(tx.connection, guard, prepared, statement)?;
     let affected = if reads { rows.affected } else { tx.connection.total_changes() - before };
     Ok(Rows { affected, is_write: !reads, ..rows })
 }
@@ -60,7 +60,8 @@ fn write_typed(tx: &mut Tx<'_>, guard: &Guard, statement: &Statement) -> Answer 
     result
 }
 
-fn run(mut prepared: rusqlite::Statement<'_>, statement: &Statement) -> Answer {
+fn run(connection: &Connection, guard: &Guard, mut prepared: rusqlite::Statement<'_>, statement: &Statement) -> Answer {
+    guard.check_program(connection, &prepared, &statement.text)?;
     bind(&mut prepared, &statement.parameters)?;
     let columns: Vec<String> = prepared.column_names().map(str::to_owned).collect();
     collect(&mut prepared, statement, columns, |_, stored| Ok(value(stored)), failed)

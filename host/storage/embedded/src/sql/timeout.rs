@@ -26,11 +26,11 @@ pub(super) fn read(
 ) -> Option<Result<Rows, StatementError>> {
     let timeout = of(statement).filter(|timeout| *timeout < limit);
     let deadline = real::instant() + timeout.unwrap_or(limit);
-    match guard.during(deadline, || statement::read(connection, statement))? {
+    match guard.during(deadline, || statement::read(connection, guard, statement))? {
         // The usual text names `limits.sql_time`, which would fail the run.
         Err(StatementError::Failed { code, .. }) if code == QUERY_CANCELED && timeout.is_some() => {
             Some(Err(StatementError::failed(QUERY_CANCELED, "canceling statement due to statement timeout")))
         }
-        result => Some(result.and_then(|rows| access::describe(connection, statement, rows))),
+        result => Some(result.and_then(|rows| access::describe(connection, rows))),
     }
 }

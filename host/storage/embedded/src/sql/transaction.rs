@@ -432,7 +432,7 @@ impl Turn {
             .and_then(|_| timeout::read(&self.guard, tx.connection, statement, remaining))
             .unwrap_or_else(|| {
                 let rows = self.guard.during(deadline, || statement::write(tx, &self.guard, statement))?;
-                access::describe(tx.connection, statement, rows)
+                access::describe(tx.connection, rows)
             });
         // SQLite rolls the whole group back to stop a statement that takes too long, or when the disk is full.
         let is_rolled_back = tx.connection.is_autocommit();
