@@ -1,35 +1,34 @@
-"""The combinations of language, server, driver and database that a run tests. As a program, it prints the languages."""
+"""The combinations of language, driver and database that a run tests. As a program, it prints the languages."""
 
 import os
 from typing import NamedTuple
 
 IS_SOAK = bool(os.environ.get("SPRAG_SOAK"))
 IN_CI = [
-    "typescript/node/drizzle/postgresql",
-    "python/asgi/sqlalchemy/postgresql",
-    "python/wsgi/dbapi/sqlite",
-    "dotnet/aspnetcore/connection/postgresql",
+    "typescript/drizzle/postgresql",
+    "python/sqlalchemy/postgresql",
+    "python/dbapi/sqlite",
+    "dotnet/connection/postgresql",
 ]
 IN_SOAK = [
-    "typescript/express/pg/postgresql",
-    "typescript/fastify/kysely/postgresql",
-    "typescript/hono/prisma/postgresql",
-    "typescript/node/pg/sqlite",
-    "typescript/express/drizzle/sqlite",
-    "typescript/hono/kysely/sqlite",
-    "typescript/fastify/prisma/sqlite",
-    "python/fastapi/psycopg2/postgresql",
-    "python/flask/dbapi/postgresql",
-    "python/django/django/postgresql",
-    "python/flask/sqlalchemy/sqlite",
-    "python/django/django/sqlite",
-    "dotnet/aspnetcore/scope/postgresql",
+    "typescript/pg/postgresql",
+    "typescript/kysely/postgresql",
+    "typescript/prisma/postgresql",
+    "typescript/pg/sqlite",
+    "typescript/drizzle/sqlite",
+    "typescript/kysely/sqlite",
+    "typescript/prisma/sqlite",
+    "python/psycopg2/postgresql",
+    "python/dbapi/postgresql",
+    "python/django/postgresql",
+    "python/sqlalchemy/sqlite",
+    "python/django/sqlite",
+    "dotnet/scope/postgresql",
 ]
 
 
 class Combination(NamedTuple):
     language: str
-    server: str
     driver: str
     database: str
 
@@ -42,7 +41,7 @@ def select(patterns: str) -> list[Combination]:
     listed = IN_CI + (IN_SOAK if IS_SOAK else [])
     names = [] if patterns else listed
     for pattern in patterns.replace(",", " ").split():
-        found = [pattern] if pattern.count("/") == 3 else [it for it in listed if it.startswith(f"{pattern}/")]
+        found = [pattern] if pattern.count("/") == 2 else [it for it in listed if it.startswith(f"{pattern}/")]
         if not found and pattern != "none":
             raise SystemExit(f"SPRAG_SERVICES: {pattern} matches none of {', '.join(listed)}")
         names += found

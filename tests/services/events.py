@@ -1,21 +1,17 @@
-"""The host's side of the protocol: signed CloudEvents, the steps of a `Script`, and responses."""
+"""The contents of frames: CloudEvents, the steps of a `Script`, and results."""
 
-import base64
 import json
 import secrets
 import time
 import uuid
-from dataclasses import dataclass
-from datetime import UTC, datetime
-from decimal import Decimal
 from typing import Any
 
+from databases import SCRATCH
 from fixture import Gate
-from standardwebhooks import Webhook
 
-SECRET = "whsec_" + base64.b64encode(secrets.token_bytes(32)).decode()
-RESULT_TYPE = "application/vnd.sprag.result+json"
 Step = dict[str, Any]
+AWAIT_CANCEL = {"op": "await_cancel"}
+EXIT = {"op": "exit"}
 
 
 def now_ms() -> int:
@@ -52,16 +48,6 @@ def encode_event(event_type: str, data: str | None = None, **attributes: Any) ->
 
 def encode_script(*steps: Step, **attributes: Any) -> bytes:
     return encode_event("Script", json.dumps({"steps": steps}), **attributes)
-
-
-def sign(body: bytes, offset_seconds: int = 0, secret: str = SECRET) -> dict[str, str]:
-    request_id, timestamp = new_name(), int(time.time()) + offset_seconds
-    return {
-        "content-type": "application/cloudevents+json",
-        "webhook-id": request_id,
-        "webhook-timestamp": str(timestamp),
-        "webhook-signature": Webhook(secret).sign(request_id, datetime.fromtimestamp(timestamp, UTC), body),
-    }
 
 
 def once(*steps: Step, join: bool = False) -> Step:
@@ -105,31 +91,33 @@ class RunCounter:
         return int(self.gate.arrivals.qsize())
 
 
-@dataclass
-class Response:
-    status: int
-    media_type: str
-    body: bytes
+class Blocker:
+    """`step` blocks its thread or event loop until `release` is called."""
 
-    @property
-    def result(self) -> dict[str, Any]:
-        """The body, with exact numbers and without null or empty members. It must agree with the status."""
-        if self.status == 204:
-            return {"result": "done"}
-        assert self.media_type == RESULT_TYPE, self
-        result = json.loads(self.body, parse_float=Decimal)
-        statuses, members = RESULTS[result["result"]]
-        assert self.status in statuses, self
-        assert result.keys() <= {"result", *members}, self
-        return {name: value for name, value in result.items() if value not in (None, [])}
+    def __init__(self) -> None:
+        self.path = SCRATCH / new_name()
+        self.step = {"op": "block", "path": str(self.path)}
+
+    def release(self) -> None:
+        self.path.touch()
 
 
 EFFECTS = ["reply", "publish", "timers"]
-RESULTS = {
-    "done": (range(200, 300), EFFECTS),
-    "handoff": (range(200, 300), [*EFFECTS, "reason", "external_id", "expected_by"]),
-    "discard": (range(200, 300), ["reason"]),
-    "failed": ([500], ["kind", "text", "stack", "retry_after_ms"]),
-    "transient": ([429], ["text", "stack", "retry_after_ms"]),
-    "dead-letter": ([422], ["reason", "text", "stack"]),
+RESULT_MEMBERS = {
+    "done": EFFECTS,
+    "handoff": [*EFFECTS, "reason", "external_id", "expected_by"],
+    "discard": ["reason"],
+    "failed": ["kind", "text", "stack", "retry_after_ms"],
+    "transient": ["text", "stack", "retry_after_ms"],
+    "dead-letter": ["reason", "text", "stack"],
+    "wait": ["text"],
 }
+
+
+def read_result(frame: dict[str, Any]) -> dict[str, Any]:
+    """Checks a `result` frame. Returns its result with `cause` and `repeat`, and without null or empty members."""
+    result = frame["result"]
+    assert frame.keys() <= {"frame", "run", "result", "cause", "repeat"}, frame
+    assert result.keys() <= {"result", *RESULT_MEMBERS[result["result"]]}, frame
+    members = result | {"cause": frame.get("cause"), "repeat": frame.get("repeat") or None}
+    return {name: value for name, value in members.items() if value not in (None, [])}

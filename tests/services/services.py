@@ -1,4 +1,4 @@
-"""The processes of the test services, and a base class for tests that send requests to them."""
+"""The processes of the test services, and base classes for tests that run them against a fake host."""
 
 import os
 import socket
@@ -7,14 +7,14 @@ import unittest
 from collections.abc import Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache
-from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-from combinations import SELECTED, Combination
+from combinations import LANGUAGES, SELECTED, Combination
 from databases import AT_EXIT, SCRATCH, Database
-from events import SECRET, Response, Step, encode_script, new_name, sign, sql
-from fixture import LIMIT, until
+from events import Blocker, Step, encode_script, new_name, sql
+from fake_host import FakeHost, Job
+from fixture import LIMIT, Gate, until
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -24,7 +24,8 @@ COMMANDS: dict[str, list[str | Path]] = {
     "python": [TOOLS / "python/bin/python", HERE / "python/service.py"],
     "dotnet": [ROOT / "tests/scripts/dotnet", TOOLS / "dotnet/Service.dll"],
 }
-ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT / "host/clients/python"), "SPRAG_SECRET": SECRET}
+ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT / "host/clients/python")}
+FAKE_TOKEN = new_name()
 BACKGROUND = ThreadPoolExecutor(512)
 
 
@@ -36,59 +37,76 @@ def reserve_port() -> int:
     return int(reservation.getsockname()[1])
 
 
-def read_response(response: HTTPResponse) -> Response:
-    return Response(response.status, response.getheader("content-type", "").partition(";")[0], response.read())
+class Process:
+    """A test service. README.md lists its variables."""
 
-
-class Service:
-    def __init__(self, combination: Combination, database: Database) -> None:
-        self.combination, self.database = combination, database
-        self.name = str(combination)
-        self.port = reserve_port()
-        self.address = f"127.0.0.1:{self.port}"
-        self.url = f"http://{self.address}/sprag"
+    def __init__(self, language: str, **variables: object) -> None:
+        self.language = language
+        self.variables = {name: str(value) for name, value in variables.items()}
         self.log = SCRATCH / f"{new_name()}.log"
         self.process: subprocess.Popen[bytes]
 
     def start(self) -> None:
-        language, server, driver, _ = self.combination
-        settings = {"PORT": str(self.port), "SERVER": server, "DRIVER": driver, "DATABASE_URL": self.database.url}
+        environment = ENVIRONMENT | self.variables
         with self.log.open("w") as log:
-            self.process = subprocess.Popen(COMMANDS[language], env=ENVIRONMENT | settings, stdout=log, stderr=log)
+            self.process = subprocess.Popen(COMMANDS[self.language], env=environment, stdout=log, stderr=log)
         AT_EXIT.callback(self.kill)
-        until(lambda: "ready" in self.log.read_text().splitlines() or self.process.poll() is not None)
-        assert self.process.poll() is None, f"{self.name} has exited:\n{self.log.read_text()}"
+        until(lambda: "ready" in self.lines or self.process.poll() is not None)
+        assert "ready" in self.lines, f"the {self.language} service has exited:\n{self.log.read_text()}"
 
     def kill(self) -> None:
         self.process.kill()
         self.process.wait()
 
-    def connect(self) -> HTTPConnection:
-        return HTTPConnection(self.address, timeout=LIMIT)
+    @property
+    def lines(self) -> list[str]:
+        return self.log.read_text().splitlines()
 
-    def send(self, body: bytes, headers: dict[str, str] | None = None, method: str = "POST") -> Response:
-        connection = self.connect()
+    @property
+    def health(self) -> str | None:
+        return next((line for line in reversed(self.lines) if line in ("healthy", "unhealthy")), None)
+
+    def await_clean_exit(self) -> None:
+        """The line `stopped` shows that `run` has returned, and that the library has not ended the process."""
+        assert self.process.wait(LIMIT) == 0 and "stopped" in self.lines, self.log.read_text()
+
+
+class Worker(Process):
+    """A test service with a fake host of its own."""
+
+    def __init__(self, name: str, language: str, host: FakeHost, **variables: object) -> None:
+        super().__init__(language, SPRAG_URL=host.url, SPRAG_TOKEN=FAKE_TOKEN, **variables)
+        self.name, self.host = name, host
+
+    def send(self, event: bytes, **members: Any) -> dict[str, Any]:
+        """Runs an event, and returns its result. The members are those of the `run` frame."""
         try:
-            connection.request(method, "/sprag", body, sign(body) if headers is None else headers)
-            return read_response(connection.getresponse())
-        except OSError as error:
+            return self.host.start_event(event, **members).finish()
+        except AssertionError as error:
             error.add_note(f"The log of {self.name} ends with:\n{self.log.read_text()[-3000:]}")
             raise
-        finally:
-            connection.close()
 
     def run(self, *steps: Step, **attributes: Any) -> dict[str, Any]:
-        return self.send(encode_script(*steps, **attributes)).result
+        return self.send(encode_script(*steps, **attributes))
 
-    def run_in_background(self, *steps: Step, **attributes: Any) -> Future[dict[str, Any]]:
-        return BACKGROUND.submit(self.run, *steps, **attributes)
+    def run_in_background(self, *steps: Step, **attributes: Any) -> Job:
+        return self.host.start_event(encode_script(*steps, **attributes))
+
+
+class Service(Worker):
+    """A worker with a database."""
+
+    def __init__(self, combination: Combination, database: Database) -> None:
+        variables = {"DRIVER": combination.driver, "DATABASE_URL": database.url, "CONCURRENCY": 32}
+        super().__init__(str(combination), combination.language, FakeHost(), **variables)
+        self.combination, self.database = combination, database
 
 
 class Row:
     """A row that a job inserts with `insert`. Nothing prevents a second copy."""
 
-    def __init__(self, service: Service) -> None:
-        self.database, self.name = service.database, new_name()
+    def __init__(self, database: Database) -> None:
+        self.database, self.name = database, new_name()
         self.insert = sql(f"INSERT INTO writes (name) VALUES ('{self.name}')")
 
     @property
@@ -96,16 +114,20 @@ class Row:
         return len(self.database.query("SELECT 1 FROM writes WHERE name = ?", self.name))
 
 
-def start_service(combination: Combination) -> Service:
-    """Starts a service on a new database."""
-    database = Database(combination.database)
+def create_database(kind: str) -> Database:
+    database = Database(kind)
     database.query("CREATE TABLE writes (name text NOT NULL, value text)")
     database.query("CREATE TABLE uniques (name text PRIMARY KEY)")
     if not database.is_sqlite:
         # Stands for the application's own setting. A library that waits this long fails its test.
         name = database.column("SELECT current_database()")[0]
         database.query(f"ALTER DATABASE {name} SET lock_timeout = '1h'")
-    service = Service(combination, database)
+    return database
+
+
+def start_service(combination: Combination) -> Service:
+    """Starts a service on a new database."""
+    service = Service(combination, create_database(combination.database))
     service.start()
     return service
 
@@ -124,10 +146,27 @@ def one_per_language() -> list[Combination]:
     return list({it.language: it for it in reversed(SELECTED) if it.database == "postgresql"}.values())[::-1]
 
 
-class ServiceTestCase(unittest.TestCase):
-    """`each_client` runs a test for each service of `combinations`."""
-
+class ResultTestCase(unittest.TestCase):
     maxDiff = 4000
+
+    def assert_result(self, actual: dict[str, Any], result: str, **members: Any) -> None:
+        expected = {"result": result} | members
+        self.assertEqual({name: actual.get(name) for name in expected}, expected, actual)
+
+    def new_gate(self) -> Gate:
+        gate = Gate()
+        self.addCleanup(gate.open)
+        return gate
+
+    def new_blocker(self) -> Blocker:
+        blocker = Blocker()
+        self.addCleanup(blocker.release)
+        return blocker
+
+
+class ServiceTestCase(ResultTestCase):
+    """`each_client` runs a test for each service of `combinations`. All such tests share these services."""
+
     combinations = SELECTED
     clients: list[Service]
 
@@ -137,6 +176,27 @@ class ServiceTestCase(unittest.TestCase):
             raise unittest.SkipTest("SPRAG_SERVICES selects no service for these tests")
         cls.clients = shared_services(cls.combinations)
 
-    def assert_result(self, actual: dict[str, Any], result: str, **members: Any) -> None:
-        expected = {"result": result} | members
-        self.assertEqual({name: actual.get(name) for name in expected}, expected, actual)
+
+class Library(NamedTuple):
+    name: str
+    language: str
+    variables: dict[str, str]
+
+
+LIBRARIES = [Library(language, language, {}) for language in LANGUAGES]
+LIBRARIES += [Library("python-async", "python", {"STYLE": "async"})] if "python" in LANGUAGES else []
+
+
+@unittest.skipUnless(LIBRARIES, "SPRAG_SERVICES selects no language")
+class LibraryTestCase(ResultTestCase):
+    """`each_client` runs a test for each library. The test starts its own worker, which has no database."""
+
+    clients = LIBRARIES
+
+    def start_worker(self, library: Library, host: FakeHost | None = None, **variables: object) -> Worker:
+        """By default the lease is so short that a `hello` follows every 100 ms."""
+        host = host or FakeHost(lease_ms=300)
+        worker = Worker(library.name, library.language, host, **library.variables, **variables)
+        worker.start()
+        self.addCleanup(worker.kill)
+        return worker

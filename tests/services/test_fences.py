@@ -1,12 +1,11 @@
 """The fence of `once`, and its waits for locks."""
 
 import hashlib
-from time import monotonic
 from typing import Any
 
 from combinations import SELECTED
 from events import RunCounter, catch, new_key, new_name, now_ms, once, reply, sql, throw, wait_at
-from fixture import LIMIT, ODD, Gate, each_client
+from fixture import ODD, each_client
 from services import Row, Service, ServiceTestCase
 
 
@@ -42,7 +41,7 @@ class Fences(ServiceTestCase):
         first = dispatch(session, start, spragkey=new_key())
         result = service.run(once(reply("First")), **first)
         self.assert_result(service.run(once(), **dispatch(session, start + 1)), "done")
-        self.assertEqual(service.run(once(), **first), result)
+        self.assertEqual(service.run(once(), **first), result | {"repeat": True})
 
     @each_client
     def test_a_failed_job_does_not_raise_the_fence(self, service: Service) -> None:
@@ -52,7 +51,7 @@ class Fences(ServiceTestCase):
 
     @each_client
     def test_similar_sessions_have_separate_fences(self, service: Service) -> None:
-        row, name, start = Row(service), new_name(), now_ms()
+        row, name, start = Row(service.database), new_name(), now_ms()
         sessions = [name + suffix for suffix in ("a", "A", "a ", "a\0", "\u00e4", "a\u0308")] + [None, None]
         # Each would be stale behind the one before it.
         for number, session in enumerate(sessions):
@@ -62,19 +61,16 @@ class Fences(ServiceTestCase):
         self.assertEqual(row.count, len(sessions) + 1)
 
     @each_client
-    def test_a_held_job_makes_its_copy_and_its_successor_transient(self, service: Service) -> None:
-        row, gate, runs = Row(service), Gate(), RunCounter()
-        self.addCleanup(gate.open)
+    def test_a_held_job_makes_its_copy_and_its_successor_wait(self, service: Service) -> None:
+        row, gate, runs = Row(service.database), self.new_gate(), RunCounter()
         session, key, start = new_name(), new_key(), now_ms()
         held = service.run_in_background(once(wait_at(gate), row.insert), **dispatch(session, start, spragkey=key))
         gate.await_run()
         waiters = [dispatch(session, start + 1, spragkey=key), dispatch(session, start + 2)]
-        began = monotonic()
         for waiter in [service.run_in_background(once(runs.step), **attributes) for attributes in waiters]:
-            self.assert_result(waiter.result(LIMIT), "transient")
-        self.assertGreater(monotonic() - began, 0.5, "once did not wait for the lock")
+            self.assert_result(waiter.finish(), "wait", cause=None)
         gate.open()
-        self.assert_result(held.result(LIMIT), "done")
+        self.assert_result(held.finish(), "done")
         for attributes in waiters:
             self.assert_result(service.run(once(runs.step), **attributes), "done")
         self.assertEqual((row.count, runs.count), (1, 1))
@@ -85,14 +81,13 @@ class PostgresLocks(ServiceTestCase):
 
     @each_client
     def test_other_sessions_do_not_wait(self, service: Service) -> None:
-        row, gate = Row(service), Gate()
-        self.addCleanup(gate.open)
+        row, gate = Row(service.database), self.new_gate()
         sessions = [None, None, *(new_name() for _ in range(14))]
         jobs = [service.run_in_background(once(row.insert, wait_at(gate)), spragsession=it) for it in sessions]
         for _ in jobs:
             gate.await_run()
         gate.open()
-        self.assertEqual([job.result(LIMIT) for job in jobs], [{"result": "done"}] * 16)
+        self.assertEqual([job.finish() for job in jobs], [{"result": "done"}] * 16)
         self.assertEqual(row.count, 16)
 
     @each_client

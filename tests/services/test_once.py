@@ -1,26 +1,11 @@
 """The marker of `once`: a job commits once, and a repeat returns its effects."""
 
 import json
-from contextlib import closing
 from decimal import Decimal
 
 from combinations import SELECTED
-from events import (
-    RunCounter,
-    catch,
-    encode_script,
-    new_key,
-    new_name,
-    now_ms,
-    once,
-    publish,
-    reply,
-    sign,
-    sql,
-    throw,
-    wait_at,
-)
-from fixture import LIMIT, ODD, Gate, each_client, until
+from events import RunCounter, catch, new_key, new_name, now_ms, once, publish, reply, sql, throw, wait_at
+from fixture import LIMIT, ODD, each_client
 from services import Row, Service, ServiceTestCase, one_per_language
 
 EFFECTS = [
@@ -48,9 +33,9 @@ class Markers(ServiceTestCase):
     @each_client
     def test_a_job_commits_with_its_marker(self, service: Service) -> None:
         for join in (False, True):
-            row, key, dispatched = Row(service), new_key(), now_ms()
+            row, key, dispatched = Row(service.database), new_key(), now_ms()
             attributes = {"spragkey": key, "spragsession": f"{key}{ODD}", "spragdispatched": str(dispatched)}
-            self.assertEqual(service.send(encode_script(once(row.insert, join=join), **attributes)).status, 204)
+            self.assertEqual(service.run(once(row.insert, join=join), **attributes), {"result": "done"})
             self.assertEqual(row.count, 1)
             statement = "SELECT session, dispatched, outcome FROM sprag_markers WHERE marker = ?"
             [(session, stored, outcome)] = service.database.query(statement, key)
@@ -59,17 +44,18 @@ class Markers(ServiceTestCase):
     @each_client
     def test_a_repeat_returns_the_effects_without_running_the_job(self, service: Service) -> None:
         for join in (False, True):
-            row, runs, key = Row(service), RunCounter(), new_key()
+            row, runs, key = Row(service.database), RunCounter(), new_key()
             first = service.run(once(runs.step, row.insert, *EFFECTS, join=join), spragkey=key)
             self.assertEqual(first, service.run(*EFFECTS))
             [outcome] = read_outcomes(service, key)
             self.assertEqual(json.loads(outcome).keys(), {"reply", "publish", "timers", "handoff"})
-            self.assertEqual(service.run(once(runs.step, row.insert, join=join), spragkey=key, spragattempt=2), first)
+            repeated = service.run(once(runs.step, row.insert, join=join), spragkey=key, spragattempt=2)
+            self.assertEqual(repeated, first | {"repeat": True})
             self.assertEqual((runs.count, row.count), (1, 1))
 
     @each_client
     def test_the_key_and_not_the_id_identifies_the_work(self, service: Service) -> None:
-        row, attributes = Row(service), {"id": "same", "spragsession": new_name()}
+        row, attributes = Row(service.database), {"id": "same", "spragsession": new_name()}
         for _ in range(2):
             self.assert_result(service.run(once(row.insert), **attributes), "done")
         self.assertEqual(row.count, 2)
@@ -86,9 +72,10 @@ class Markers(ServiceTestCase):
 
     @each_client
     def test_an_error_after_the_job_keeps_its_commit(self, service: Service) -> None:
-        row, key = Row(service), new_key()
+        row, key = Row(service.database), new_key()
         job = once(row.insert, publish("Paid"))
-        self.assert_result(service.run(job, throw("error"), spragkey=key), "failed", kind="exception")
+        result = service.run(job, throw("error"), spragkey=key)
+        self.assert_result(result, "failed", kind="exception", cause="after-commit")
         self.assertEqual(row.count, 1)
         self.assertEqual([it["type"] for it in service.run(job, spragkey=key)["publish"]], ["Paid"])
         self.assertEqual(row.count, 1)
@@ -103,28 +90,29 @@ class Markers(ServiceTestCase):
     @each_client
     def test_concurrent_copies_run_once(self, service: Service) -> None:
         for session in (new_name(), None):
-            row, runs, attributes = Row(service), RunCounter(), {"spragkey": new_key(), "spragsession": session}
+            row, runs, attributes = (
+                Row(service.database),
+                RunCounter(),
+                {"spragkey": new_key(), "spragsession": session},
+            )
             job = [runs.step, row.insert]
             copies = [service.run_in_background(once(*job, reply(f"R{n}")), **attributes) for n in range(8)]
-            results = [copy.result(LIMIT) for copy in copies]
+            results = [copy.finish() for copy in copies]
             # On a slow machine, a copy can reach the limit of its lock wait.
-            self.assertLessEqual({result["result"] for result in results}, {"done", "transient"}, results)
+            self.assertLessEqual({result["result"] for result in results}, {"done", "wait"}, results)
             self.assertEqual(len({it["reply"]["type"] for it in results if it["result"] == "done"}), 1, results)
             self.assertEqual((runs.count, row.count), (1, 1))
 
     @each_client
-    def test_a_client_that_disconnects_does_not_abort_the_job(self, service: Service) -> None:
-        row, gate, runs = Row(service), Gate(), RunCounter()
-        self.addCleanup(gate.open)
-        body = encode_script(once(wait_at(gate), runs.step, row.insert))
-        with closing(service.connect()) as connection:
-            connection.request("POST", "/sprag", body, sign(body))
-            gate.await_run()
-        # The server sees this request after the end of the connection.
-        self.assert_result(service.run(), "done")
+    def test_a_lost_connection_to_the_host_does_not_abort_the_job(self, service: Service) -> None:
+        row, gate, runs, key = Row(service.database), self.new_gate(), RunCounter(), new_key()
+        step = once(wait_at(gate), runs.step, row.insert)
+        job = service.run_in_background(step, spragkey=key)
+        gate.await_run()
+        service.host.reconnect()
         gate.open()
-        until(lambda: row.count)
-        self.assertEqual(service.send(body).status, 204)
+        self.assertEqual(job.finish(), {"result": "done"})
+        self.assertEqual(service.run(step, spragkey=key), {"result": "done", "repeat": True})
         self.assertEqual((runs.count, row.count), (1, 1))
 
 
@@ -139,7 +127,8 @@ class AcrossLanguages(ServiceTestCase):
             [outcome] = read_outcomes(writer, key)
             for reader in self.clients:
                 with self.subTest(writer=writer.name, reader=reader.name):
-                    self.assertEqual(reader.run(once(throw("error")), spragkey=insert_marker(reader, outcome)), first)
+                    result = reader.run(once(throw("error")), spragkey=insert_marker(reader, outcome))
+                    self.assertEqual(result, first | {"repeat": True})
 
 
 class Errors(ServiceTestCase):
@@ -147,10 +136,11 @@ class Errors(ServiceTestCase):
     def test_an_error_or_a_discard_rolls_back_even_if_it_is_caught(self, service: Service) -> None:
         for error in ("error", "failed", "transient", "dead-letter", "discard"):
             for join in (False, True):
-                row, key = Row(service), new_key()
+                row, key = Row(service.database), new_key()
                 job = once(row.insert, publish("Lost"), throw(error, kind="card"), join=join)
                 for step in (job, catch(job)):
-                    self.assert_result(service.run(step, spragkey=key), "failed" if error == "error" else error)
+                    result = service.run(step, spragkey=key)
+                    self.assert_result(result, "failed" if error == "error" else error, cause=None)
                 self.assertEqual((row.count, read_outcomes(service, key)), (0, []), (error, join))
                 self.assertEqual(service.run(once(row.insert, join=join), spragkey=key), {"result": "done"})
                 self.assertEqual(row.count, 1)
@@ -161,13 +151,13 @@ class Errors(ServiceTestCase):
 
     @each_client
     def test_an_error_that_the_job_catches_does_not_roll_back(self, service: Service) -> None:
-        row = Row(service)
+        row = Row(service.database)
         self.assert_result(service.run(once(catch(throw("error")), row.insert)), "done")
         self.assertEqual(row.count, 1)
 
     @each_client
     def test_an_error_of_the_jobs_sql_is_an_exception(self, service: Service) -> None:
-        row = Row(service)
+        row = Row(service.database)
         result = service.run(once(row.insert, sql("SELECT * FROM no_such_table")))
         self.assert_result(result, "failed", kind="exception")
         self.assertIn("no_such_table", result["text"])
@@ -176,7 +166,7 @@ class Errors(ServiceTestCase):
     @each_client
     def test_a_caught_unique_violation_is_never_a_false_success(self, service: Service) -> None:
         for join in (False, True):
-            row, key = Row(service), new_key()
+            row, key = Row(service.database), new_key()
             insert = sql(f"INSERT INTO uniques VALUES ('{key}')")
             result = service.run(once(row.insert, insert, catch(insert), join=join), spragkey=key)
             # Only PostgreSQL aborts the transaction.
@@ -188,7 +178,7 @@ class Errors(ServiceTestCase):
 
     @each_client
     def test_a_job_that_rolls_back_is_aborted(self, service: Service) -> None:
-        row, key = Row(service), new_key()
+        row, key = Row(service.database), new_key()
         result = service.run(once(row.insert, sql("ROLLBACK")), spragkey=key)
         self.assert_result(result, "failed", kind="once-aborted")
         self.assertEqual((row.count, read_outcomes(service, key)), (0, []))
@@ -216,7 +206,7 @@ class Errors(ServiceTestCase):
 
     @each_client
     def test_a_second_once_is_an_error(self, service: Service) -> None:
-        first, second = Row(service), Row(service)
+        first, second = Row(service.database), Row(service.database)
         self.assert_result(service.run(once(first.insert), once(second.insert)), "failed")
         self.assertEqual((first.count, second.count), (1, 0))
         self.assert_result(service.run(once(second.insert, once(second.insert))), "failed")
@@ -231,7 +221,7 @@ class PostgresErrors(ServiceTestCase):
         codes = ("serialization_failure", "deadlock_detected")
         statements = [f"DO 'BEGIN RAISE {code}; END'" for code in codes]
         for statement in [*statements, "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(3600)"]:
-            row, runs, key = Row(service), RunCounter(), new_key()
+            row, runs, key = Row(service.database), RunCounter(), new_key()
             self.assert_result(service.run(once(runs.step, row.insert, sql(statement)), spragkey=key), "transient")
             self.assertEqual((runs.count, row.count), (1, 0), statement)
             self.assert_result(service.run(once(row.insert), spragkey=key), "done")
@@ -239,8 +229,7 @@ class PostgresErrors(ServiceTestCase):
 
     @each_client
     def test_a_connection_that_ends_while_the_job_waits_is_transient(self, service: Service) -> None:
-        row, gate = Row(service), Gate()
-        self.addCleanup(gate.open)
+        row, gate = Row(service.database), self.new_gate()
         held = service.run_in_background(once(row.insert, wait_at(gate)))
         gate.await_run()
         ended = service.database.column(
@@ -249,14 +238,14 @@ class PostgresErrors(ServiceTestCase):
         )
         self.assertEqual(ended, [True])
         gate.open()
-        self.assert_result(held.result(LIMIT), "transient")
+        self.assert_result(held.finish(), "transient")
         self.assert_result(service.run(once(row.insert)), "done")
         self.assertEqual(row.count, 1)
 
     @each_client
     def test_a_failed_commit_is_not_a_success(self, service: Service) -> None:
         service.database.query("CREATE TABLE deferred (number int UNIQUE DEFERRABLE INITIALLY DEFERRED)")
-        row = Row(service)
+        row = Row(service.database)
         job = once(row.insert, sql("INSERT INTO deferred VALUES (1), (1)"), publish("Lost"))
         for step in (job, catch(job)):
             self.assert_result(service.run(step), "failed")

@@ -23,7 +23,7 @@ JSON_TEXTS = [
 
 class Payloads(ServiceTestCase):
     def echo(self, service: Service, body: bytes) -> dict[str, Any]:
-        result = service.send(body).result
+        result = service.send(body)
         self.assert_result(result, "done")
         self.assertEqual(result["reply"]["type"], "Echoed")
         return result["reply"]["data"]
@@ -92,14 +92,15 @@ class Payloads(ServiceTestCase):
 
     @each_client
     def test_bytes_are_decoded_from_base64(self, service: Service) -> None:
-        payload = bytes(range(256)) * 4096
+        # The frame is just below `max_run_bytes`, and far above the default limits of WebSocket libraries.
+        payload = bytes(range(256)) * 23_400
         content_type = "application/octet-stream"
         body = encode_event("Echo", data_base64=base64.b64encode(payload).decode(), datacontenttype=content_type)
         self.assert_payload(service, body, content_type, payload)
 
     @each_client
     def test_a_parsed_body_keeps_its_digits(self, service: Service) -> None:
-        [message] = service.send(encode_event("Forward", JSON_TEXTS[0])).result["publish"]
+        [message] = service.send(encode_event("Forward", JSON_TEXTS[0]))["publish"]
         self.assertEqual((message["entity"], message["type"]), ("out", "Forwarded"))
         self.assertEqual(message["data"], {"invoice": 820982911946154508, "amount": Decimal("19.90")})
 
@@ -110,5 +111,5 @@ class Payloads(ServiceTestCase):
             encoded = base64.b64encode(payload).decode()
             bodies.append(encode_event("Forward", data_base64=encoded, datacontenttype="application/json"))
         for body in bodies:
-            result = service.send(body).result
+            result = service.send(body)
             self.assertEqual((result["result"], result.get("reason")), ("dead-letter", "bad-body"), (body, result))

@@ -19,17 +19,17 @@ def restore(service: Service, table: str) -> None:
 
 class ReleasedMarkers(ServiceTestCase):
     @each_client
-    def test_a_repeat_returns_the_recorded_response(self, service: Service) -> None:
+    def test_a_repeat_returns_the_recorded_result(self, service: Service) -> None:
         restore(service, "sprag_markers")
-        row, runs = Row(service), RunCounter()
+        row, runs = Row(service.database), RunCounter()
         result = service.run(once(runs.step, row.insert), spragkey=REQUEST["spragkey"])
-        self.assertEqual(result, RECORDED["response"])
+        self.assertEqual(result, {"repeat": True} | RECORDED["response"])
         self.assertEqual((runs.count, row.count), (0, 0))
 
     @each_client
     def test_a_recorded_fence_refuses_an_earlier_delivery(self, service: Service) -> None:
         restore(service, "sprag_fences")
-        row, earlier = Row(service), str(int(REQUEST["spragdispatched"]) - 1)
+        row, earlier = Row(service.database), str(int(REQUEST["spragdispatched"]) - 1)
         session = {name: REQUEST[name] for name in ("spragendpoint", "spragsession")}
         self.assert_result(service.run(once(row.insert), spragdispatched=earlier, **session), "transient")
         self.assertEqual(row.count, 0)

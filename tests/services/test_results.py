@@ -1,10 +1,10 @@
-"""How a handler's effects and errors appear in the response."""
+"""How a handler's effects and errors appear in its result."""
 
 import base64
 from datetime import UTC, datetime
 from typing import Any
 
-from events import catch, encode_event, encode_script, publish, reply, throw
+from events import catch, publish, reply, throw
 from fixture import ODD, each_client
 from services import Service, ServiceTestCase
 
@@ -34,9 +34,8 @@ class Results(ServiceTestCase):
         self.assertEqual(actual, list(expected))
 
     @each_client
-    def test_a_plain_success_has_no_body(self, service: Service) -> None:
-        response = service.send(encode_script())
-        self.assertEqual((response.status, response.body), (204, b""))
+    def test_a_plain_success_has_no_other_member(self, service: Service) -> None:
+        self.assertEqual(service.run(), {"result": "done"})
 
     @each_client
     def test_published_messages_keep_their_order_and_bodies(self, service: Service) -> None:
@@ -104,10 +103,3 @@ class Results(ServiceTestCase):
     @each_client
     def test_a_caught_error_outside_once_changes_nothing(self, service: Service) -> None:
         self.assertEqual(service.run(catch(throw("failed", kind="card"))), {"result": "done"})
-
-    @each_client
-    def test_a_type_without_a_handler_fails(self, service: Service) -> None:
-        for name in ("Unknown", "echo", "sprag.untyped", "constructor", "__proto__"):
-            result = service.send(encode_event(name, "{}")).result
-            self.assert_result(result, "failed", kind="unknown-type")
-            self.assertIn(name, result["text"])
