@@ -15,6 +15,7 @@
 mod conversions;
 mod defaults;
 mod report;
+mod services;
 mod stores;
 mod survey;
 mod unclaimed_types;
@@ -24,10 +25,11 @@ use std::path::{Path, PathBuf};
 use sprag_config::Config;
 use sprag_embedded::Upgrade;
 pub use sprag_releases::{HandlerFinding, HandlerVerdict};
-use sprag_runtime::Runtime;
+use sprag_runtime::{Registry, Runtime};
 
 pub use self::report::{
-    ChangedDefault, Obstacle, OutdatedStore, REFUSED, Report, Section, Status, WorkflowFinding, WorkflowVerdict,
+    ChangedDefault, Obstacle, OutdatedStore, REFUSED, Report, Section, ServiceFinding, ServiceVerdict, Status,
+    WorkflowFinding, WorkflowVerdict,
 };
 use self::survey::{Installation, Survey};
 pub use self::unclaimed_types::unclaimed_types;
@@ -53,7 +55,7 @@ pub struct Consent {
 pub async fn report(settings: &HostSettings, folder: &Path) -> Result<Report, Failure> {
     let outdated = stores::outdated(&settings.config).await?;
     if outdated.is_empty() {
-        return Ok(Report::default());
+        return review_configuration(&settings.config).await;
     }
     let runtime = resources::runtime(&settings.config).await?;
     Ok(Survey::take(Installation::new(settings, folder, &runtime), outdated).await?.report)
@@ -71,7 +73,7 @@ pub async fn apply(settings: &HostSettings, folder: &Path, consent: Consent) -> 
     if stores::outdated(config).await?.is_empty() {
         // The file may have been copied from an older data directory.
         conversions::convert_token_file(config)?;
-        return Ok(Report::default());
+        return review_configuration(config).await;
     }
     let runtime = resources::runtime(config).await?;
     let may_proceed = |report: &mut Report| {
@@ -80,6 +82,13 @@ pub async fn apply(settings: &HostSettings, folder: &Path, consent: Consent) -> 
         !is_blocked && (consent.has_backup || report.servers().next().is_none())
     };
     run(Installation::new(settings, folder, &runtime), may_proceed).await
+}
+
+/// The report of a host without outdated data, whose configuration can still be that of an earlier release.
+async fn review_configuration(config: &Config) -> Result<Report, Failure> {
+    let services = services::review(config, &Registry::new(Vec::new()), &[]).await?;
+    let status = if services.is_empty() { Status::UpToDate } else { Status::Blocked };
+    Ok(Report { status, services, ..Report::default() })
 }
 
 /// Upgrades the embedded engine of a host that has no other store, unless its user has something to decide.

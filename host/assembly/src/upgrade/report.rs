@@ -6,7 +6,8 @@ use std::{
 };
 
 use serde::Serialize;
-use sprag_core::ids::{EndpointName, EventType, SessionId};
+use sprag_config::Endpoint;
+use sprag_core::ids::{EndpointName, EventType, HandlerName, SessionId};
 use sprag_releases::{HandlerFinding, HandlerVerdict};
 
 use crate::failure::Failure;
@@ -22,6 +23,7 @@ pub struct Report {
     /// Those that the configuration has yet to state.
     pub defaults: Vec<ChangedDefault>,
     pub handlers: Vec<HandlerFinding>,
+    pub services: Vec<ServiceFinding>,
     /// The running workflows that need a conversion.
     pub workflows: Vec<WorkflowFinding>,
     /// The copy of the embedded database.
@@ -97,6 +99,33 @@ impl fmt::Display for ChangedDefault {
 }
 
 #[derive(Debug, Serialize)]
+pub struct ServiceFinding {
+    pub name: HandlerName,
+    /// The endpoint that the service leaves.
+    pub endpoint: Option<EndpointName>,
+    pub status: ServiceVerdict,
+    pub detail: String,
+    /// The `[[endpoint]]` sections that give the service its own endpoint.
+    pub split: Option<String>,
+}
+
+impl ServiceFinding {
+    pub(super) fn new(name: &HandlerName, endpoint: Option<&Endpoint>, status: ServiceVerdict, detail: String) -> Self {
+        Self { name: name.clone(), endpoint: endpoint.map(|it| it.name.clone()), status, detail, split: None }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ServiceVerdict {
+    RemovedKeys,
+    SharesEndpoint,
+    HasMessages,
+    /// Its markers will no longer match. This does not stop the upgrade.
+    Moves,
+}
+
+#[derive(Debug, Serialize)]
 pub struct WorkflowFinding {
     pub endpoint: EndpointName,
     pub session: SessionId,
@@ -118,6 +147,8 @@ pub enum WorkflowVerdict {
 pub enum Obstacle {
     Defaults,
     Handlers,
+    ServiceSettings,
+    ServiceMessages,
     /// `--hold` overrides this one.
     Workflows,
     Schema {
@@ -132,6 +163,11 @@ impl Obstacle {
                                key another value"
                 .to_owned(),
             Self::Handlers => "rebuild the handlers that cannot load, into the handlers folder".to_owned(),
+            Self::ServiceSettings => "change the configuration of the services as shown".to_owned(),
+            Self::ServiceMessages => "let the old release finish the messages of each service that moves: stop their \
+                                      senders, resubmit or skip the unresolved events, and cancel the timers and \
+                                      scheduled messages that are not due soon"
+                .to_owned(),
             Self::Workflows => "some workflows cannot continue: finish them on the old release, change the build, or \
                                 add --hold to keep them for an operator"
                 .to_owned(),
@@ -152,6 +188,13 @@ impl Report {
         if self.handlers_with(HandlerVerdict::NeedsRebuild).next().is_some() {
             obstacles.push(Obstacle::Handlers);
         }
+        let has_service = |status| self.services.iter().any(|service| service.status == status);
+        if has_service(ServiceVerdict::RemovedKeys) || has_service(ServiceVerdict::SharesEndpoint) {
+            obstacles.push(Obstacle::ServiceSettings);
+        }
+        if has_service(ServiceVerdict::HasMessages) {
+            obstacles.push(Obstacle::ServiceMessages);
+        }
         if self.count_held() > 0 {
             obstacles.push(Obstacle::Workflows);
         }
@@ -164,7 +207,9 @@ impl Report {
     pub fn needs_decision(&self) -> bool {
         // An interrupted upgrade began with that decision.
         let has_begun = self.stores.iter().all(OutdatedStore::is_migrated);
-        !self.obstacles().is_empty() || !has_begun && self.handlers_with(HandlerVerdict::CurrentRules).next().is_some()
+        let has_changes =
+            self.handlers_with(HandlerVerdict::CurrentRules).next().is_some() || !self.services.is_empty();
+        !self.obstacles().is_empty() || !has_begun && has_changes
     }
 
     /// The names of the outdated stores on database servers.
@@ -194,6 +239,9 @@ impl Report {
         } else if !unloadable.is_empty() {
             help = "rebuild these handlers and start again; `sprag upgrade` reports what the host will then do";
             format!("handlers cannot load:{unloadable}")
+        } else if !self.services.is_empty() {
+            let lines = self.services.iter().map(|service| format!("\n  {}: {}", service.name, service.detail));
+            format!("services need a decision:{}", String::from_iter(lines))
         } else if self.count_held() > 0 {
             format!("{} of its running workflows cannot continue on these handlers", self.count_held())
         } else {

@@ -2,12 +2,15 @@
 
 use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
-use sprag_config::{Config, Database, StoreKind};
+use sprag_config::{Config, Database, Endpoint, StoreKind, StoreRef};
 use sprag_core::ids::{EndpointName, EntityName};
 use sprag_embedded::{Engine, StateReader, Upgrade};
 use sprag_postgres::{PostgresEngine, PostgresStore};
 use sprag_sqlserver::SqlServerStore;
-use sprag_store::{State, Store};
+use sprag_store::{
+    State, Store,
+    survey::{EventCount, QueuedTypes},
+};
 use sprag_transport::MessageBrowser;
 use tokio::time::{Instant, sleep};
 
@@ -161,6 +164,54 @@ pub(super) async fn outdated_entities(
     }
     let entities = read_embedded(config)?.map(|reader| reader.entities()).transpose();
     Ok(entities.map_err(|error| store_failure(None, error))?.unwrap_or_default())
+}
+
+/// The endpoint's events, if its store is among `outdated`.
+pub(super) async fn outdated_events(
+    config: &Config,
+    outdated: &[OutdatedStore],
+    endpoint: &Endpoint,
+) -> Result<Vec<EventCount>, Failure> {
+    let server = match &endpoint.store {
+        StoreRef::Memory(_) => return Ok(Vec::new()),
+        StoreRef::Embedded(_) => config.host.engine.as_ref(),
+        StoreRef::Named(name) => Some(name),
+    };
+    if outdated.iter().all(|store| store.server.as_ref() != server) {
+        return Ok(Vec::new());
+    }
+    let Some(name) = server else {
+        let counts = read_embedded(config)?.map(|reader| reader.event_counts(&endpoint.name)).transpose();
+        return Ok(counts.map_err(|error| store_failure(None, error))?.unwrap_or_default());
+    };
+    let database = &config.stores[name];
+    if database.kind == StoreKind::Postgres {
+        PostgresStore::event_counts(&postgres_options(config, name, database), &endpoint.name)
+            .await
+            .map_err(refused(name))
+    } else {
+        SqlServerStore::event_counts(&sqlserver_options(config, name, database), &endpoint.name)
+            .await
+            .map_err(refused(name))
+    }
+}
+
+/// The active and scheduled messages of the endpoint's source, if that is in the engine, and the engine is outdated.
+pub(super) async fn outdated_messages(
+    config: &Config,
+    outdated: &[OutdatedStore],
+    endpoint: &Endpoint,
+) -> Result<QueuedTypes, Failure> {
+    let types = QueuedTypes::new(endpoint.formats.clone());
+    if endpoint.remote.is_some() || outdated.iter().all(|store| store.server != config.host.engine) {
+        return Ok(types);
+    }
+    if let Some(name) = &config.host.engine {
+        let options = postgres_options(config, name, &config.stores[name]);
+        return PostgresStore::count_queued(&options, &endpoint.source, types).await.map_err(refused(name));
+    }
+    let Some(reader) = read_embedded(config)? else { return Ok(types) };
+    reader.count_queued(&endpoint.source, types).map_err(|error| store_failure(None, error))
 }
 
 /// The embedded engine first, and then the others by name. Leaves out those without state of hosts.

@@ -21,6 +21,7 @@ use sprag_worker::{
 use super::{
     defaults::{self, OldData},
     report::{OutdatedStore, Report, Status, WorkflowFinding, WorkflowVerdict},
+    services,
     stores::{self, ReadableStore, store_failure},
 };
 use crate::{
@@ -95,7 +96,8 @@ impl Survey {
         let mut defaults = defaults::changed(&config, &OldData { stores: &outdated, entities });
         defaults.extend(defaults::unnamed_time_zones(&config).await?);
         let handlers = versions.findings.clone();
-        let mut report = Report { defaults, handlers, stores: outdated, ..Report::default() };
+        let services = services::review(&config, &registry, &outdated).await?;
+        let mut report = Report { defaults, handlers, services, stores: outdated, ..Report::default() };
         let mut endpoints = Vec::new();
         // A separate store of this host can be the engine of others.
         for store in stores.iter().filter(|store| report.stores.iter().any(|it| it.server == store.server)) {

@@ -9,7 +9,7 @@ use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
     resources,
     terminal::{self, BAD, GOOD, WAITING},
-    upgrade::{self, Consent, HandlerVerdict, Obstacle, Report, Status, WorkflowVerdict},
+    upgrade::{self, Consent, HandlerVerdict, Obstacle, Report, ServiceVerdict, Status, WorkflowVerdict},
 };
 use sprag_config::Config;
 
@@ -106,6 +106,18 @@ fn print_findings(report: &Report) -> Result<(), Failure> {
             HandlerVerdict::CurrentRules => (WAITING, "current rules"),
         };
         line(style, label, format!("handler {}: {}", handler.name, handler.detail))?;
+    }
+    for service in &report.services {
+        let (style, label) = match service.status {
+            ServiceVerdict::RemovedKeys => (BAD, "removed keys"),
+            ServiceVerdict::SharesEndpoint => (BAD, "needs split"),
+            ServiceVerdict::HasMessages => (BAD, "has messages"),
+            ServiceVerdict::Moves => (WAITING, "moves"),
+        };
+        line(style, label, format!("service {}: {}", service.name, service.detail))?;
+        if let Some(split) = &service.split {
+            output::line(&format!("\n{}", terminal::safe(split)))?;
+        }
     }
     for workflow in &report.workflows {
         let (style, label) = match workflow.status {

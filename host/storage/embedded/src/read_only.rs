@@ -11,15 +11,22 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rusqlite::{Connection, OpenFlags, OptionalExtension as _, Row};
 use sprag_core::{
-    ids::{EndpointName, EntityName, EventType},
+    ids::{Digest, EndpointName, EntityName, EventType},
     outcome::{Outcome, kind::NO_HANDLER},
 };
 use sprag_macros::async_trait;
-use sprag_store::{Error, State, Versioned, components::Components};
+use sprag_store::{
+    Error, State, Versioned,
+    components::Components,
+    survey::{EventCount, QueuedTypes},
+};
 
-use crate::{codes, components, engine::FILE, error::ReadFailure, options::OpenError, schema, state};
+use crate::{
+    codes, components, engine::FILE, error::ReadFailure, messages::SCHEDULED, options::OpenError, schema, state,
+};
 
-/// The schema versions that added the expiry of state keys, and the table of components.
+/// The schema versions that added the table `settled`, the expiry of state keys, and the table of components.
+const HAS_SETTLED: i64 = 3;
 const HAS_EXPIRY: i64 = 8;
 const HAS_COMPONENTS: i64 = 11;
 
@@ -73,6 +80,42 @@ impl StateReader {
             let parameters = (id, codes::outcome(Outcome::Unsupported), codes::outcome(Outcome::Failed), NO_HANDLER);
             let read = |row: &Row<'_>| Ok((row.get::<_, String>(0)?.into(), row.get::<_, i64>(1)?.unsigned_abs()));
             connection.prepare(sql)?.query_map(parameters, read)?.collect()
+        })
+    }
+
+    /// Reads all events of the endpoint.
+    pub fn event_counts(&self, endpoint: &EndpointName) -> Result<Vec<EventCount>, Error> {
+        self.read_endpoint(endpoint, |connection, id| {
+            let sql = "SELECT v.handler, v.digest, e.event_type, e.outcome, count(*) FROM event e \
+                       LEFT JOIN version v ON v.id = e.version WHERE e.endpoint = ?1 GROUP BY 1, 2, 3, 4";
+            let read = |row: &Row<'_>| {
+                Ok(EventCount {
+                    handler: row.get::<_, Option<String>>(0)?.map(Into::into),
+                    digest: row.get::<_, Option<[u8; 32]>>(1)?.map(Digest),
+                    event_type: row.get::<_, String>(2)?.into(),
+                    outcome: row.get::<_, Option<i64>>(3)?.and_then(codes::outcome_of).unwrap_or(Outcome::Pending),
+                    count: row.get::<_, i64>(4)?.unsigned_abs(),
+                })
+            };
+            connection.prepare(sql)?.query_map([id], read)?.collect()
+        })
+    }
+
+    /// Adds the entity's active and scheduled messages to `types`.
+    pub fn count_queued(&self, entity: &EntityName, mut types: QueuedTypes) -> Result<QueuedTypes, Error> {
+        if self.version < HAS_SETTLED {
+            return Ok(types);
+        }
+        self.read(|connection| {
+            let mut statement = connection.prepare(
+                "SELECT header, body FROM message WHERE state <= ?2 AND seq NOT IN settled \
+                 AND entity IN (SELECT id FROM entity WHERE lower(spec ->> 'name') = lower(?1))",
+            )?;
+            let mut rows = statement.query((entity.as_str(), SCHEDULED))?;
+            while let Some(row) = rows.next()? {
+                types.add(row.get_ref(0)?.as_bytes()?, row.get_ref(1)?.as_bytes()?);
+            }
+            Ok(types)
         })
     }
 

@@ -3,12 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use sprag_core::ids::{EndpointName, EntityName};
-use sprag_sql::SqlStore;
+use sprag_sql::{SqlStore, common::row::event_count};
+use sprag_store::survey::{EventCount, QueuedTypes};
 
 use crate::{
     abandoned::MID_STATEMENT,
     components::ComponentTable,
-    driver::{ReadColumn as _, Text},
+    driver::{ReadColumn as _, Text, convert},
     options::{OpenError, Options},
     pool::Connections,
     reindex, schema,
@@ -29,6 +30,15 @@ const HOSTS: &str = "SELECT DISTINCT format('user %s at %s', usename, coalesce(h
        OR pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND classid = $1 AND objsubid = 2)) ORDER BY 1";
 
 const ENTITIES: &str = "SELECT declared_name, requires_session FROM sprag_entity";
+
+const EVENT_COUNTS: &str =
+    "SELECT handler, digest, event_type, outcome, count(*) FROM sprag_event WHERE endpoint = $1 GROUP BY 1, 2, 3, 4";
+
+/// The parts of a queue with active and with scheduled messages.
+const QUEUED_PARTS: [i16; 2] = [0, 1];
+/// A page is small, because its bodies are in memory together.
+const QUEUED: &str = "SELECT seq, header, body FROM sprag_message WHERE part = $2 AND seq > $3 \
+     AND entity = (SELECT min(id) FROM sprag_entity WHERE lower(declared_name) = lower($1)) ORDER BY seq LIMIT 64";
 
 impl PostgresStore {
     /// The schema's version, if hosts refuse the database until it is upgraded.
@@ -69,6 +79,49 @@ impl PostgresStore {
             })
         });
         entities.await
+    }
+
+    /// Reads all events of the endpoint.
+    pub async fn event_counts(options: &Options, endpoint: &EndpointName) -> Result<Vec<EventCount>, OpenError> {
+        let endpoint = Text(endpoint.to_string());
+        let connections = Connections::new(options)?;
+        let counts = connections.open(move |connection| {
+            Box::pin(async move {
+                let rows = convert(connection.rows(EVENT_COUNTS, &[&endpoint]).await?)?;
+                Ok(rows.iter().map(|row| event_count(row)).collect::<Result<Vec<_>, _>>()?)
+            })
+        });
+        counts.await
+    }
+
+    /// Adds the entity's active and scheduled messages to `types`.
+    pub async fn count_queued(
+        options: &Options,
+        entity: &EntityName,
+        mut types: QueuedTypes,
+    ) -> Result<QueuedTypes, OpenError> {
+        let entity = Text(entity.to_string());
+        let connections = Connections::new(options)?;
+        let counted = connections.open(move |connection| {
+            Box::pin(async move {
+                if schema::version(&connection).await? < HAS_ENGINE {
+                    return Ok(types);
+                }
+                for part in QUEUED_PARTS {
+                    let mut after = i64::MIN;
+                    loop {
+                        let rows = connection.rows(QUEUED, &[&entity, &part, &after]).await?;
+                        let Some(last) = rows.last() else { break };
+                        after = last.read(0)?;
+                        for row in &rows {
+                            types.add(row.read(1)?, row.read(2)?);
+                        }
+                    }
+                }
+                Ok(types)
+            })
+        });
+        counted.await
     }
 
     /// Describes the hosts that are connected. The caller's other connections to the database count too.

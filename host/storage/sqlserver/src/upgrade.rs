@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use sprag_sql::SqlStore;
+use sprag_core::ids::EndpointName;
+use sprag_sql::{SqlStore, common::row::event_count};
+use sprag_store::survey::EventCount;
 
 use crate::{
     address::Address,
@@ -19,6 +21,9 @@ const HAS_EXPIRY: i32 = 5;
 /// Other sessions are visible only with `VIEW SERVER STATE`, or `VIEW DATABASE STATE` on Azure.
 const HOSTS: &str = "SELECT s.login_name FROM sys.dm_exec_sessions AS s \
      WHERE s.database_id = DB_ID() AND s.session_id <> @@SPID AND s.program_name = ? ORDER BY s.login_name";
+
+const EVENT_COUNTS: &str = "SELECT handler, digest, event_type, outcome, COUNT(*) FROM #event WHERE endpoint = ? \
+     GROUP BY handler, digest, event_type, outcome";
 
 impl SqlServerStore {
     /// The schema's version, if hosts refuse the database until it is upgraded.
@@ -38,6 +43,19 @@ impl SqlServerStore {
         });
         let found = found.await?;
         Ok((found >= HAS_EXPIRY).then(|| SqlStore::new(Arc::new(connections), options.pool_size, 0, None)))
+    }
+
+    /// Reads all events of the endpoint.
+    pub async fn event_counts(options: &Options, endpoint: &EndpointName) -> Result<Vec<EventCount>, OpenError> {
+        let endpoint = endpoint.to_string();
+        let connections = Connections::new(options)?;
+        let counts = connections.open(move |connection| {
+            Box::pin(async move {
+                let rows = connection.rows(Script::of(EVENT_COUNTS, vec![endpoint.as_str().into()])).await?;
+                Ok(rows.iter().map(|row| event_count(row)).collect::<Result<Vec<_>, _>>()?)
+            })
+        });
+        counts.await
     }
 
     /// Describes the visible connections with this store's application name, including the caller's other ones.

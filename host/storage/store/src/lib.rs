@@ -37,6 +37,7 @@ pub mod shared;
 pub mod snapshot;
 pub mod sql;
 mod state;
+pub mod survey;
 pub mod workflows;
 pub mod wrapper;
 

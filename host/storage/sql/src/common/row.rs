@@ -1,8 +1,8 @@
 //! Result rows and statement parameters, independent of the driver.
 
 use bytes::Bytes;
-use sprag_core::{outcome::Outcome, run::Version, time::Timestamp};
-use sprag_store::Versioned;
+use sprag_core::{ids::Digest, outcome::Outcome, run::Version, time::Timestamp};
+use sprag_store::{Versioned, survey::EventCount};
 
 use super::{fault::Fault, write::Key};
 
@@ -63,6 +63,18 @@ pub fn optional_outcome(row: &Cells, column: usize) -> Result<Option<Outcome>, F
 }
 
 /// The first column of each row.
+/// The columns are the handler, its digest, the type, the outcome and the count.
+pub fn event_count(row: &Cells) -> Result<EventCount, Fault> {
+    let digest = optional_bytes(row, 1)?.map(|bytes| bytes.try_into().map_err(|_| unreadable(1, "a digest")));
+    Ok(EventCount {
+        handler: optional_text(row, 0)?.map(Into::into),
+        digest: digest.transpose()?.map(Digest),
+        event_type: text(row, 2)?.into(),
+        outcome: optional_outcome(row, 3)?.unwrap_or(Outcome::Pending),
+        count: number(row, 4)?.unsigned_abs(),
+    })
+}
+
 pub fn keys(rows: &[Row]) -> Result<Vec<Key>, Fault> {
     rows.iter().map(|row| Ok(bytes(row, 0)?.to_vec())).collect()
 }
