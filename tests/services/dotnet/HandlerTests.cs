@@ -6,7 +6,7 @@ internal static class HandlerTests
 {
     private static readonly Message Paid = new("Payment", new Payment(820982911946154508, 19.90m));
 
-    public static async Task ATypedHandlerRunsWithoutHttp()
+    public static async Task ATypedHandlerRunsWithoutAHost()
     {
         var handlers = new SpragHandlers().On<Payment>((payment, delivery) =>
         {
@@ -32,7 +32,7 @@ internal static class HandlerTests
             .On<Payment>("payment.v1", (Payment payment, Delivery delivery) => delivery.Reply(payment));
         var result = await handlers.InvokeAsync(new("payment.v1", """{"invoice_id":3}"""));
         Contains($"{result.Reply}", """{"invoice_id":3,"amount":0}""");
-        Ends(await handlers.InvokeAsync(Paid), "failed unknown-type", "sprag.toml");
+        Ends(await handlers.InvokeAsync(Paid), "failed unknown-type", "no handler for Payment");
         handlers.On("*", (Delivery delivery) => delivery.Handoff(delivery.Type));
         Equal($"{await handlers.InvokeAsync(Paid)}", """{"result":"handoff","reason":"Payment"}""");
     }
@@ -119,25 +119,6 @@ internal static class HandlerTests
             .InvokeAsync(Paid, cancellationToken: stopping.Token);
         await stopping.CancelAsync();
         Ends(await running, "transient");
-    }
-
-    public static async Task MistakesFailAtStartUp()
-    {
-        await using var app = WebApplication.CreateSlimBuilder().Build();
-        string Refuse(string secret, Action<SpragHandlers> register) =>
-            Refusal(() => app.MapSprag("/sprag", new() { Secret = secret }, register));
-
-        Contains(Refuse(" ", _ => { }), "is missing");
-        foreach (var bad in new[] { "whsec_not-base64", new string('A', 28), new string('A', 88) })
-        {
-            Contains(Refuse(bad, _ => { }), "is malformed");
-            Equal(Refuse(bad, _ => { }).Contains(bad), false);
-        }
-        var secret = $" whsec_{Convert.ToBase64String(new byte[64])}\n";
-        Contains(Refuse(secret, it => it.On("T", (Resource _) => { })), "register it as a service");
-        Contains(Refuse(secret, it => it.On("T", () => { }).On("T", () => { })), "already has a handler");
-        Contains(Refuse(secret, it => it.On("T", async void () => await Task.Yield())), "cannot be awaited");
-        Contains(Refuse(secret, it => it.On("T", () => Task.CompletedTask.ConfigureAwait(false))), "cannot be awaited");
     }
 
     private sealed record Payment(long InvoiceId, decimal Amount);

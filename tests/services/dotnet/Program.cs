@@ -1,33 +1,46 @@
 // The .NET test service. ../README.md has its contract.
 using System.Data.Common;
+using System.Text.Json;
+using Microsoft.Extensions.Diagnostics.HealthChecks;
 using Sprag.Client;
 
-// The fake providers block a thread for each statement.
-ThreadPool.SetMinThreads(64, 64);
 if (args is ["--self-test"]) return await SelfTest.RunAsync();
 
-static string Setting(string name) =>
-    Environment.GetEnvironmentVariable(name) ?? throw new InvalidOperationException($"set {name}");
-
-var driver = Setting("DRIVER");
-if (Setting("SERVER") != "aspnetcore" || driver is not ("connection" or "scope"))
+var builder = Host.CreateEmptyApplicationBuilder(new());
+var settings = builder.Configuration;
+settings.AddEnvironmentVariables();
+var (driver, url) = (settings["DRIVER"], settings["DATABASE_URL"]);
+if (driver is not (null or "connection" or "scope"))
 {
-    throw new InvalidOperationException("SERVER must be aspnetcore, and DRIVER must be connection or scope");
+    throw new InvalidOperationException("DRIVER must be connection or scope");
 }
-var url = Setting("DATABASE_URL");
 
-var builder = WebApplication.CreateSlimBuilder();
-builder.WebHost.UseUrls($"http://127.0.0.1:{Setting("PORT")}");
-builder.Logging.SetMinimumLevel(LogLevel.Warning);
-builder.Services.AddScoped<DbConnection>(_ => FakeConnection.For(url));
+builder.Logging.AddConsole().SetMinimumLevel(LogLevel.Warning);
+// The health check's own log would repeat the cause of a refusal.
+builder.Logging.AddFilter("Microsoft.Extensions.Diagnostics.HealthChecks", LogLevel.None);
+builder.Services.AddHealthChecks().AddSpragCheck();
+builder.Services.AddScoped<DbConnection>(_ =>
+    FakeConnection.For(url ?? throw new InvalidOperationException("set DATABASE_URL")));
 builder.Services.AddSingleton(new HttpClient(new SocketsHttpHandler { UseProxy = false })
 {
     Timeout = Timeout.InfiniteTimeSpan,
+    DefaultRequestHeaders = { { "Worker", $"{Environment.ProcessId}" } },
 });
-var app = builder.Build();
 
-app.MapSprag("/sprag", handlers => handlers
-    .On("Echo", (Delivery delivery) => delivery.Reply(new Message("Echoed", new
+var handlers = builder.Services.AddSpragWorker("billing", options =>
+{
+    if (settings.GetValue<int?>("CONCURRENCY") is { } concurrency) options.Concurrency = concurrency;
+    if (settings.GetValue<long?>("STOP_MS") is { } stop) options.StopTimeout = TimeSpan.FromMilliseconds(stop);
+    if (settings.GetValue<long?>("UNHEALTHY_MS") is { } late) options.UnhealthyAfter = TimeSpan.FromMilliseconds(late);
+});
+handlers
+    .On("Forward", (Delivery delivery) =>
+        delivery.Publish("out", new Message("Forwarded", delivery.Json<JsonElement>())))
+    .On<Script>((Script script, Delivery delivery, HttpClient http) =>
+        new ScriptRunner(delivery, http, usesScope: driver == "scope").RunAsync(script.Steps, null));
+foreach (var type in $"Echo,{settings["ECHO_TYPES"]}".Split(',', StringSplitOptions.RemoveEmptyEntries))
+{
+    handlers.On(type, (Delivery delivery) => delivery.Reply(new Message("Echoed", new
     {
         id = delivery.Id,
         type = delivery.Type,
@@ -39,14 +52,25 @@ app.MapSprag("/sprag", handlers => handlers
         content_type = delivery.ContentType,
         properties = delivery.Properties,
         body_base64 = delivery.Body,
-    })))
-    .On("Forward", (Delivery delivery) =>
-        delivery.Publish("out", new Message("Forwarded", delivery.Json<System.Text.Json.JsonElement>())))
-    .On<Script>((Script script, Delivery delivery, DbConnection connection, HttpClient http) =>
-        new ScriptRunner(delivery, connection, http, usesScope: driver == "scope").RunAsync(script.Steps, null)));
+    })));
+}
 
-await using (var connection = FakeConnection.For(url)) await OnceTables.CreateAsync(connection);
+if (url is not null)
+{
+    await using var connection = FakeConnection.For(url);
+    await OnceTables.CreateAsync(connection);
+}
+using var app = builder.Build();
 await app.StartAsync();
 Console.WriteLine("ready");
-await app.WaitForShutdownAsync();
+var stopped = app.WaitForShutdownAsync();
+var health = app.Services.GetRequiredService<HealthCheckService>();
+for (HealthStatus? shown = null; !stopped.IsCompleted; await Task.Delay(20))
+{
+    var status = (await health.CheckHealthAsync()).Status;
+    if (status != shown) Console.WriteLine(status == HealthStatus.Healthy ? "healthy" : "unhealthy");
+    shown = status;
+}
+await stopped;
+Console.WriteLine("stopped");
 return 0;

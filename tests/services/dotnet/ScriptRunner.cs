@@ -1,4 +1,5 @@
 using System.Data.Common;
+using System.Diagnostics;
 using System.Text.Json;
 using System.Transactions;
 using Sprag.Client;
@@ -6,8 +7,10 @@ using Sprag.Client;
 internal sealed record Script(JsonElement Steps);
 
 /// <summary>Performs the steps of a <c>Script</c> message.</summary>
-internal sealed class ScriptRunner(Delivery delivery, DbConnection connection, HttpClient http, bool usesScope)
+internal sealed class ScriptRunner(Delivery delivery, HttpClient http, bool usesScope)
 {
+    private DbConnection Connection => delivery.Services.GetRequiredService<DbConnection>();
+
     public async Task RunAsync(JsonElement steps, DbTransaction? transaction)
     {
         foreach (var step in steps.EnumerateArray()) await RunAsync(new Step(step), transaction);
@@ -37,6 +40,15 @@ internal sealed class ScriptRunner(Delivery delivery, DbConnection connection, H
             case "get":
                 await http.GetByteArrayAsync(step["url"]);
                 break;
+            case "await_cancel":
+                await Task.Delay(Timeout.Infinite, delivery.CancellationToken);
+                break;
+            case "block":
+                while (!File.Exists(step["path"])) Thread.Sleep(10);
+                break;
+            case "exit":
+                Process.GetCurrentProcess().Kill();
+                break;
             case "catch":
                 await RunAsync(step.Steps, transaction).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
                 break;
@@ -44,7 +56,7 @@ internal sealed class ScriptRunner(Delivery delivery, DbConnection connection, H
                 await OnceAsync(step);
                 break;
             case "sql":
-                await connection.ExecuteAsync(step["statement"]!, transaction);
+                await Connection.ExecuteAsync(step["statement"]!, transaction);
                 break;
             default:
                 throw new NotSupportedException($"unknown operation {step["op"]}");
@@ -58,22 +70,22 @@ internal sealed class ScriptRunner(Delivery delivery, DbConnection connection, H
             var options = new TransactionOptions { IsolationLevel = IsolationLevel.ReadCommitted };
             using var scope =
                 new TransactionScope(TransactionScopeOption.Required, options, TransactionScopeAsyncFlowOption.Enabled);
-            await delivery.OnceAsync(connection, () => RunAsync(step.Steps, null));
+            await delivery.OnceAsync(Connection, () => RunAsync(step.Steps, null));
             scope.Complete();
         }
         else if (step.Find("join")?.GetBoolean() == true)
         {
             await delivery.GuardAsync(async () =>
             {
-                await connection.OpenAsync();
-                await using var transaction = await connection.BeginTransactionAsync();
+                await Connection.OpenAsync();
+                await using var transaction = await Connection.BeginTransactionAsync();
                 await delivery.OnceAsync(transaction, () => RunAsync(step.Steps, transaction));
                 await transaction.CommitAsync();
             });
         }
         else
         {
-            await delivery.OnceAsync(connection, transaction => RunAsync(step.Steps, transaction));
+            await delivery.OnceAsync(Connection, transaction => RunAsync(step.Steps, transaction));
         }
     }
 

@@ -2,13 +2,15 @@ using System.Reflection;
 using System.Runtime.CompilerServices;
 using Sprag.Client;
 
-/// <summary>Runs the tests that the shared suite cannot reach over HTTP: the public methods of three classes.</summary>
+/// <summary>Runs the tests that the shared suite cannot reach: the public methods of four classes.</summary>
 internal static class SelfTest
 {
     public static async Task<int> RunAsync()
     {
+        // The fake providers block a thread for each statement.
+        ThreadPool.SetMinThreads(64, 64);
         var failures = 0;
-        Type[] classes = [typeof(HandlerTests), typeof(OnceTests), typeof(TransactionTests)];
+        Type[] classes = [typeof(HandlerTests), typeof(HostingTests), typeof(OnceTests), typeof(TransactionTests)];
         foreach (var test in classes.SelectMany(type => type.GetMethods(BindingFlags.Public | BindingFlags.Static)))
         {
             try

@@ -14,17 +14,22 @@ internal sealed class Marker(Database database, Envelope envelope)
         ["dispatched"] = envelope.Dispatched,
     };
 
-    /// <summary>Returns the stored outcome of a repeat, or null if the job must run.</summary>
-    public async Task<string?> BeginAsync()
+    /// <summary>Returns true if the job must run, and false for a repeat.</summary>
+    public async Task<bool> BeginAsync()
     {
         var state = database.Dialect == SqlDialect.Sqlite
             ? await BeginOnSqliteAsync()
             : (string)(await QueryAsync("begin")).Single();
-        if (state == "new") return null;
         if (state == "stale")
         {
             throw new SpragTransientException("this delivery is stale: a later one of its session has committed");
         }
+        return state == "new";
+    }
+
+    /// <summary>Returns the stored outcome of a repeat.</summary>
+    public async Task<string> ReadOutcomeAsync()
+    {
         return await QueryAsync("read") switch
         {
             [string outcome] => outcome,
@@ -47,9 +52,9 @@ internal sealed class Marker(Database database, Envelope envelope)
         }
         catch (Exception cause) when (!HandlerResult.IsTransient(cause))
         {
-            throw new SpragFailedException("once-aborted", Text, cause);
+            throw SpragFailedException.OnceAborted(Text, cause);
         }
-        throw new SpragFailedException("once-aborted", Text);
+        throw SpragFailedException.OnceAborted(Text);
     }
 
     public async Task<bool> ExistsAsync() => (await QueryAsync("read")).Count > 0;

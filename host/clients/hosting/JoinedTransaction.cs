@@ -16,12 +16,14 @@ internal sealed class JoinedTransaction(DbConnection connection, SqlDialect dial
     /// <summary>Throws unless the message's marker is committed.</summary>
     public async Task ConfirmCommitAsync(Envelope envelope)
     {
-        // Inside the transaction, the connection would see its own uncommitted marker.
-        if (!isOpen() && await HasMarkerAsync(envelope)) return;
-        throw new SpragFailedException("once-aborted",
+        if (await HasCommittedAsync(envelope)) return;
+        throw SpragFailedException.OnceAborted(
             "the transaction that OnceAsync joined has not committed; commit it, or complete and dispose its "
             + "TransactionScope, inside the handler, and catch a database error only with a savepoint");
     }
+
+    // Inside the transaction, the connection would see its own uncommitted marker.
+    public async Task<bool> HasCommittedAsync(Envelope envelope) => !isOpen() && await HasMarkerAsync(envelope);
 
     private async Task<bool> HasMarkerAsync(Envelope envelope)
     {
@@ -34,7 +36,7 @@ internal sealed class JoinedTransaction(DbConnection connection, SqlDialect dial
         }
         catch (Exception cause) when (!HandlerResult.IsTransient(cause))
         {
-            throw new SpragFailedException("once-aborted",
+            throw SpragFailedException.OnceAborted(
                 "cannot confirm the commit of the transaction that OnceAsync joined; leave its connection open and "
                 + "idle when the handler returns, for example as a scoped service, or let OnceAsync begin the "
                 + "transaction", cause);

@@ -7,6 +7,8 @@ namespace Sprag.Client;
 /// <summary>One delivery of a message. Its effects reach the host with a successful result.</summary>
 public sealed partial class Delivery
 {
+    private static readonly AsyncLocal<Delivery?> Ambient = new();
+
     private readonly Envelope envelope;
     private readonly SpragOptions options;
     private readonly JsonSerializerOptions json;
@@ -23,6 +25,9 @@ public sealed partial class Delivery
         (this.envelope, this.options, this.json, this.logger) = (envelope, options, json, logger);
         (Services, CancellationToken) = (services, cancellationToken);
     }
+
+    /// <summary>The delivery whose handler is running the calling code, or null outside a handler.</summary>
+    public static Delivery? Current => Ambient.Value;
 
     public string Id => envelope.Id;
 
@@ -63,7 +68,10 @@ public sealed partial class Delivery
     /// <summary>The dependency-injection scope of this message.</summary>
     public IServiceProvider Services { get; }
 
-    /// <summary>Is cancelled when the application shuts down, but not when the host disconnects.</summary>
+    /// <summary>
+    /// Is cancelled at the job's time limit, when a stop has waited for <see cref="SpragOptions.StopTimeout"/>, and
+    /// when the host no longer wants the result. A lost connection does not cancel it.
+    /// </summary>
     public CancellationToken CancellationToken { get; }
 
     /// <summary>Returns the payload as text. Invalid UTF-8 is a dead letter.</summary>

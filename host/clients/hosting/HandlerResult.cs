@@ -1,4 +1,5 @@
 using System.Data.Common;
+using System.Text.Json;
 using System.Transactions;
 
 namespace Sprag.Client;
@@ -30,22 +31,53 @@ public sealed class HandlerResult
 
     public Effect? Handoff => Effects.FirstOrDefault(effect => effect.Kind == Effect.Handoff);
 
-    internal int Status => Result switch
-    {
-        "done" when Effects.Count == 0 => 204,
-        "failed" => 500,
-        "transient" => 429,
-        "dead-letter" => 422,
-        _ => 200,
-    };
+    /// <summary>Why the result is not the job's own answer: timeout, after-commit or refused.</summary>
+    internal string? Cause { get; private set; }
+
+    /// <summary>OnceAsync has found the message's marker.</summary>
+    internal bool IsRepeat { get; set; }
+
+    internal int MessageCount => Effects.Count(effect => effect.Kind != Effect.Handoff);
+
+    /// <summary>The explanation of a result that no exception has decided.</summary>
+    private string? Text { get; init; }
 
     private IReadOnlyList<Effect> Effects { get; init; } = [];
 
-    /// <summary>The response's JSON.</summary>
-    public override string ToString() => ExactJson.StrictUtf8.GetString(ToJson().Span);
+    /// <summary>The result's JSON.</summary>
+    public override string ToString() => ExactJson.StrictUtf8.GetString(Wire.WriteObject(WriteMembers).Span);
 
     internal static HandlerResult From(IReadOnlyList<Effect> effects) =>
         new(effects.Any(effect => effect.Kind == Effect.Handoff) ? "handoff" : "done") { Effects = effects };
+
+    /// <summary>Has the message run again shortly, without using a delivery.</summary>
+    internal static HandlerResult Wait(string text) => new("wait") { Text = text };
+
+    internal static HandlerResult Refusal(string kind, string text) =>
+        new("failed") { Kind = kind, Text = text, Cause = "refused" };
+
+    /// <summary>The result of a worker's job that has thrown.</summary>
+    internal static HandlerResult From(Exception error, Cancellation cancellation, OnceState once)
+    {
+        var own = From(error, isStopping: false);
+        if (error is SpragDiscardException) return own;
+        switch (cancellation)
+        {
+            case Cancellation.Deadline:
+                return new("failed") { Exception = error, Kind = "timeout", Cause = "timeout" };
+            case Cancellation.Stop:
+                return Wait("the worker has cancelled the job because it is stopping");
+            case Cancellation.Unwanted:
+                return Wait("the host has cancelled the job");
+        }
+        if (once == OnceState.Locked && own.Result == "transient")
+        {
+            return Wait("another transaction has locked the message's marker or its session's fence");
+        }
+        if (once is OnceState.Committed or OnceState.Repeat) own.Cause = "after-commit";
+        else if (error is SpragFailedException { IsRefusal: true }) own.Cause = "refused";
+        return own;
+    }
 
     internal static HandlerResult From(Exception error, bool isStopping) => error switch
     {
@@ -68,7 +100,7 @@ public sealed class HandlerResult
         _ => IsTransient(error.InnerException, isStopping),
     };
 
-    internal ReadOnlyMemory<byte> ToJson() => Wire.WriteObject(writer =>
+    internal void WriteMembers(Utf8JsonWriter writer)
     {
         writer.WriteString("result", Result);
         Effect.WriteMessages(writer, Effects);
@@ -79,10 +111,11 @@ public sealed class HandlerResult
         // WriteString replaces an unpaired surrogate, which must not prevent an error's report.
         if (Kind is not null) writer.WriteString("kind", Kind);
         if (Reason is not null) writer.WriteString("reason", Reason);
+        if (Text is not null) writer.WriteString("text", Text);
         if (Exception is null or SpragDiscardException) return;
         writer.WriteString("text", Exception.Message);
         writer.WriteString("stack", Exception.ToString());
         // A delay that was computed from a deadline can have passed.
         writer.WriteMilliseconds("retry_after_ms", RetryAfter < TimeSpan.Zero ? TimeSpan.Zero : RetryAfter);
-    });
+    }
 }

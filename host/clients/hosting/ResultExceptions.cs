@@ -7,6 +7,12 @@ public sealed class SpragFailedException(string kind, string text, Exception? in
 
     /// <summary>Replaces the retry policy's delay.</summary>
     public TimeSpan? RetryAfter { get; init; }
+
+    /// <summary>The library has failed a job that reported no error, and whose SQL may have committed.</summary>
+    internal bool IsRefusal { get; private init; }
+
+    internal static SpragFailedException OnceAborted(string text, Exception? inner = null) =>
+        new("once-aborted", text, inner) { IsRefusal = true };
 }
 
 /// <summary>Has the message redelivered without using an attempt.</summary>

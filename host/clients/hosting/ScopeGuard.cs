@@ -32,7 +32,7 @@ internal sealed class ScopeGuard(DbConnection connection, Func<bool> isInsideJob
             if (isAborted) await transactionEnded.Task;
         }
         if (!isAborted) return;
-        throw new SpragFailedException("once-aborted",
+        throw SpragFailedException.OnceAborted(
             "the TransactionScope timed out or was aborted while the job ran; give it a timeout longer than the job");
     }
 

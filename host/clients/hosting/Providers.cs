@@ -77,13 +77,18 @@ internal static class Providers
     /// <summary>Of the supported providers, only Npgsql implements <see cref="DbException.IsTransient"/>.</summary>
     public static bool IsTransient(DbException error) =>
         error.IsTransient
-        // A serialization failure, a deadlock and a lock timeout.
-        || error.SqlState is "40001" or "40P01" or "55P03"
-        // SQLITE_BUSY and SQLITE_LOCKED.
-        || (SqliteCode(error) & 0xFF) is 5 or 6
+        || IsLockTimeout(error)
+        // A serialization failure and a deadlock.
+        || error.SqlState is "40001" or "40P01"
         || (SqlServerProperty(error, "Number") is int number && TransientSqlServerErrors.Contains(number))
         // SqlClient reports a connection that has failed with this severity.
         || SqlServerProperty(error, "Class") is (byte)20;
+
+    public static bool IsLockTimeout(DbException error) =>
+        error.SqlState == "55P03"
+        // SQLITE_BUSY and SQLITE_LOCKED.
+        || (SqliteCode(error) & 0xFF) is 5 or 6
+        || SqlServerProperty(error, "Number") is 1222;
 
     public static bool IsMissingTable(DbException error, SqlDialect dialect) => dialect switch
     {

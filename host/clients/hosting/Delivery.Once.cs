@@ -2,6 +2,7 @@ using System.Data;
 using System.Data.Common;
 using System.Runtime.ExceptionServices;
 using System.Transactions;
+using Microsoft.Extensions.DependencyInjection;
 
 namespace Sprag.Client;
 
@@ -14,6 +15,8 @@ public sealed partial class Delivery
     private ExceptionDispatchInfo? decidingError;
     private int onceCalls;
     private JoinedTransaction? joined;
+
+    internal OnceState Once { get; private set; }
 
     /// <summary>
     /// Runs the job and commits, unless the message's job has committed before. A closed connection is opened and
@@ -31,7 +34,11 @@ public sealed partial class Delivery
             Task CommitAsync() => CommitJobAsync(connection, dialect, job);
             if (ambient is not null) await EnlistJobAsync(connection, ambient, dialect, job);
             else if (dialect != SqlDialect.Sqlite) await CommitAsync();
-            else await SqliteQueue.For(connection.DataSource).RunAsync(CommitAsync, CancellationToken);
+            else if (!await SqliteQueue.For(connection.DataSource).TryRunAsync(CommitAsync, CancellationToken))
+            {
+                Once = OnceState.Locked;
+                throw new SpragTransientException("the SQLite database is locked by another message's job");
+            }
         }
         finally
         {
@@ -81,8 +88,11 @@ public sealed partial class Delivery
     internal async Task<IReadOnlyList<Effect>> RunAsync(Func<Delivery, Task> handler)
     {
         ExceptionDispatchInfo? thrown = null;
+        Ambient.Value = this;
         try
         {
+            // The scope keeps it, also for code that runs without this flow's execution context.
+            Services.GetService<Delivery>();
             await handler(this);
         }
         catch (Exception error)
@@ -96,9 +106,28 @@ public sealed partial class Delivery
         {
             logger.LogFurtherError(thrown.SourceException, Id);
         }
-        (decidingError ?? thrown)?.Throw();
+        if ((decidingError ?? thrown) is { } failure)
+        {
+            if (Once == OnceState.Finished && await MayHaveCommittedAsync()) Once = OnceState.Committed;
+            failure.Throw();
+        }
         if (joined is not null) await joined.ConfirmCommitAsync(envelope);
+        if (Once == OnceState.Finished) Once = OnceState.Committed;
         return effects;
+    }
+
+    /// <summary>A commit that cannot be ruled out counts, so that no caller is told that the job failed.</summary>
+    private async Task<bool> MayHaveCommittedAsync()
+    {
+        try
+        {
+            return joined is not null && await joined.HasCommittedAsync(envelope);
+        }
+        catch (Exception error)
+        {
+            logger.LogFurtherError(error, Id);
+            return true;
+        }
     }
 
     private Task? FindRunningOrEnd()
@@ -122,6 +151,7 @@ public sealed partial class Delivery
         await using var transaction = await connection.BeginTransactionAsync(Providers.IsolationOf(connection));
         await RunJobAsync(new(connection, transaction, dialect), () => job(transaction));
         await transaction.CommitAsync();
+        if (Once == OnceState.Finished) Once = OnceState.Committed;
     }
 
     private async Task EnlistJobAsync(
@@ -155,9 +185,10 @@ public sealed partial class Delivery
         try
         {
             var marker = new Marker(database, envelope);
-            if (await marker.BeginAsync() is { } stored)
+            if (!await BeginAsync(marker))
             {
-                foreach (var effect in Effect.FromOutcome(stored, json)) Add(effect);
+                Once = OnceState.Repeat;
+                foreach (var effect in Effect.FromOutcome(await marker.ReadOutcomeAsync(), json)) Add(effect);
                 return;
             }
             var added = jobEffects.Value = [];
@@ -166,11 +197,25 @@ public sealed partial class Delivery
             lock (effects) outcome = Effect.ToOutcome(added);
             await marker.FinishAsync(outcome);
             await OnceTables.PurgeIfDueAsync(database, envelope.Dispatched, options.Retention);
+            Once = OnceState.Finished;
         }
         // Without the rollback, a caller that catches the error could commit half a job with its marker.
         catch when (database.Transaction is { } transaction)
         {
             await RollBackAsync(() => transaction.RollbackAsync());
+            throw;
+        }
+    }
+
+    private async Task<bool> BeginAsync(Marker marker)
+    {
+        try
+        {
+            return await marker.BeginAsync();
+        }
+        catch (DbException error) when (Providers.IsLockTimeout(error))
+        {
+            Once = OnceState.Locked;
             throw;
         }
     }

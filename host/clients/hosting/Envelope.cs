@@ -1,11 +1,10 @@
 using System.Globalization;
 using System.Text;
 using System.Text.Json;
-using System.Text.Unicode;
 
 namespace Sprag.Client;
 
-/// <summary>The attributes and the payload of a request's CloudEvent.</summary>
+/// <summary>The attributes and the payload of a job's CloudEvent.</summary>
 internal sealed record Envelope(string Id, string Type, string Endpoint, string Key, long Dispatched)
 {
     public string? Session { get; init; }
@@ -22,7 +21,7 @@ internal sealed record Envelope(string Id, string Type, string Endpoint, string 
 
     public static Envelope Parse(ReadOnlyMemory<byte> json)
     {
-        var members = SplitMembers(json);
+        var members = Wire.SplitMembers(json);
         T? Optional<T>(string name)
         {
             try
@@ -71,29 +70,6 @@ internal sealed record Envelope(string Id, string Type, string Endpoint, string 
     public static Dictionary<string, JsonElement> ParseProperties(string json) =>
         JsonSerializer.Deserialize<Dictionary<string, JsonElement>>(json)
         ?? throw new JsonException("spragproperties is not an object");
-
-    /// <summary>Returns each member's exact text. The reader does not recurse, so any depth is safe.</summary>
-    private static Dictionary<string, ReadOnlyMemory<byte>> SplitMembers(ReadOnlyMemory<byte> json)
-    {
-        if (!Utf8.IsValid(json.Span)) throw new JsonException("it is not UTF-8");
-        var reader = new Utf8JsonReader(json.Span, new JsonReaderOptions { MaxDepth = int.MaxValue });
-        if (!reader.Read() || reader.TokenType != JsonTokenType.StartObject)
-        {
-            throw new JsonException("it is not an object");
-        }
-        var members = new Dictionary<string, ReadOnlyMemory<byte>>();
-        while (reader.Read() && reader.TokenType == JsonTokenType.PropertyName)
-        {
-            var name = reader.GetString()!;
-            reader.Read();
-            var start = (int)reader.TokenStartIndex;
-            reader.Skip();
-            members[name] = json[start..(int)reader.BytesConsumed];
-        }
-        // Throws if anything follows the object.
-        reader.Read();
-        return members;
-    }
 
     private static bool IsJson(string? contentType)
     {

@@ -1,10 +1,11 @@
 using System.Buffers;
 using System.Text.Encodings.Web;
 using System.Text.Json;
+using System.Text.Unicode;
 
 namespace Sprag.Client;
 
-/// <summary>Writes the protocol's own JSON, which the application's options must not change.</summary>
+/// <summary>Reads and writes the protocol's own JSON, which the application's options must not change.</summary>
 internal static class Wire
 {
     private static readonly JavaScriptEncoder Encoder = JavaScriptEncoder.UnsafeRelaxedJsonEscaping;
@@ -16,6 +17,29 @@ internal static class Wire
     {
         using var document = JsonDocument.Parse(json, new() { MaxDepth = int.MaxValue });
         return document.RootElement.Clone();
+    }
+
+    /// <summary>Returns each member's exact text. The reader does not recurse, so any depth is safe.</summary>
+    public static Dictionary<string, ReadOnlyMemory<byte>> SplitMembers(ReadOnlyMemory<byte> json)
+    {
+        if (!Utf8.IsValid(json.Span)) throw new JsonException("it is not UTF-8");
+        var reader = new Utf8JsonReader(json.Span, new JsonReaderOptions { MaxDepth = int.MaxValue });
+        if (!reader.Read() || reader.TokenType != JsonTokenType.StartObject)
+        {
+            throw new JsonException("it is not an object");
+        }
+        var members = new Dictionary<string, ReadOnlyMemory<byte>>();
+        while (reader.Read() && reader.TokenType == JsonTokenType.PropertyName)
+        {
+            var name = reader.GetString()!;
+            reader.Read();
+            var start = (int)reader.TokenStartIndex;
+            reader.Skip();
+            members[name] = json[start..(int)reader.BytesConsumed];
+        }
+        // Throws if anything follows the object.
+        reader.Read();
+        return members;
     }
 
     public static ReadOnlyMemory<byte> WriteObject(Action<Utf8JsonWriter> writeMembers)

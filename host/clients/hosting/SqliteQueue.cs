@@ -18,12 +18,14 @@ internal sealed class SqliteQueue
 
     public static SqliteQueue For(string dataSource) => ByDataSource.GetOrAdd(dataSource, _ => new(new(1)));
 
-    public async Task RunAsync(Func<Task> transact, CancellationToken cancellationToken)
+    /// <summary>Returns false if the queue stopped before the transaction's turn.</summary>
+    public async Task<bool> TryRunAsync(Func<Task> transact, CancellationToken cancellationToken)
     {
-        await WaitForTurnAsync(cancellationToken);
+        if (!await WaitForTurnAsync(cancellationToken)) return false;
         try
         {
             await transact();
+            return true;
         }
         finally
         {
@@ -35,7 +37,7 @@ internal sealed class SqliteQueue
         }
     }
 
-    private async Task WaitForTurnAsync(CancellationToken cancellationToken)
+    private async Task<bool> WaitForTurnAsync(CancellationToken cancellationToken)
     {
         using var waiter = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
         waiter.CancelAfter(StallLimit);
@@ -43,10 +45,11 @@ internal sealed class SqliteQueue
         try
         {
             await turn.WaitAsync(waiter.Token);
+            return true;
         }
         catch (OperationCanceledException) when (!cancellationToken.IsCancellationRequested)
         {
-            throw new SpragTransientException("the SQLite database is locked by another message's job");
+            return false;
         }
         finally
         {

@@ -71,7 +71,7 @@ public sealed class SpragHandlers
         }
     });
 
-    /// <summary>Handles a message without HTTP, for a unit test. The same id is the same work for OnceAsync.</summary>
+    /// <summary>Handles a message in a unit test, without a host. The same id is a repeat for OnceAsync.</summary>
     public Task<HandlerResult> InvokeAsync(
         Message message, IServiceProvider? services = null, int attempt = 1, int deliveryCount = 1,
         CancellationToken cancellationToken = default)
@@ -91,31 +91,42 @@ public sealed class SpragHandlers
             ContentType = message.ContentType ?? contentType,
             Body = text is null ? bytes : Encoding.UTF8.GetBytes(text),
         };
-        return RunAsync(envelope, services ?? NoServices, cancellationToken);
+        HandlerResult Classify(Exception error, OnceState _) =>
+            HandlerResult.From(error, isStopping: cancellationToken.IsCancellationRequested);
+        return RunAsync(envelope, services ?? NoServices, Classify, cancellationToken);
     }
+
+    internal IReadOnlyCollection<string> Types => handlers.Keys;
 
     internal void CheckServices(IServiceProvider services) => injected.ForEach(handler => handler.Check(services));
 
-    internal async Task<HandlerResult> RunAsync(Envelope message, IServiceProvider services, CancellationToken stopping)
+    /// <summary>Returns the first of a message's aliases that has a handler, or else <c>*</c> if it has one.</summary>
+    internal string? Choose(IEnumerable<string> aliases) => aliases.Append("*").FirstOrDefault(handlers.ContainsKey);
+
+    /// <summary>Runs the handler in a new scope. <paramref name="classify"/> gives the result of an error.</summary>
+    internal async Task<HandlerResult> RunAsync(
+        Envelope message, IServiceProvider services, Func<Exception, OnceState, HandlerResult> classify,
+        CancellationToken cancellationToken)
     {
         var logger = services.GetService<ILogger<SpragHandlers>>() ?? NullLogger<SpragHandlers>.Instance;
+        Delivery? delivery = null;
+        HandlerResult result;
         try
         {
-            var handler = handlers.GetValueOrDefault(message.Type) ?? handlers.GetValueOrDefault("*")
-                ?? throw new SpragFailedException("unknown-type",
-                    $"the service has no handler for {message.Type}; add one, or list the service's `types` under "
-                    + "the handler in sprag.toml");
+            var type = Choose([message.Type]) ?? throw new SpragFailedException(
+                "unknown-type", $"the service has no handler for {message.Type}; add one");
             await using var scope = services.CreateAsyncScope();
-            var delivery = new Delivery(message, options, json, scope.ServiceProvider, logger, stopping);
-            return HandlerResult.From(await delivery.RunAsync(handler));
+            delivery = new Delivery(message, options, json, scope.ServiceProvider, logger, cancellationToken);
+            result = HandlerResult.From(await delivery.RunAsync(handlers[type]));
         }
         catch (Exception error)
         {
-            var result = HandlerResult.From(error, stopping.IsCancellationRequested);
-            var level = result.Result == "transient" ? LogLevel.Warning : LogLevel.Error;
+            result = classify(error, delivery?.Once ?? OnceState.None);
+            var level = result.Result is "transient" or "wait" ? LogLevel.Warning : LogLevel.Error;
             if (result.Result != "discard") logger.LogResult(level, error, message.Type, message.Id, result.Result);
-            return result;
         }
+        result.IsRepeat = delivery?.Once == OnceState.Repeat;
+        return result;
     }
 
     private SpragHandlers Inject(InjectedHandler handler)
