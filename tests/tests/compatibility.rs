@@ -9,6 +9,7 @@ mod interface;
 mod interruption;
 mod jobs;
 mod markers;
+mod moved_service;
 mod moving;
 mod operator;
 mod projects;

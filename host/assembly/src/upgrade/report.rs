@@ -119,6 +119,8 @@ impl ServiceFinding {
 #[serde(rename_all = "kebab-case")]
 pub enum ServiceVerdict {
     RemovedKeys,
+    /// It has no endpoint, or its endpoints have different stores.
+    WrongEndpoints,
     SharesEndpoint,
     HasMessages,
     /// Its markers will no longer match. This does not stop the upgrade.
@@ -189,7 +191,10 @@ impl Report {
             obstacles.push(Obstacle::Handlers);
         }
         let has_service = |status| self.services.iter().any(|service| service.status == status);
-        if has_service(ServiceVerdict::RemovedKeys) || has_service(ServiceVerdict::SharesEndpoint) {
+        if [ServiceVerdict::RemovedKeys, ServiceVerdict::WrongEndpoints, ServiceVerdict::SharesEndpoint]
+            .into_iter()
+            .any(has_service)
+        {
             obstacles.push(Obstacle::ServiceSettings);
         }
         if has_service(ServiceVerdict::HasMessages) {

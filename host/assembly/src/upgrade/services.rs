@@ -28,6 +28,7 @@ pub(super) async fn review(
     if config.services().next().is_none() {
         return Ok(findings);
     }
+    findings.extend(config.services().filter_map(|name| wrong_endpoints(config, name)));
     for endpoint in &config.endpoints {
         let handlers = EndpointHandlers::of(config, endpoint, registry);
         let events = stores::outdated_events(config, outdated, endpoint).await?;
@@ -64,6 +65,18 @@ fn removed_keys(config: &Config) -> Vec<ServiceFinding> {
         ServiceFinding::new(name, None, ServiceVerdict::RemovedKeys, detail)
     });
     findings.collect()
+}
+
+/// The workers of a service are recorded in the one store of its endpoints.
+fn wrong_endpoints(config: &Config, name: &HandlerName) -> Option<ServiceFinding> {
+    let endpoints = config.endpoints.iter().filter(|it| it.handlers.is_empty() || it.handlers.contains(name));
+    let stores = BTreeSet::from_iter(endpoints.map(|endpoint| endpoint.store.place()));
+    let detail = match stores.len() {
+        0 if !config.endpoints.is_empty() => format!("no endpoint lists it; add one, or remove [handler.{name}]"),
+        0 | 1 => return None,
+        _ => "its endpoints have different stores; give each store's endpoints a service with its own name".to_owned(),
+    };
+    Some(ServiceFinding::new(name, None, ServiceVerdict::WrongEndpoints, detail))
 }
 
 /// Release 0.6.0 has stored this digest with each run of a service.

@@ -170,7 +170,7 @@ async fn plan_start(
 ) -> Result<(Config, Arc<Registry>, NextStart), Failure> {
     let Installation { config, has_default_endpoint, folder, runtime, file_policy } = installation;
     let registry = Registry::new(if has_default_endpoint { Vec::new() } else { resources::handlers_of(config) });
-    handlers::add_services(runtime, &registry, config)?;
+    handlers::add_services(runtime, &registry, config);
     releases.override_files(&registry);
 
     let files = Arc::new(FileStates::new(config.host.handlers.clone()));

@@ -110,6 +110,7 @@ fn print_findings(report: &Report) -> Result<(), Failure> {
     for service in &report.services {
         let (style, label) = match service.status {
             ServiceVerdict::RemovedKeys => (BAD, "removed keys"),
+            ServiceVerdict::WrongEndpoints => (BAD, "endpoints"),
             ServiceVerdict::SharesEndpoint => (BAD, "needs split"),
             ServiceVerdict::HasMessages => (BAD, "has messages"),
             ServiceVerdict::Moves => (WAITING, "moves"),
