@@ -24,6 +24,7 @@ use crate::{
     recurring::Recurring,
     schedule::Schedule,
     serials::Serials,
+    services::FakeServices,
     simulator::Simulator,
 };
 
@@ -40,8 +41,10 @@ pub(crate) fn execute(
     let options = Options { simulated: true, emulate: project.tier(), ..Options::new(directory.path()) };
     let broker = Engine::open(options).map_err(Problem::error)?;
     let stubs = scenario.http.iter().map(|stub| stub.get_ref().clone()).collect();
-    let journal =
-        Journal { start: sprag_clock::now(), http: FakeServer { stubs, ..Default::default() }, ..Default::default() };
+    let http = FakeServer { stubs, ..Default::default() };
+    let stubs = scenario.services.iter().map(|stub| stub.get_ref().clone()).collect();
+    let services = FakeServices { stubs, unmatched: None };
+    let journal = Journal { start: sprag_clock::now(), http, services, ..Default::default() };
     // With a runtime of its own, no task outlives the execution.
     let runtime = clock.runtime().build().map_err(Problem::error)?;
     let postgres = runtime.block_on(project.postgres()).map_err(Problem::error)?.map(Postgres::new);
@@ -134,6 +137,9 @@ async fn run_step(
     crate::queries::run(simulator, scenario, number, step).await?;
     if let Some(request) = &probe.journal.lock().http.unmatched {
         return Err(Problem::failure(format!("no [[http]] stub matches {request}")));
+    }
+    if let Some(job) = &probe.journal.lock().services.unmatched {
+        return Err(Problem::failure(format!("no [[service]] states the result of {job}")));
     }
     match probe.schedule {
         Schedule::Baseline => expect::check(simulator, scenario, &step.expect, &mark).await,

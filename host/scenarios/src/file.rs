@@ -19,7 +19,7 @@ pub(crate) use sprag_replay::stub::Json;
 use sprag_replay::stub::{self, Stub};
 use toml::Spanned;
 
-use crate::Problem;
+use crate::{Problem, services::ServiceStub};
 
 /// 2030-01-01T00:00:00Z.
 const DEFAULT_START: Timestamp = Timestamp(1_893_456_000_000);
@@ -46,6 +46,8 @@ pub(crate) struct Scenario {
     pub given: Given,
     #[serde(default)]
     pub http: Vec<Spanned<Stub>>,
+    #[serde(default, rename = "service")]
+    pub services: Vec<Spanned<ServiceStub>>,
     #[serde(default, rename = "step")]
     pub steps: Vec<Spanned<Step>>,
     #[serde(skip)]
@@ -216,6 +218,9 @@ impl Scenario {
 
     fn validate(&self) -> Result<(), Problem> {
         for stub in &self.http {
+            stub.get_ref().validate().map_err(|cause| self.error(stub, cause))?;
+        }
+        for stub in &self.services {
             stub.get_ref().validate().map_err(|cause| self.error(stub, cause))?;
         }
         for Step { send, query, expect, .. } in self.steps.iter().map(Spanned::get_ref) {

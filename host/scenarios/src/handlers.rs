@@ -14,7 +14,7 @@ use sprag_embedded::Engine;
 use sprag_macros::async_trait;
 use sprag_replay::stub::Stub;
 use sprag_runtime::{
-    Environment, Isolation, Registry, RunInput, RunOutput, RunSql,
+    Environment, Isolation, Registry, RunInput, RunOutput, RunSql, Service,
     recording::{HttpError, HttpRequest, HttpResponse},
     workflow::WorkflowFunction,
 };
@@ -26,6 +26,7 @@ use crate::{
     file::Scenario,
     journal::{EndedRun, Probe},
     schedule::Schedule,
+    services::ServiceStub,
 };
 
 /// How far the clock of a run that crashes is from that of its repeat. This exposes keys derived from the time.
@@ -37,8 +38,17 @@ pub(crate) fn configure(project: &Registry, scenario: &Scenario) -> Result<Arc<R
     let names: Vec<&str> = handlers.iter().map(|handler| handler.name().as_str()).collect();
     let mut configured = scenario.given.config.keys().chain(scenario.given.env.keys());
     configured.try_for_each(|name| scenario.check_name("handler", name, &names))?;
+    let services = project.services();
+    let names: Vec<&str> = services.iter().map(|service| service.name().as_str()).collect();
+    for stub in &scenario.services {
+        if names.is_empty() {
+            return Err(scenario.error(stub, "no handler of the project has `service = true`"));
+        }
+        stub.get_ref().handler.iter().try_for_each(|name| scenario.check_name("service", name, &names))?;
+    }
     let registry = Registry::new(project.endpoints());
-    for handler in &handlers {
+    services.iter().for_each(|service| registry.insert_service(Arc::clone(service)));
+    for handler in handlers.iter().filter(|handler| !handler.is_service()) {
         let mut values = handler.config().clone();
         if let Some(given) = scenario.given.config.get(handler.name().as_str()) {
             values.config.get_or_insert_default().extend(given.iter().map(|(key, value)| (key.clone(), value.text())));
@@ -55,12 +65,19 @@ pub(crate) trait HandlerSource: Send + Sync {
     fn restart(&self, engine: &Engine) -> Result<(), Problem>;
 
     fn handlers(&self) -> Box<dyn Handlers>;
+
+    /// `None` unless the handler is a service.
+    fn service(&self, _name: &HandlerName) -> Option<Arc<Service>> {
+        None
+    }
 }
 
 impl HandlerSource for Arc<Registry> {
     /// Drops reusable instances, as the start of a host does.
     fn restart(&self, _: &Engine) -> Result<(), Problem> {
-        for handler in Registry::handlers(self).iter().filter(|it| it.config().isolation != Isolation::Message) {
+        let is_reused =
+            |it: &&Arc<sprag_runtime::Handler>| !it.is_service() && it.config().isolation != Isolation::Message;
+        for handler in Registry::handlers(self).iter().filter(is_reused) {
             handler.sandboxed().and_then(|fresh| self.insert(fresh)).map_err(Problem::error)?;
         }
         Ok(())
@@ -69,16 +86,21 @@ impl HandlerSource for Arc<Registry> {
     fn handlers(&self) -> Box<dyn Handlers> {
         Box::new(Registered(Arc::clone(self)))
     }
+
+    fn service(&self, name: &HandlerName) -> Option<Arc<Service>> {
+        self.get(name)?.service().cloned()
+    }
 }
 
 pub(crate) struct ProbedHandlers {
     inner: Box<dyn Handlers>,
+    source: Arc<dyn HandlerSource>,
     probe: Arc<Probe>,
 }
 
 impl ProbedHandlers {
-    pub(crate) fn new(inner: Box<dyn Handlers>, probe: Arc<Probe>) -> Self {
-        Self { inner, probe }
+    pub(crate) fn new(source: Arc<dyn HandlerSource>, probe: Arc<Probe>) -> Self {
+        Self { inner: source.handlers(), source, probe }
     }
 }
 
@@ -87,7 +109,8 @@ impl Handlers for ProbedHandlers {
     fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved {
         match self.inner.resolve(endpoint, names) {
             Resolved::Handler(inner) => {
-                Resolved::Handler(Arc::new(ProbedHandler { inner, probe: Arc::clone(&self.probe) }))
+                let service = self.source.service(inner.name());
+                Resolved::Handler(Arc::new(ProbedHandler { inner, service, probe: Arc::clone(&self.probe) }))
             }
             other => other,
         }
@@ -118,6 +141,7 @@ impl Handlers for ProbedHandlers {
 
 struct ProbedHandler {
     inner: Arc<dyn Handler>,
+    service: Option<Arc<Service>>,
     probe: Arc<Probe>,
 }
 
@@ -148,7 +172,14 @@ impl Handler for ProbedHandler {
             };
         }
         let run = ProbedRun::begin(&self.probe, self.name(), &mut input).await;
-        let output = self.inner.run(input).await;
+        let stated = self.service.as_ref().and_then(|service| {
+            let result = self.probe.journal.lock().services.answer(self.name(), &input)?;
+            Some((service, result))
+        });
+        let output = match stated {
+            Some((service, result)) => service.apply(input, &result, None, Duration::ZERO),
+            None => self.inner.run(input).await,
+        };
         run.finish(&output.end).await;
         output
     }
@@ -162,7 +193,7 @@ struct ProbedRun {
     attempt: u32,
     label: String,
     /// As they were before the run.
-    stubs: Vec<Stub>,
+    stubs: (Vec<Stub>, Vec<ServiceStub>),
     sequences: Option<String>,
 }
 
@@ -178,7 +209,10 @@ impl ProbedRun {
             let inner = postgres.map_or_else(|| Arc::clone(&inner), |postgres| postgres.redirect(Arc::clone(&inner)));
             Arc::new(ProbedSql { inner, probe: Arc::clone(probe) }) as _
         });
-        let stubs = probe.journal.lock().http.stubs.clone();
+        let stubs = {
+            let journal = probe.journal.lock();
+            (journal.http.stubs.clone(), journal.services.stubs.clone())
+        };
         if let Some(serials) = probe.serials.as_ref().filter(|_| environment.crash_after.is_some()) {
             serials.save().await;
         }
@@ -202,7 +236,8 @@ impl RunObserver for ProbedRun {
         }
         if environment.crash_after.is_some() {
             // The repeat gets the same responses, so that it continues the scenario as it was written.
-            probe.journal.lock().http.stubs = stubs;
+            probe.journal.lock().http.stubs = stubs.0;
+            probe.journal.lock().services.stubs = stubs.1;
             probe.crash().await;
         }
         let mut journal = probe.journal.lock();

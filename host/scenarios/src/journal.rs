@@ -15,7 +15,10 @@ use sprag_core::{
 };
 use tokio::sync::Notify;
 
-use crate::{effects, file::Fault, http::FakeServer, postgres::Postgres, schedule::Schedule, serials::Serials};
+use crate::{
+    effects, file::Fault, http::FakeServer, postgres::Postgres, schedule::Schedule, serials::Serials,
+    services::FakeServices,
+};
 
 /// Probable mistakes in a handler that do not fail a test.
 pub type Warnings = BTreeSet<String>;
@@ -36,6 +39,7 @@ pub(crate) struct Journal {
     /// The current step, from 1.
     pub step: usize,
     pub http: FakeServer,
+    pub services: FakeServices,
     pub runs: usize,
     pub commits: usize,
     /// Runs per event, without the one that crashed.

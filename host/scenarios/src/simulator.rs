@@ -106,6 +106,8 @@ impl<'a> Simulator<'a> {
             // A saturated endpoint makes its sessions take turns in real time.
             config.concurrency = config.concurrency.max(4);
             config.growth = None;
+            // The scenario states a service's results, so the endpoint waits for no worker.
+            config.service = None;
             self.endpoints.push(Endpoint {
                 name: config.name.clone(),
                 source: config.source.clone(),
@@ -118,7 +120,7 @@ impl<'a> Simulator<'a> {
         let config = WorkerConfig {
             membership: sprag_store::membership::Membership::generate(),
             endpoints,
-            handlers: Arc::new(ProbedHandlers::new(self.source.handlers(), Arc::clone(&self.probe))),
+            handlers: Arc::new(ProbedHandlers::new(Arc::clone(&self.source), Arc::clone(&self.probe))),
             flight: self.broker.directory().join("flight"),
             seal: seal(),
             keep: Keep::default(),
