@@ -1,11 +1,8 @@
 """A billing application that keeps invoices in its own SQLite database, and receives its messages from Sprag."""
 
-import os
 import sqlite3
 from contextlib import closing
 from dataclasses import dataclass
-from socketserver import ThreadingMixIn
-from wsgiref.simple_server import WSGIServer, make_server
 
 from sprag_client.service import Delivery, Service, create_tables, failed
 from sprag_client.service.dbapi import Sqlite
@@ -20,7 +17,7 @@ CREATE TABLE IF NOT EXISTS invoices (
 )
 """
 
-service = Service(os.environ["SPRAG_BILLING_SECRET"])
+service = Service()
 
 
 @dataclass
@@ -61,16 +58,12 @@ def record_payment(payment: Payment, delivery: Delivery) -> None:
         delivery.once(Sqlite(db), update)
 
 
-class ThreadingServer(ThreadingMixIn, WSGIServer):
-    """The standard library's development server. In production, serve `service.wsgi` with your usual one."""
-
-
 def main() -> None:
     with closing(sqlite3.connect(DATABASE)) as db:
         db.execute(SCHEMA)
         create_tables(Sqlite(db))
-    with make_server("127.0.0.1", int(os.environ.get("PORT", "5000")), service.wsgi, ThreadingServer) as server:
-        server.serve_forever()
+    # Connects to the host in SPRAG_URL, or else to that of `sprag dev`, and runs one job at a time.
+    service.run(handler="billing")
 
 
 if __name__ == "__main__":

@@ -101,8 +101,10 @@ test_ingress() { SPRAG_TOOLS="$work/ingress" tests/ingress/run "$sprag"; }
 
 test_receivers() {
   SPRAG_TOOLS="$work/receivers" tests/services/run "$sprag"
-  # That environment has httpx, which the sample would otherwise install.
-  [ -n "${SPRAG_PREPARE_ONLY:-}" ] || "$work/receivers/python/bin/python" samples/billing/run --no-build --sprag "$sprag"
+  [ -z "${SPRAG_PREPARE_ONLY:-}" ] || return 0
+  # That environment has the packages that the sample would otherwise install.
+  "$work/receivers/python/bin/python" samples/billing/run --no-build --sprag "$sprag"
+  "$sprag" test --no-build samples/billing
 }
 
 test_azure() {
