@@ -83,7 +83,8 @@ run_bench() {
   done
   [[ $profile =~ ^(dist|release)$ ]] || die "bench: --profile must be dist or release"
   local over_http='restate|calls|idle-calls|steps|postgres-calls|postgres-steps'
-  local by_language="$over_http|idle-steps|job-queues|orm|scripts|reload|outgoing|services|shadow|workflows"
+  local by_language="$over_http|idle-steps|job-queues|orm|scripts|reload|outgoing|shadow|workflows"
+  by_language+='|services|service-calls'
   [[ -z $language || $part =~ ^($by_language)$ ]] ||
     die "bench: --language needs --only with one of ${by_language//|/, }"
   [ -n "$part" ] || unset_build_overrides

@@ -101,8 +101,11 @@ class Host:
         server.wait_until(details.exists)
         self.token: str = json.loads(details.read_text())["token"]
 
+    def has_handler(self, event_type: str) -> bool:
+        return f'"{event_type}"' in request(self.port, "/api/handlers", token=self.token)
+
     def wait_for_handler(self, event_type: str) -> None:
-        self.server.wait_until(lambda: f'"{event_type}"' in request(self.port, "/api/handlers", token=self.token))
+        self.server.wait_until(lambda: self.has_handler(event_type))
 
     def completed(self) -> int:
         metrics = request(self.port, "/metrics", token=self.token)

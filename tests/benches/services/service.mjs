@@ -1,6 +1,4 @@
-// node service.mjs PORT: the `orm` benchmark's job in a service handler, with `once`. DATABASE and SECRET configure it.
-
-import { createServer } from "node:http";
+// The `orm` benchmark's job in a worker, with `once`. DATABASE, SPRAG_URL and SPRAG_TOKEN configure it.
 
 import { createService, postgresql } from "@sprag/client/service";
 import { drizzle } from "drizzle-orm/node-postgres";
@@ -8,7 +6,18 @@ import pg from "pg";
 
 import { deposit } from "./job.mjs";
 
-const database = postgresql.drizzle(drizzle(new pg.Pool({ connectionString: process.env.DATABASE, max: 16 })));
+const CONCURRENCY = 16;
+
+const pool = new pg.Pool({ connectionString: process.env.DATABASE, max: CONCURRENCY });
+const database = postgresql.drizzle(drizzle(pool));
 await database.createTables();
-const handlers = { Work: (message) => message.once(database, (tx) => deposit(tx, message.json())) };
-createServer(createService({ secret: process.env.SECRET, handlers }).listener).listen(process.argv[2], "127.0.0.1");
+
+const work = (message) => message.once(database, (tx) => deposit(tx, message.json()));
+
+async function timedWork(message) {
+  const started = performance.now();
+  await work(message);
+  message.reply({ type: "Took", json: performance.now() - started });
+}
+
+await createService({ handlers: { Work: work, TimedWork: timedWork } }).run({ handler: "h", concurrency: CONCURRENCY });

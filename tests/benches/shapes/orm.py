@@ -29,8 +29,9 @@ JOBS_PER_ACCOUNT = {"javascript": 16, "python": 4}
 JOB_PACKAGES = ["drizzle-orm@0.45.4", "pg@8.23.1"]
 # The latest data source imports functions that version 5 of the SDK lacks.
 DBOS_PACKAGES = ["@dbos-inc/dbos-sdk@4.27.6", "@dbos-inc/drizzle-datasource@4.27.6"]
+WORKER_PACKAGES = ["ws@8.23.4"]
 SQLALCHEMY = "sqlalchemy==2.1.10"
-PYTHON_PACKAGES = [SQLALCHEMY, "psycopg[binary]==3.3.11", "dbos==3.9.0", "uvicorn[standard]", "httpx"]
+PYTHON_PACKAGES = [SQLALCHEMY, "psycopg[binary]==3.3.11", "dbos==3.9.0", "websockets==17.4", "httpx"]
 ENVIRONMENT = {"DO_NOT_TRACK": "1", "PYTHONPATH": f"{ROOT / 'host/clients/python'}:{SOURCES / 'orm'}"}
 SCHEMA = f"""
     CREATE TABLE accounts (id text PRIMARY KEY, balance int NOT NULL);
@@ -64,7 +65,7 @@ def start_accounts(jobs: int) -> Iterator[Database]:
 def install_peer(language: str) -> list[object]:
     """Returns the command of the DBOS program. Its last word is the script."""
     if language == "javascript":
-        install_packages(TOOLS, JOB_PACKAGES + DBOS_PACKAGES)
+        install_packages(TOOLS, JOB_PACKAGES + DBOS_PACKAGES + WORKER_PACKAGES)
         shutil.copy(SOURCES / "orm/job.mjs", TOOLS)
         return [install_node(), shutil.copy(HERE / "orm_peer.mjs", TOOLS)]
     environment = TOOLS / "python"
