@@ -5,6 +5,7 @@ mod encoding;
 mod flow;
 mod limits;
 mod recording;
+mod service;
 mod session;
 mod stall;
 mod workflow;
@@ -20,6 +21,7 @@ pub use self::{
     flow::{Flow, FlowKind, FlowNode, FlowState},
     limits::{Held, LimitKind, Limits},
     recording::{Content, RecordedHttp, RecordedRead, RecordedResponse, RecordedRun, RecordedSql},
+    service::{Service, Worker, WorkerState},
     session::{LinkedSession, SessionDetail, SessionTimer, SessionWait, WaitKind},
     stall::{Stall, StallKind},
     workflow::{
@@ -446,15 +448,6 @@ pub struct Handler {
     pub running: Vec<Running>,
 }
 
-/// The application that a service handler posts its messages to.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Service {
-    /// Without its query, and without its path if the URL is a secret.
-    pub url: String,
-    /// Why this host's latest request did not reach the application's handler.
-    pub outage: Option<String>,
-}
-
 /// Runs of one version of a component.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Running {
@@ -467,14 +460,18 @@ pub struct Running {
 pub struct Endpoint {
     pub endpoint: EndpointName,
     pub source: EntityName,
-    /// `running`, `paused` (by an operator or a missing handler), `circuit-open` (including half-open), or `stopped`
-    /// while the pause state cannot be read from the store.
+    /// `running`, `paused` (by an operator, a missing handler or a service without workers), `circuit-open` (including
+    /// half-open), or `stopped` while the pause state cannot be read from the store.
     pub state: String,
-    /// Why it is not running, or a service or its source is unavailable. In the last case, the source's values are null.
+    /// Why it is not running, or its source is unavailable. In the last case, the source's values are null.
     pub reasons: Vec<String>,
     pub requires_session: Option<bool>,
+    /// On this host. For a service, it is at most the sum of the workers that are connected here.
     pub concurrency: u32,
     pub handlers: Vec<HandlerName>,
+    /// Set if its handler is a service.
+    #[serde(default)]
+    pub service: Option<Service>,
     /// The mode; null without an inbox.
     pub inbox: Option<String>,
     pub active: Option<u64>,

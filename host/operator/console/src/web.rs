@@ -61,6 +61,7 @@ const FILES: &[File] = files! {
     "table.js" SCRIPT,
     "timeline.js" SCRIPT,
     "waits.js" SCRIPT,
+    "workers.js" SCRIPT,
     "workflow-actions.js" SCRIPT,
     "workflow-event.js" SCRIPT,
     "workflow-table.js" SCRIPT,

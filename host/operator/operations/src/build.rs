@@ -176,7 +176,11 @@ pub fn build(config: OperationsConfig) -> Operations {
             masking: masking.clone(),
             seal: config.seal.clone(),
         }),
-        handlers: Arc::new(HandlerService { audit: audit.clone(), catalog: config.catalog.clone() }),
+        handlers: Arc::new(HandlerService {
+            directory: directory.clone(),
+            audit: audit.clone(),
+            catalog: config.catalog.clone(),
+        }),
         inboxes: Arc::new(InboxService { directory: directory.clone(), audit: audit.clone() }),
         monitoring: Arc::new(MonitoringService {
             directory: directory.clone(),

@@ -4,14 +4,17 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use sprag_api::{
     Caller, Error, HandlerFilter, Handlers, Result,
-    view::{Done, Handler, Listing},
+    view::{Done, Handler, Listing, Service},
 };
 use sprag_core::ids::{EndpointName, HandlerName};
-use sprag_endpoints::AuditWriter;
+use sprag_endpoints::{AuditWriter, EndpointDirectory};
 use sprag_macros::async_trait;
 use sprag_releases::HandlerCatalog;
 
+use crate::service_workers;
+
 pub(crate) struct HandlerService {
+    pub(crate) directory: EndpointDirectory,
     pub(crate) audit: AuditWriter,
     pub(crate) catalog: Option<Arc<HandlerCatalog>>,
 }
@@ -21,6 +24,9 @@ impl Handlers for HandlerService {
     async fn handlers(&self, filter: HandlerFilter) -> Result<Listing<Handler>> {
         let endpoint = filter.endpoint.as_ref();
         let mut handlers = self.catalog.as_ref().map(|catalog| catalog.list()).unwrap_or_default();
+        for handler in handlers.iter_mut().filter(|handler| handler.service.is_some()) {
+            self.add_workers(handler).await;
+        }
         let of_type = filter.event_type.map(|event_type| receivers(&handlers, event_type.as_str(), endpoint));
         handlers.retain(|handler| {
             endpoint.is_none_or(|endpoint| handler.endpoints.contains(endpoint))
@@ -41,6 +47,20 @@ impl Handlers for HandlerService {
         changed.map_err(|error| Error::Unavailable(error.to_string()))??;
         let action = if retired { "retire-handler" } else { "restore-handler" };
         Ok(self.audit.record_done(None, caller, action, name.to_string(), None, 1).await)
+    }
+}
+
+impl HandlerService {
+    /// A service has the types of its workers.
+    async fn add_workers(&self, handler: &mut Handler) {
+        let mut hubs = self.directory.endpoints().iter().filter_map(|endpoint| endpoint.service.as_deref());
+        let service = match hubs.find(|hub| *hub.handler() == handler.name) {
+            Some(hub) => service_workers::describe(hub).await,
+            None => Service { workers: Some(Vec::new()), problem: Some("no endpoint lists it".to_owned()) },
+        };
+        let types = BTreeSet::from_iter(service.workers.iter().flatten().flat_map(|worker| &worker.types));
+        handler.event_types = types.into_iter().map(ToString::to_string).collect();
+        handler.service = Some(service);
     }
 }
 

@@ -18,7 +18,7 @@ use sprag_worker::{
     limits::{LimitKind, Limits, Report},
 };
 
-use crate::{cluster::Cluster, reason::needs_reason};
+use crate::{cluster::Cluster, reason::needs_reason, service_workers};
 
 pub(crate) struct EndpointService {
     pub(crate) directory: EndpointDirectory,
@@ -69,7 +69,12 @@ impl EndpointService {
     /// Describes an endpoint, even if its source is unreachable.
     async fn describe(&self, endpoint: &EndpointConfig) -> view::Endpoint {
         let described = endpoint.transport.depth(&endpoint.source).await;
-        let (state, mut reasons) = self.state(endpoint);
+        let service = match &endpoint.service {
+            Some(hub) => Some(service_workers::describe(hub).await),
+            None => None,
+        };
+        let (state, mut reasons) = self.state(endpoint, service.as_ref());
+        let slots = endpoint.service.as_ref().map_or(usize::MAX, |hub| hub.room().borrow().slots);
         let depth = described.map_err(|error| reasons.push(format!("cannot count its messages: {error}"))).ok();
         let depth = depth.as_ref();
         reasons.extend(depth.and_then(|depth| depth.caveat.clone()));
@@ -92,8 +97,9 @@ impl EndpointService {
             state: state.to_owned(),
             reasons,
             requires_session,
-            concurrency: u32::try_from(endpoint.concurrency).unwrap_or(u32::MAX),
+            concurrency: u32::try_from(endpoint.concurrency.min(slots)).unwrap_or(u32::MAX),
             handlers: self.catalog.as_ref().map(|catalog| catalog.handlers_of(&endpoint.name)).unwrap_or_default(),
+            service,
             inbox: endpoint.inbox.as_ref().map(|inbox| mode(endpoint, inbox).to_owned()),
             active: info.map(|info| info.active),
             scheduled: info.map(|info| info.scheduled),
@@ -121,13 +127,13 @@ impl EndpointService {
     }
 
     /// The name of an endpoint's state, and the reasons why it is not running.
-    fn state(&self, endpoint: &EndpointConfig) -> (&'static str, Vec<String>) {
+    fn state(&self, endpoint: &EndpointConfig, service: Option<&view::Service>) -> (&'static str, Vec<String>) {
         let is_ready = self.handlers.is_ready(&endpoint.name);
         let unready = match &self.catalog {
             Some(catalog) if !is_ready => catalog.reasons_to_wait(&endpoint.name),
-            Some(catalog) => catalog.outages(&endpoint.name),
-            None => Vec::new(),
+            _ => Vec::from_iter(service.and_then(|service| service.problem.clone())),
         };
+        let is_ready = is_ready && !service.is_some_and(service_workers::is_unserved);
         match closed(endpoint) {
             None => (if is_ready { "running" } else { "paused" }, unready),
             Some((state, reason)) => (state, std::iter::once(reason).chain(unready).collect()),
@@ -170,7 +176,8 @@ fn mode(endpoint: &EndpointConfig, inbox: &InboxConfig) -> &'static str {
 /// The name of a closed intake's state, and the reason. `None` if the intake is open.
 pub(super) fn closed(endpoint: &EndpointConfig) -> Option<(&'static str, String)> {
     Some(match endpoint.intake.shown() {
-        Shown::Open => return None,
+        // The workers can be connected to other hosts.
+        Shown::Open | Shown::NoWorkers => return None,
         Shown::Paused(Paused { by, reason, at }) => ("paused", format!("paused by {by} at {at}: {reason}")),
         Shown::Disabled(reason) => ("paused", format!("{reason}; enable it there to resume")),
         Shown::Held(reason) => ("paused", reason),

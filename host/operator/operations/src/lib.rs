@@ -47,6 +47,7 @@ mod recovery;
 mod replay;
 mod scheduled;
 mod sent_messages;
+mod service_workers;
 mod session_detail;
 mod sessions;
 mod signal_repair;

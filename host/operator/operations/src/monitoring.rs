@@ -3,7 +3,7 @@
 mod map;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt::Display,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -17,7 +17,9 @@ use sprag_releases::HandlerCatalog;
 use sprag_store::query;
 use sprag_worker::{config::EndpointConfig, handlers::Handlers, signal::Signals};
 
-use crate::{cluster::Cluster, entities::EntityService, intake, live, rates::Rates, watchdog::WatchdogReport};
+use crate::{
+    cluster::Cluster, entities::EntityService, intake, live, rates::Rates, service_workers, watchdog::WatchdogReport,
+};
 
 /// How long a check may take before it counts as failed.
 const CHECK: Duration = Duration::from_secs(5);
@@ -87,6 +89,10 @@ impl Monitoring for MonitoringService {
             let reason = intake::closed(endpoint).map(|(_, reason)| reason);
             view::HealthCheck { name: format!("intake {}", endpoint.name), ok: reason.is_none(), needed: false, reason }
         }));
+        let hubs = self.directory.endpoints().iter().filter_map(|endpoint| endpoint.service.as_deref());
+        for hub in BTreeMap::from_iter(hubs.map(|hub| (hub.handler(), hub))).into_values() {
+            checks.push(service_workers::check(hub).await);
+        }
         checks.extend(self.directory.endpoints().iter().filter_map(|endpoint| self.purge_check(endpoint)));
         checks.extend(self.directory.endpoints().iter().filter_map(|endpoint| self.outbox_check(endpoint)));
         checks.extend(self.cluster.as_ref().map(|cluster| cluster.health()));

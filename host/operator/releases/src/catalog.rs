@@ -35,7 +35,8 @@ pub struct HandlerCatalog {
 }
 
 impl HandlerCatalog {
-    /// Every handler that serves, is awaited, or has a file or a deployed version, by name.
+    /// Every handler that serves, is awaited, or has a file or a deployed version, by name. The caller adds the workers
+    /// of services.
     pub fn list(&self) -> Vec<view::Handler> {
         let mut files = self.files.all();
         let overridden = self.registry.deployed();
@@ -67,16 +68,6 @@ impl HandlerCatalog {
         let refusals = self.files.refusals().into_iter();
         let refusals = refusals.map(|(name, error)| format!("{name}.wasm was refused: {error}"));
         std::iter::once(cause.to_string()).chain(refusals).collect()
-    }
-
-    /// One sentence for each of the endpoint's services that is down.
-    pub fn outages(&self, endpoint: &EndpointName) -> Vec<String> {
-        let describe = |service: &Arc<Handler>| {
-            let outage =
-                service.outage().filter(|_| endpoints_of(&self.registry, service.name()).contains(endpoint))?;
-            Some(format!("service {}: {}", service.name(), outage.cause))
-        };
-        self.registry.services().iter().filter_map(describe).collect()
     }
 
     /// The component that would run a message now. `key` is its session, or else its event id.
@@ -127,13 +118,9 @@ impl HandlerCatalog {
         let has_file = is_of_file && (file.phase.is_some() || handler.is_some());
         let event_types = handler.map(|handler| handler.info().event_types.as_slice()).unwrap_or_default();
         let running = self.registry.running(&name).into_iter();
-        let service = handler.and_then(|handler| handler.config().service.as_ref());
-        let component = handler.filter(|_| service.is_none());
+        let component = handler.filter(|handler| !handler.is_service());
         view::Handler {
-            service: service.and_then(|service| service.target.as_ref()).map(|target| view::Service {
-                url: target.display_url(),
-                outage: handler.and_then(Handler::outage).map(|outage| outage.cause),
-            }),
+            service: self.is_service(&name).then(view::Service::default),
             file: has_file.then(|| self.files.path_of(&name).display().to_string()),
             version: release.zip(digest.as_ref()).and_then(|(release, digest)| release.number_of(digest)),
             digest,

@@ -245,9 +245,6 @@ fn elsewhere(config: &Config) -> Result<Vec<Found>, Failure> {
         {
             all.push(found("warning", "SPR0510", format!("[oidc]: {error}")));
         }
-        for (name, probed) in sprag_assembly::probe_services(config).await {
-            all.extend(probed.err().map(|text| Found::warning(format!("[handler.{name}]: {text}"))));
-        }
         let mut is_engine_readable = true;
         for (name, database) in &config.stores {
             let warn = |text| all.push(found("warning", "SPR0504", format!("[store.{name}]: {text}")));

@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde::Serialize;
-use sprag_api::view::{Handler, Health, Listing};
+use sprag_api::view::{Handler, Health, Listing, Worker, WorkerState};
 use sprag_assembly::{
     databases::{self, Problem},
     engine::reject_embedded_data,
@@ -22,7 +22,7 @@ use sprag_config::{self as config, Config, StoreKind};
 use sprag_operations::describe_skew;
 use sprag_runtime::{Mode, Runtime, RuntimeConfig};
 
-use super::offsets::describe_lag;
+use super::{offsets::describe_lag, workers};
 use crate::{
     args::DoctorArgs,
     client::{Client, HostArgs},
@@ -75,7 +75,6 @@ fn here(config: Option<&Path>, args: &HostArgs) -> Vec<Finding> {
         .into_iter()
         .chain(read.iter().flat_map(stores))
         .chain(read.iter().flat_map(kafka))
-        .chain(read.iter().flat_map(services))
         .chain(configured)
         .chain(proxy_variables())
         .chain(host(args))
@@ -106,18 +105,6 @@ fn kafka(config: &Config) -> Vec<Finding> {
         }
     }
     findings
-}
-
-fn services(config: &Config) -> Vec<Finding> {
-    let probed = match resources::executor() {
-        Ok(executor) => executor.block_on(sprag_assembly::probe_services(config)),
-        Err(failure) => return vec![finding("services", false, failure.text)],
-    };
-    let describe = |(name, result)| match result {
-        Ok(url) => finding(format!("service {name}"), true, format!("{url} accepts signed requests")),
-        Err(text) => finding(format!("service {name}"), false, text),
-    };
-    probed.into_iter().map(describe).collect()
 }
 
 fn proxy_variables() -> Vec<Finding> {
@@ -344,15 +331,22 @@ fn ask_host(args: &HostArgs, who: &str) -> Result<Vec<Finding>, Failure> {
     let client = Client::connect(args)?;
     let mut findings = of_health(&client.get("health")?, who);
     match client.get::<Listing<Handler>>("handlers") {
-        Ok(handlers) => findings.extend(
-            handlers
-                .items
-                .into_iter()
-                .filter_map(|handler| Some(finding(format!("file of {}", handler.name), false, handler.file_notice?))),
-        ),
+        Ok(handlers) => findings.extend(handlers.items.into_iter().flat_map(of_handler)),
         Err(failure) => findings.push(finding("handler files", false, format!("not compared: {}", failure.text))),
     }
     Ok(findings)
+}
+
+/// The health check has already reported a service without workers.
+fn of_handler(handler: Handler) -> Vec<Finding> {
+    let Handler { name, service, file_notice, .. } = handler;
+    let of_worker = |worker: Worker| {
+        let ok = worker.state != WorkerState::Disconnected && worker.stalls == 0;
+        finding(format!("worker of {name}"), ok, workers::describe(&worker))
+    };
+    let file = file_notice.map(|notice| finding(format!("file of {name}"), false, notice));
+    let workers = service.and_then(|service| service.workers).unwrap_or_default();
+    file.into_iter().chain(workers.into_iter().map(of_worker)).collect()
 }
 
 fn of_health(health: &Health, who: &str) -> Vec<Finding> {

@@ -38,9 +38,9 @@ Examples:
   sprag invoke handlers/hello.wasm --type Greeting --body '{\"name\": \"world\"}'
   sprag invoke payment --type OrderPlaced --session c1 --body @order.json --state state.json --json
 
-Sprag commits nothing, but a service really runs its job. The exit code is 1 if the handler fails.")]
+Nothing is committed. The exit code is 1 if the handler fails.")]
 pub(crate) struct InvokeArgs {
-    /// Component file, or the name of a handler in the handlers directory or of a service
+    /// Component file, or the name of a handler in the handlers directory
     component: PathBuf,
     /// Event type [default: the type in the message's envelope]
     #[arg(long = "type", value_name = "TYPE", value_parser = parse_id::<String>)]
@@ -68,7 +68,7 @@ pub(crate) struct InvokeArgs {
     /// Attempt number that the handler sees
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     attempt: u32,
-    /// Send the handler's HTTP requests to the hosts that it is granted. Required for a service
+    /// Send the handler's HTTP requests to the hosts that it is granted
     #[arg(long)]
     allow_http: bool,
     /// Configuration file [default: sprag.toml, if it exists]
@@ -84,10 +84,8 @@ pub(crate) struct InvokeArgs {
 
 pub(crate) fn invoke(args: &InvokeArgs) -> Outcome {
     let config = load_config(args.config.as_deref())?;
-    let (name, bytes) = match find_service(args, &config)? {
-        Some(name) => (name, Vec::new()),
-        None => read_component(&args.component, &config)?,
-    };
+    refuse_service(args, &config)?;
+    let (name, bytes) = read_component(&args.component, &config)?;
     let endpoint = select_endpoint(args.endpoint.as_deref(), &name, &config)?;
     let input = run_input(args, endpoint, &config)?;
     let mut settings = config.handler(&name);
@@ -132,19 +130,11 @@ fn load_config(file: Option<&Path>) -> Result<Config, Failure> {
     Ok(if config.endpoints.is_empty() { config.with_folder(Path::new(".")) } else { config })
 }
 
-fn find_service(args: &InvokeArgs, config: &Config) -> Result<Option<HandlerName>, Failure> {
-    let name = HandlerName::new(args.component.to_string_lossy());
-    if config.handlers.get(&name).is_none_or(|handler| handler.service.is_none()) {
-        return Ok(None);
-    }
-    if args.state.is_some() {
-        return Err(Failure::usage(needs_component(&name, "have state")).help("remove --state"));
-    }
-    if !args.allow_http {
-        let text = format!("{name} is a service handler, so its job would really run in your application");
-        return Err(Failure::usage(text).help("add --allow-http to send it the message"));
-    }
-    Ok(Some(name))
+fn refuse_service(args: &InvokeArgs, config: &Config) -> Result<(), Failure> {
+    let Some(name) = config.services().find(|name| args.component.as_os_str() == name.as_str()) else { return Ok(()) };
+    let endpoint = select_endpoint(args.endpoint.as_deref(), name, config)?;
+    Err(Failure::usage(needs_component(name, "run without a host"))
+        .help(format!("start a host and the application, and send the message with `sprag call {}`", endpoint.source)))
 }
 
 fn read_component(argument: &Path, config: &Config) -> Result<(HandlerName, Vec<u8>), Failure> {
@@ -205,7 +195,7 @@ fn run_input(args: &InvokeArgs, endpoint: &Endpoint, config: &Config) -> Result<
         endpoint: endpoint.name.clone(),
         source_entity: endpoint.source.clone(),
         source: args.id.clone(),
-        // Each command is a deliberate new run, which a service's `once` must not take for a repeat.
+        // Each command is a new run, with its own idempotency keys.
         id_source: format!("invoke {} {}", sprag_clock::since_epoch().as_nanos(), std::process::id()),
         dispatched_at: sprag_clock::now(),
         message_id: message.message_id.clone(),
@@ -234,11 +224,7 @@ fn load(file: &Path, bytes: &[u8], settings: HandlerConfig, config: &Config) -> 
             anstream::eprintln!("compiling {}", terminal::safe(&file.to_string_lossy()));
         }
     };
-    let loaded = match settings.service {
-        Some(_) => runtime.load_service(settings),
-        None => runtime.load(bytes, settings, announce),
-    };
-    loaded.and_then(|handler| Sandbox::new(&handler)).map_err(|error| {
+    runtime.load(bytes, settings, announce).and_then(|handler| Sandbox::new(&handler)).map_err(|error| {
         let exit =
             if matches!(error, LoadError::NotGranted { .. } | LoadError::TopLevel { .. } | LoadError::TimeZone(_)) {
                 Exit::Configuration

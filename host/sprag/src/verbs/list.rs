@@ -443,7 +443,7 @@ pub(crate) fn handlers(args: &HandlersArgs) -> Outcome {
         ("TYPES", |handler| cell(handler.event_types.join(" "))),
         ("ENDPOINTS", |handler| cell(handler.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))),
         ("GRANTS", |handler| match &handler.service {
-            Some(service) => cell(format!("service {}", service.url)),
+            Some(_) => cell("service"),
             None => cell(handler.grants.join(", ")),
         }),
         ("TIME", |handler| Cell::from(handler.limits.get("time"))),
@@ -451,7 +451,7 @@ pub(crate) fn handlers(args: &HandlersArgs) -> Outcome {
         ("RUNS", |handler| cell(handler.running.iter().map(|version| version.runs).sum::<u64>())),
         ("LOADED", |handler| time(handler.loaded_at)),
         ("ERROR", |handler| {
-            Cell::from(handler.error.as_ref().or(handler.service.as_ref().and_then(|service| service.outage.as_ref())))
+            Cell::from(handler.error.as_ref().or(handler.service.as_ref().and_then(|service| service.problem.as_ref())))
         }),
     ];
     let listing: Listing<Handler> = Client::connect(&args.plain.host)?.get(&with_query("handlers", &args.filter))?;
@@ -480,6 +480,7 @@ pub(crate) fn endpoints(args: &PlainArgs) -> Outcome {
     output::listing(&listing, args.json, "no endpoints", columns)?;
     if !args.json {
         super::limits::print_held(&listing.items)?;
+        super::workers::print_table(&listing.items)?;
     }
     Ok(Exit::Done)
 }

@@ -40,4 +40,5 @@ pub(crate) mod test;
 pub(crate) mod token;
 pub(crate) mod topology;
 pub(crate) mod upgrade;
+mod workers;
 pub(crate) mod workflows;

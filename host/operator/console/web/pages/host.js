@@ -8,6 +8,7 @@ import { badge, button, code, digest, empty, facts, h, heading, link, longName, 
 import { failingCount, failurePage } from "../failing-workflows.js";
 import { limitsCard } from "../limits.js";
 import { table } from "../table.js";
+import { workersSection } from "../workers.js";
 
 const TURNS = {
   Pause: { path: "pause", about: "Running handlers finish. Queued messages keep their order and delivery count.", reason: REASON },
@@ -82,7 +83,9 @@ export function endpoints(main, _route, life) {
   life.refresh = async () => {
     const [{ items }, hour, health, groups, failing, blocked] = await Promise.all([get("endpoints"), part("overview"), part("health"), part("groups", OPEN_FAILURES), part("workflows/failing"), part("sessions/blocked")]);
     const limited = items.filter((it) => it.limits);
+    const services = new Map(items.filter((it) => it.service).map((it) => [it.handlers[0], it.service]));
     redraw(place, endpointTable(items, { hour, health, groups, failing, blocked }, life.again),
+      ...[...services].map(([name, service]) => workersSection(name, service)),
       limited.length > 0 && h("section", {}, h("h2", {}, "Limits"), h("div", { class: "cards" }, limited.map(limitsCard))));
   };
   main.append(heading("Endpoints", "The state and backlog of each endpoint."), place);
@@ -99,12 +102,12 @@ export function handlers(main, _route, life) {
     redraw(place, items.length === 0 ? empty(...NO_HANDLER) : items.map((it) => h("article", { class: "card" },
       h("h2", { class: "break" }, it.service ? it.name : link(`handlers/${segment(it.name)}`, {}, it.name), " ", badge(it.state), it.trial && [" ", badge(it.trial)]),
       it.file_notice && h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, "This host's file is not what it serves"), h("p", { class: "break" }, it.file_notice)),
-      it.service?.outage && h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, "The service is unavailable, so its messages wait"), h("p", { class: "break" }, it.service.outage)),
+      it.service?.problem && h("div", { class: "problem", role: "status" }, h("p", { class: "break" }, it.service.problem)),
       it.error && h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, it.digest && !it.service ? "The new file was refused; the previous version keeps serving" : "The file was refused"), h("pre", {}, it.error)),
       facts([
         ["Endpoints", h("ul", { class: "names" }, it.endpoints.map((endpoint) => h("li", {}, link("events", { endpoint }, longName(endpoint)))))],
         ["Event types", it.event_types.length ? h("ul", { class: "names" }, it.event_types.map((type) => h("li", {}, longName(type)))) : text(null)],
-        it.service ? ["Service", code(it.service.url)] : ["Grants", list(it.grants, "none")],
+        it.service ? ["Workers", link("endpoints", {}, number(it.service.workers?.length))] : ["Grants", list(it.grants, "none")],
         it.running?.length > 0 && ["Running now", it.running.map(({ digest: version, runs }, n) => [n ? ", " : "", number(runs), version !== it.digest && h("span", {}, " on ", digest(version))])],
         ...(it.service ? [] : [["Isolation", text(it.isolation)], ["Loaded", time(it.loaded_at)], ["File", code(it.file)], ["Version", [it.version && `${it.version} · `, digest(it.digest)]]]),
         it.limits && Object.keys(it.limits).length > 0 && ["Limits", h("ul", { class: "limits" }, Object.entries(it.limits).map(([name, value]) => h("li", {}, `${name} `, h("b", {}, String(value)))))],

@@ -68,7 +68,7 @@ function tiles({ endpoints, groups, failing, blocked }) {
 
 // A stall's check gives only a summary, because it is public.
 function stallItem({ kind, entity, session, sequence_number: sequence, seconds, cause, error }) {
-  const subject = { endpoint: "all messages", session: "", message: `message number ${sequence}`, outbox: `outbox to ${entity}`, routing: entity ?? "queues" }[kind];
+  const subject = { endpoint: "all messages", session: "", message: sequence === null ? "a message" : `message number ${sequence}`, outbox: `outbox to ${entity}`, routing: entity ?? "queues" }[kind];
   const named = session !== null && [kind === "session" ? "session " : kind === "endpoint" ? ", next is session " : ", session ", sessionLink(session)];
   return h("li", {}, subject, named, ` (${number(seconds)} s): ${cause}`, error && h("div", { class: "hint clip", title: error }, error));
 }
@@ -94,7 +94,7 @@ function healthLine({ value, error }, reload) {
 
 const handlerTable = ({ items }) => (items.length === 0 ? empty(...NO_HANDLER) : table("Handlers", [
   ["Handler", (it) => link("handlers", {}, h("b", {}, it.name))],
-  ["State", (it) => h("div", {}, badge(it.state), it.service?.outage && h("div", { class: "hint clip", title: it.service.outage }, it.service.outage), it.error && h("div", { class: "hint clip", title: it.error }, it.digest ? "newest file refused: " : "", it.error.split("\n")[0]))],
+  ["State", (it) => h("div", {}, badge(it.state), it.service?.problem && h("div", { class: "hint clip", title: it.service.problem }, it.service.problem), it.error && h("div", { class: "hint clip", title: it.error }, it.digest ? "newest file refused: " : "", it.error.split("\n")[0]))],
   ["Version", (it) => h("div", {}, it.service ? "service" : digest(it.digest), it.file_notice && h("div", { class: "hint break" }, it.file_notice))],
   ["Last reload", (it) => time(it.loaded_at)],
   ["Endpoints", (it) => h("span", {}, it.endpoints.map((endpoint, index) => [index > 0 && ", ", longName(endpoint)]))],

@@ -94,6 +94,7 @@ pub(super) async fn of_queue(endpoint: &EndpointConfig, info: SessionInfo) -> Re
         let cause = match endpoint.intake.shown() {
             Shown::Paused(_) | Shown::Disabled(_) | Shown::Held(_) => ", and the endpoint is paused",
             Shown::Circuit { .. } => ", and the endpoint's circuit breaker is open",
+            Shown::NoWorkers => ", and no worker of the service is connected to this host",
             Shown::Open | Shown::Unknown => "",
         };
         let oldest = endpoint

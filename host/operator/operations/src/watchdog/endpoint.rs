@@ -11,6 +11,7 @@ use sprag_transport::{Head, HeadState, Part};
 use sprag_worker::{
     EndpointConfig, Left, Running,
     handlers::Handlers,
+    intake::Shown,
     progress::{Releases, Subject},
 };
 use tokio::time::Instant;
@@ -137,6 +138,12 @@ impl EndpointWatch {
             }
         }
 
+        let mut overdue = endpoint.service.as_ref().map(|hub| hub.stalls()).unwrap_or_default();
+        overdue.retain(|job| job.endpoint == endpoint.name);
+        for session in overdue.iter().filter_map(|job| job.session.clone()) {
+            found.remove(&Subject::Session(session));
+        }
+
         let new = |kind, age, cause| Stall {
             endpoint: Some(endpoint.name.clone()),
             entity: Some(endpoint.source.clone()),
@@ -155,6 +162,13 @@ impl EndpointWatch {
             Subject::Message(number) => {
                 Stall { sequence_number: Some(number), error, ..new(StallKind::Message, age, cause) }
             }
+        }));
+        stalls.extend(overdue.into_iter().map(|job| {
+            let kind = if job.session.is_some() { StallKind::Session } else { StallKind::Message };
+            let subject = job.event_id.map_or_else(|| "it".to_owned(), |id| format!("event {id}"));
+            let error = Some(format!("{subject} is running on the worker {}", job.worker));
+            let cause = "its job continues after its time limit".to_owned();
+            Stall { session: job.session, error, ..new(kind, job.overdue, cause) }
         }));
         stalls
     }
@@ -261,12 +275,16 @@ fn explain_idle(
 ) -> (String, Option<String>) {
     let cause = if let Some((_, reason)) = intake::closed(endpoint) {
         reason
+    } else if matches!(endpoint.intake.shown(), Shown::NoWorkers) {
+        "no worker of its service is connected to this host".to_owned()
     } else if !handlers.is_ready(&endpoint.name) {
         "its handlers are not loaded".to_owned()
     } else if outage.is_some() {
         return ("its source or store is failing".to_owned(), outage);
     } else if let Some(constraint) = *load.constraint.lock() {
         constraint.explanation().to_owned()
+    } else if endpoint.service.as_ref().is_some_and(|hub| held >= hub.room().borrow().slots) {
+        "the workers that are connected to this host are busy or stopping".to_owned()
     } else if held >= endpoint.concurrency + load.added_slots(endpoint.concurrency, endpoint.growth) {
         format!("unfinished messages use all of its concurrency ({})", endpoint.concurrency)
     } else {
