@@ -1,6 +1,6 @@
 //! What an authenticated caller may do.
 //!
-//! `scope` has the rules for application tokens.
+//! `scope` has the rules for the tokens of applications and services.
 
 mod permissions;
 mod role;

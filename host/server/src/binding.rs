@@ -22,6 +22,8 @@ pub struct ServerConfig {
     pub operator: String,
     /// The file for the hashes of created tokens. `None` keeps them in memory.
     pub tokens: Option<PathBuf>,
+    /// Workers need no token for the main listener, as long as only this machine can call it.
+    pub admits_local_workers: bool,
 }
 
 /// Bound sockets that do not accept connections yet.

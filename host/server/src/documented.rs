@@ -19,7 +19,8 @@ use crate::{
 /// Creates a route that needs `role`. Its `path` follows `/api`.
 ///
 /// [`Role::App`] opens the route to applications and operators, and adds it to the application listener. Its handler
-/// must then call `authorize_entity` or `authorize_endpoint`.
+/// must then call `authorize_entity` or `authorize_endpoint`. A route with [`Role::Service`] is also on that listener,
+/// and must call `authorize_worker`.
 pub fn route<S, H, T, A>(method: Method, path: &'static str, role: Role, handler: H) -> Route<S>
 where
     H: Handler<T, S, Future = ResponseFuture> + Signature<A>,

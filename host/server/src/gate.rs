@@ -5,7 +5,7 @@ use std::{pin::pin, sync::Arc};
 use axum::{
     extract::{Request, State},
     handler::Handler,
-    http::{Method, header},
+    http::{HeaderMap, Method, header},
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 use sprag_api::Cancellation;
 
 use crate::{
-    access::Role,
+    access::{Access, Role},
     authentication::Authenticator,
     body::{self, BodyCharge, MAX_REQUEST},
     headers::{add_etag, add_security_headers},
@@ -29,6 +29,17 @@ pub(crate) struct GateState {
     pub hosts: HostNames,
     pub authenticator: Authenticator,
     pub responses: Arc<SavedResponses>,
+    /// See [`crate::ServerConfig::admits_local_workers`].
+    pub admits_local_workers: bool,
+}
+
+impl GateState {
+    /// A token that is sent is always checked. A tunnel or a proxy makes a remote caller look local, but adds a header.
+    fn is_local_worker(&self, headers: &HeaderMap) -> bool {
+        self.admits_local_workers
+            && self.hosts.is_loopback_only()
+            && !["authorization", "forwarded", "x-forwarded-for"].iter().any(|name| headers.contains_key(*name))
+    }
 }
 
 pub(crate) type GatedHandler = Arc<dyn Fn(Request) -> ResponseFuture + Send + Sync>;
@@ -83,9 +94,13 @@ impl Gate {
         if checks_host && !state.hosts.accepts(request.headers(), request.uri()) {
             return state.hosts.refusal().into_response();
         }
-        let access = match state.authenticator.authenticate(request.headers()).await {
-            Ok(access) => access,
-            Err(refusal) => return *refusal,
+        let access = if rules.role == Some(Role::Service) && checks_host && state.is_local_worker(request.headers()) {
+            Access::local_worker()
+        } else {
+            match state.authenticator.authenticate(request.headers()).await {
+                Ok(access) => access,
+                Err(refusal) => return *refusal,
+            }
         };
         if let Some(role) = rules.role
             && let Err(problem) = access.require_either_role(role, rules.alternative_role)

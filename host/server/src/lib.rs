@@ -4,7 +4,7 @@
 //! together with the service that they use. `gate` runs the checks before each of them.
 //!
 //! The gate finds its caller through `tokens` or `oidc`, checks `access`, and applies `idempotency` keys. `held` ends a
-//! long request when its token expires.
+//! long request when its token expires. A route can upgrade its connection with [`websocket`].
 //!
 //! Every error is a problem detail (RFC 9457) with a code that `sprag explain` knows.
 
@@ -33,6 +33,7 @@ mod router;
 mod server;
 mod shutdown;
 pub mod tokens;
+pub mod websocket;
 pub mod wire;
 
 pub use self::{

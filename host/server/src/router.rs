@@ -11,7 +11,6 @@ use axum::{
 };
 
 use crate::{
-    access::Role,
     gate::{self, Gate, GateState},
     headers::add_security_headers,
     idempotency::KeyPolicy,
@@ -59,7 +58,7 @@ pub(crate) fn main(routes: &RouteSet, state: &Arc<GateState>, probes: &Arc<Probe
 pub(crate) fn applications(routes: &RouteSet, state: &Arc<GateState>, probes: &Arc<Probes>) -> Router {
     // Only these routes authenticate, so everything else is 404 with or without a token.
     let mut api = Router::new();
-    for route in routes.api.iter().filter(|route| route.spec.role == Role::App) {
+    for route in routes.api.iter().filter(|route| route.spec.role.is_for_applications()) {
         api = api.route(&route.spec.full_path(), method_router(route, route.gate().for_any_host()));
     }
     Router::new()
@@ -85,7 +84,8 @@ async fn unknown_path(request: Request) -> Problem {
 
 async fn not_for_applications(request: Request) -> Response {
     let detail = format!(
-        "no route matches this {} request; this address serves only sends, calls, queries and incoming webhooks",
+        "no route matches this {} request; this address serves only sends, calls, queries, workers and incoming \
+         webhooks",
         request.method()
     );
     add_security_headers(Problem::new(NO_SUCH_PLACE, detail).into_response())

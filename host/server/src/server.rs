@@ -83,6 +83,7 @@ impl Server {
             hosts: HostNames::new(binding.main.address, binding.config.names.clone()),
             authenticator: Authenticator::new(Arc::clone(&tokens), provider),
             responses: Arc::new(responses),
+            admits_local_workers: binding.config.admits_local_workers,
         });
         let (begin_shutdown, shutdown) = Shutdown::channel();
         Self { binding, tokens, state, begin_shutdown, shutdown }

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_api::time::Time;
-use sprag_core::ids::{EndpointName, EntityName};
+use sprag_core::ids::{EndpointName, EntityName, HandlerName};
 
 use super::role::Role;
 use crate::{
@@ -32,6 +32,9 @@ pub struct Access {
     /// The entities of an application.
     #[serde(skip)]
     pub(crate) entities: Vec<EntityName>,
+    /// The handler of a service token.
+    #[serde(skip)]
+    pub(crate) handler: Option<HandlerName>,
     /// Requests per second. `None` is unlimited.
     #[serde(skip)]
     pub(crate) rate: Option<NonZeroU32>,
@@ -50,6 +53,22 @@ pub(crate) enum Origin {
 }
 
 impl Access {
+    /// A worker that `sprag dev` admits without a token. It can connect to any service.
+    pub(crate) fn local_worker() -> Self {
+        Self {
+            name: "local worker".to_owned(),
+            role: Role::Service,
+            endpoint: None,
+            expires_at: None,
+            link: None,
+            origin: Origin::Host,
+            second_role: None,
+            entities: Vec::new(),
+            handler: None,
+            rate: None,
+        }
+    }
+
     /// Whether the caller presented the host's own token, and not a sign-in that derives from it.
     pub(crate) fn is_host_token(&self) -> bool {
         self.origin == Origin::Host && self.link.is_none()

@@ -21,6 +21,8 @@ pub enum Role {
     Owner,
     /// Sends to, calls and queries the token's entities and their endpoints, and nothing else.
     App,
+    /// Connects a worker to the token's service handler, and nothing else.
+    Service,
 }
 
 impl Role {
@@ -31,6 +33,7 @@ impl Role {
             Self::Deployer => "deployer",
             Self::Owner => "owner",
             Self::App => "app",
+            Self::Service => "service",
         }
     }
 
@@ -41,12 +44,17 @@ impl Role {
             // Deployed code gets a handler's secrets and unmasked data, which operators cannot see.
             Self::Operator => matches!(other, Self::Reader | Self::Operator | Self::App),
             Self::Deployer => matches!(other, Self::Reader | Self::Deployer),
-            Self::Reader | Self::App => other == self,
+            Self::Reader | Self::App | Self::Service => other == self,
         }
+    }
+
+    /// Whether the routes that need this role are also served by the listener for applications.
+    pub(crate) fn is_for_applications(self) -> bool {
+        matches!(self, Self::App | Self::Service)
     }
 
     /// Requests per second of a token that has no rate of its own. `None` is unlimited.
     pub fn default_rate(self) -> Option<NonZeroU32> {
-        (self != Self::App).then_some(DEFAULT_RATE)
+        (!self.is_for_applications()).then_some(DEFAULT_RATE)
     }
 }

@@ -1,14 +1,17 @@
-//! Decides which entities and endpoints a caller can send to, call and query.
+//! Decides which entities and endpoints a caller can send to, call and query, and which services it can work for.
 //!
 //! A refusal is the same whether or not its target exists, so an application cannot probe for names.
 
 use sprag_api::EndpointSources;
 use sprag_core::{
     call::CALLER,
-    ids::{EndpointName, EntityName},
+    ids::{EndpointName, EntityName, HandlerName},
 };
 
-use super::{permissions::Access, role::Role};
+use super::{
+    permissions::{Access, Origin},
+    role::Role,
+};
 use crate::problem::{FORBIDDEN, Problem};
 
 impl Access {
@@ -59,6 +62,24 @@ impl Access {
             self.has_entity(source.as_str()) || topic_of(source).is_some_and(|topic| self.has_entity(topic))
         });
         if is_allowed { Ok(()) } else { Err(self.out_of_scope(&format!("access endpoint {endpoint}"))) }
+    }
+
+    /// Checks that a caller with the role `service` or `owner` can connect a worker to `handler`.
+    pub fn authorize_worker(&self, handler: &HandlerName) -> Result<(), Problem> {
+        self.require_unrestricted(&format!("service {handler}"))?;
+        let is_allowed = match self.role {
+            Role::Service => self.origin == Origin::Host || self.handler.as_ref() == Some(handler),
+            role => role == Role::Owner && self.link.is_none(),
+        };
+        if is_allowed {
+            return Ok(());
+        }
+        let detail = format!(
+            "the token {:?} cannot connect a worker to {handler}; create one with `sprag token create NAME --role \
+             service --handler {handler}`",
+            self.name
+        );
+        Err(Problem::new(FORBIDDEN, detail))
     }
 
     /// Brokers ignore the case of entity names.

@@ -180,6 +180,7 @@ impl Provider {
             origin: Origin::Provider,
             second_role: roles.into_iter().find(|other| !role.includes(*other)),
             entities: applications.iter().flat_map(|it| it.entities.iter().cloned()).collect(),
+            handler: None,
             rate: applications.iter().filter_map(|it| it.rate).min().or(role.default_rate()),
         })
     }

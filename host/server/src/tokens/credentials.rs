@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use serde::{Deserialize, Serialize};
 use sprag_api::time::Time;
 use sprag_core::{
-    ids::{EndpointName, EntityName},
+    ids::{EndpointName, EntityName, HandlerName},
     time::Timestamp,
 };
 
@@ -40,6 +40,7 @@ impl CreatedToken {
             origin: Origin::Created(self.hash),
             second_role: None,
             entities: line.entities.clone(),
+            handler: line.handler.clone(),
             rate: line.rate,
         }
     }
@@ -80,6 +81,9 @@ struct StoredAccess {
     /// Applications cannot sign in.
     #[serde(skip)]
     entities: Vec<EntityName>,
+    /// Workers cannot sign in.
+    #[serde(skip)]
+    handler: Option<HandlerName>,
     /// Looked up from `origin` on each request.
     #[serde(skip)]
     rate: Option<NonZeroU32>,

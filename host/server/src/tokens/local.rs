@@ -10,7 +10,7 @@ use std::{
 use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use sprag_api::time::Time;
-use sprag_core::ids::{EndpointName, EntityName};
+use sprag_core::ids::{EndpointName, EntityName, HandlerName};
 use tokio::sync::Notify;
 
 use super::{
@@ -36,6 +36,7 @@ pub struct Grant {
     pub role: Role,
     pub endpoint: Option<EndpointName>,
     pub entities: Vec<EntityName>,
+    pub handler: Option<HandlerName>,
     /// `None` is the role's default.
     pub rate: Option<NonZeroU32>,
 }
@@ -92,6 +93,7 @@ impl Tokens {
             origin: Origin::Host,
             second_role: None,
             entities: Vec::new(),
+            handler: None,
             rate: Role::Owner.default_rate(),
         }
     }
@@ -131,7 +133,7 @@ impl Tokens {
     }
 
     /// Returns when the access expires or is revoked.
-    pub(crate) async fn wait_until_invalid(&self, access: &Access) {
+    pub async fn wait_until_invalid(&self, access: &Access) {
         loop {
             // Subscribing before the check leaves no gap in which a revocation could be missed.
             let revocation = self.revocations.notified();
@@ -171,7 +173,7 @@ impl Tokens {
     pub fn create(
         &self,
         name: &str,
-        Grant { role, endpoint, entities, rate }: Grant,
+        Grant { role, endpoint, entities, handler, rate }: Grant,
         lifetime: Option<Duration>,
         creator: &str,
     ) -> Result<(String, TokenLine), TokenError> {
@@ -186,6 +188,7 @@ impl Tokens {
             role,
             endpoint,
             entities,
+            handler,
             rate: rate.or(role.default_rate()),
             created_at: now.into(),
             created_by: creator.to_owned(),

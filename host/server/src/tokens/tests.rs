@@ -9,7 +9,7 @@ use super::{Grant, TokenError, Tokens, credentials::Credentials, upgrade};
 use crate::access::{Access, Origin, Role};
 
 fn grant(role: Role, endpoint: Option<EndpointName>) -> Grant {
-    Grant { role, endpoint, entities: Vec::new(), rate: None }
+    Grant { role, endpoint, entities: Vec::new(), handler: None, rate: None }
 }
 
 fn tokens(file: Option<PathBuf>) -> Tokens {

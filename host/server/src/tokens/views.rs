@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_api::time::Time;
-use sprag_core::ids::{EndpointName, EntityName};
+use sprag_core::ids::{EndpointName, EntityName, HandlerName};
 
 use crate::access::Role;
 
@@ -18,6 +18,9 @@ pub struct TokenLine {
     /// The queues and topics of an application token; empty for other roles.
     #[serde(default)]
     pub entities: Vec<EntityName>,
+    /// The handler of a service token; null for other roles.
+    #[serde(default)]
+    pub handler: Option<HandlerName>,
     /// The limit in requests per second on each host; null if there is none.
     pub rate: Option<NonZeroU32>,
     pub created_at: Time,

@@ -45,7 +45,10 @@ pub(crate) struct CreateArgs {
     /// Queue or topic that an app token can use; repeat it for several
     #[arg(long = "entity", value_name = "NAME", required_if_eq("role", "app"), conflicts_with = "endpoint")]
     pub entities: Vec<String>,
-    /// Limit in requests per second [default: none for app, otherwise 200]
+    /// Service handler that a service token's workers connect to
+    #[arg(long, value_name = "NAME", required_if_eq("role", "service"), conflicts_with_all = ["endpoint", "entities"])]
+    pub handler: Option<String>,
+    /// Limit in requests per second [default: none for app and service, otherwise 200]
     #[arg(long, value_name = "N")]
     pub rate: Option<u32>,
     /// Lifetime, such as 12h or 90d [default: until revoked]
@@ -68,6 +71,8 @@ pub(crate) enum RoleArg {
     Owner,
     /// Only send to, call and query the entities given with --entity
     App,
+    /// Only connect workers to the service given with --handler
+    Service,
 }
 
 pub(crate) fn token(verb: TokenCommand) -> Outcome {
@@ -91,13 +96,14 @@ fn list_tokens(args: &PlainArgs) -> Outcome {
         ("NAME", |token| output::id_cell(&token.name)),
         ("ROLE", |token| cell(token.role.name())),
         ("ENDPOINT", |token| match &token.endpoint {
-            None if token.entities.is_empty() => cell("all"),
+            None if token.entities.is_empty() && token.handler.is_none() => cell("all"),
             endpoint => Cell::from(endpoint.as_ref()),
         }),
         ("ENTITIES", |token| {
             let names = Vec::from_iter(token.entities.iter().map(|entity| entity.as_str()));
             Cell::from((!names.is_empty()).then(|| names.join(", ")))
         }),
+        ("HANDLER", |token| Cell::from(token.handler.as_ref())),
         ("RATE", |token| token.rate.map_or_else(|| cell("unlimited"), |rate| cell(format!("{rate}/s")))),
         ("CREATED", |token| time(token.created_at)),
         ("BY", |token| cell(&token.created_by)),
@@ -113,6 +119,7 @@ fn create(args: &CreateArgs) -> Outcome {
         "endpoint": args.endpoint,
         "expires_in_s": args.expires.map(|time| time.as_secs()),
         "entities": args.entities,
+        "handler": args.handler,
         "rate": args.rate,
     });
     let made: NewToken = Client::connect(&args.plain.host)?.submit("tokens", &input)?;

@@ -12,5 +12,5 @@ mod tests;
 
 pub use self::{
     budget::{Budget, Room},
-    reservation::{Refusal, Reservation, Usage, set_budget},
+    reservation::{Refusal, Reservation, Usage, largest_body, set_budget},
 };

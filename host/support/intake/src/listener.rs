@@ -18,7 +18,8 @@ use tokio::{
 /// it exceeds the 60 s for which load balancers commonly reuse them.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// Accepts connections until `stop`, then finishes the requests in progress.
+/// Accepts connections until `stop`, then finishes the requests in progress. An upgraded connection belongs to its
+/// route, and stays open.
 pub async fn serve(mut listener: impl Listener, router: Router, stop: impl Future<Output = ()>) {
     let mut connections = JoinSet::new();
     let mut stop = pin!(stop);
@@ -39,13 +40,14 @@ pub async fn serve(mut listener: impl Listener, router: Router, stop: impl Futur
 
 /// The shutdown begins when the sender of `shutdown` is dropped.
 async fn serve_connection(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     router: Router,
     mut shutdown: watch::Receiver<()>,
 ) {
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router)));
+    let connection = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
+    let mut connection = pin!(connection.with_upgrades());
     let result = tokio::select! {
         result = &mut connection => result,
         _ = shutdown.changed() => {

@@ -15,6 +15,7 @@ use crate::{
 
 /// The largest body of the lane for small requests.
 const SMALL_BODY: usize = 64 << 10;
+const MAX_STRUCTURE: usize = 12 << 20;
 /// A request waits at most this long in total, which is less than clients and webhooks' providers commonly do.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(20);
 /// How long a client can keep other requests waiting while it sends its body.
@@ -26,6 +27,13 @@ static LANES: Mutex<Lanes> = Mutex::new(Lanes::new());
 /// Sets the budget of all listeners of the process. Call it before the first of them starts.
 pub fn set_budget(budget: &'static dyn Budget) {
     LANES.lock().budget = budget;
+}
+
+/// A length of body that the budget always has the capacity for. It leaves room for the body's framing.
+pub fn largest_body() -> usize {
+    let capacity = LANES.lock().budget.room().capacity;
+    // `Usage::processing` is at most four times the body, and its structure.
+    capacity.saturating_sub(MAX_STRUCTURE + SMALL_BODY).max(capacity / 6) / 4
 }
 
 /// Why a request gets no memory.
@@ -64,7 +72,7 @@ impl Usage {
         // which is copied only once.
         let copies = 2 * body + 2 * body.min(32 << 20);
         // Short headers and values take many times their length, but a request can have only 100,000 of them.
-        let structure = (16 * body).min(12 << 20);
+        let structure = (16 * body).min(MAX_STRUCTURE);
         Self { body, bytes: copies + structure }
     }
 

@@ -11,10 +11,10 @@ use axum::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_api::{
-    Caller,
+    Caller, HandlerFilter,
     view::{BackupDone, Listing},
 };
-use sprag_core::ids::{EndpointName, EntityName};
+use sprag_core::ids::{EndpointName, EntityName, HandlerName};
 use sprag_server::{
     access::Role,
     extract::{JsonBody, PathParams},
@@ -78,7 +78,10 @@ struct TokenInput {
     expires_in_s: Option<u64>,
     /// The queues and topics that the token can use. Required for the `app` role, and invalid for the others.
     entities: Option<Vec<EntityName>>,
-    /// Requests per second. Default: unlimited for the `app` role, otherwise 200.
+    /// The service handler that the token's workers connect to. Required for the `service` role, and invalid for the
+    /// others.
+    handler: Option<HandlerName>,
+    /// Requests per second. Default: unlimited for the `app` and `service` roles, otherwise 200.
     #[schemars(range(min = 1, max = MAX_RATE))]
     rate: Option<u32>,
 }
@@ -102,6 +105,15 @@ async fn grant(console: &ConsoleState, input: &TokenInput) -> Result<Grant, Prob
             "the role deployer cannot be restricted to an endpoint, because a handler can serve several",
         ));
     }
+    match (input.role == Role::Service, &input.handler) {
+        (true, _) if input.endpoint.is_some() => {
+            return Err(invalid("the role service is restricted by handler, not by endpoint"));
+        }
+        (true, None) => return Err(invalid("the role service needs a `handler`")),
+        (true, Some(handler)) => check_service(console, handler).await?,
+        (false, Some(_)) => return Err(invalid("only the role service can be restricted to a handler")),
+        (false, None) => {}
+    }
     if let Some(rate) = input.rate.filter(|rate| !(1..=MAX_RATE).contains(rate)) {
         return Err(invalid(&format!("`rate` must be 1 to {MAX_RATE} requests per second, not {rate}")));
     }
@@ -115,8 +127,18 @@ async fn grant(console: &ConsoleState, input: &TokenInput) -> Result<Grant, Prob
         role: input.role,
         endpoint: input.endpoint.clone(),
         entities,
+        handler: input.handler.clone(),
         rate: input.rate.and_then(NonZeroU32::new),
     })
+}
+
+async fn check_service(console: &ConsoleState, name: &HandlerName) -> Result<(), Problem> {
+    let handlers = console.operations.handlers.handlers(HandlerFilter { endpoint: None, event_type: None }).await?;
+    if handlers.items.iter().any(|handler| handler.name == *name && handler.service.is_some()) {
+        return Ok(());
+    }
+    let detail = format!("there is no service {name:?}; declare it with `service = true` in [handler.{name}]");
+    Err(Problem::new(BAD_REQUEST, detail))
 }
 
 async fn create(

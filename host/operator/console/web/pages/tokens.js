@@ -10,6 +10,7 @@ import { table } from "../table.js";
  * @property {string} role
  * @property {string | null} endpoint
  * @property {string[]} entities
+ * @property {string | null} handler
  * @property {number | null} rate
  * @property {string} created_at
  * @property {string} created_by
@@ -20,8 +21,9 @@ import { table } from "../table.js";
 const COLUMNS = [
   ["Name", (token) => h("b", {}, token.name)],
   ["Role", (token) => text(token.role)],
-  ["Endpoint", (token) => text(token.role === "app" ? null : (token.endpoint ?? "all"))],
+  ["Endpoint", (token) => text(["app", "service"].includes(token.role) ? null : (token.endpoint ?? "all"))],
   ["Entities", (token) => text(token.entities.join(", ") || null)],
+  ["Handler", (token) => text(token.handler)],
   ["Requests per second", (token) => (token.rate === null ? "unlimited" : number(token.rate)), "count"],
   ["Created", (token) => time(token.created_at)],
   ["By", (token) => text(token.created_by)],
