@@ -6,17 +6,20 @@ use sprag_core::ids::{EntityName, HandlerName};
 use sprag_runtime::HandlerConfig;
 use sprag_worker::Keep;
 
-use crate::settings::{
-    endpoint::Endpoint,
-    entities::{Queue, Topic},
-    host::{Embedded, HostOptions},
-    kafka::Kafka,
-    rabbitmq::RabbitMq,
-    servicebus::ServiceBus,
-    source::Remote,
-    store::{Database, StoreRef},
-    telemetry::Telemetry,
-    webhook::Webhook,
+use crate::{
+    posted_services::PostedService,
+    settings::{
+        endpoint::Endpoint,
+        entities::{Queue, Topic},
+        host::{Embedded, HostOptions},
+        kafka::Kafka,
+        rabbitmq::RabbitMq,
+        servicebus::ServiceBus,
+        source::Remote,
+        store::{Database, StoreRef},
+        telemetry::Telemetry,
+        webhook::Webhook,
+    },
 };
 
 /// The name of the configuration file.
@@ -47,6 +50,8 @@ pub struct Config {
     pub stores: BTreeMap<String, Database>,
     pub endpoints: Vec<Endpoint>,
     pub handlers: BTreeMap<HandlerName, HandlerConfig>,
+    /// Empty unless the file was read for the upgrade.
+    pub posted_services: BTreeMap<HandlerName, PostedService>,
     pub ingresses: Vec<sprag_applications::ingress::IngressSettings>,
     pub webhooks: Vec<Webhook>,
     pub schedules: Vec<sprag_schedules::Schedule>,
@@ -63,6 +68,16 @@ pub(crate) struct SourceSettings {
 }
 
 impl Config {
+    /// The names of the service handlers.
+    pub fn services(&self) -> impl Iterator<Item = &HandlerName> {
+        self.handlers.iter().filter(|(_, handler)| handler.service).map(|(name, _)| name)
+    }
+
+    /// The endpoints that have this handler in their `handlers`.
+    pub fn endpoints_of<'a>(&'a self, handler: &'a HandlerName) -> impl Iterator<Item = &'a Endpoint> {
+        self.endpoints.iter().filter(move |endpoint| endpoint.handlers.contains(handler))
+    }
+
     /// The number of endpoints whose handlers can use SQL in a store.
     pub fn sql_endpoints(&self, store: &str) -> usize {
         self.endpoints.iter().filter(|endpoint| endpoint.has_sql() && endpoint.store.name() == store).count()

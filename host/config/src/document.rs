@@ -35,7 +35,7 @@ pub(crate) struct Document<'a> {
     pub variables: &'a [Variable],
     /// Leave `env:` and `file:` references unresolved.
     pub is_offline: bool,
-    /// Accept an endpoint that lacks `publish_format`, because the upgrade's report has the line to add.
+    /// Accept an endpoint that lacks `publish_format`, and the services of 0.6.0. The upgrade's report has the changes.
     pub is_for_upgrade: bool,
     pub findings: RefCell<Vec<ConfigFinding>>,
     pub warnings: RefCell<Vec<String>>,

@@ -13,6 +13,7 @@ use toml::{
 use crate::{
     document::{BAD_VALUE, DUPLICATE, Document, RESERVED_KEY, SYNTAX, UNKNOWN_KEY, UNKNOWN_NAME, nearest},
     file::root_key,
+    posted_services,
     schema::{Kind, SchemaKey},
     secrets::is_reference,
     variables::{PREFIX, SEPARATOR, Variable, variable_part},
@@ -265,6 +266,9 @@ fn suffix(rest: &[&str]) -> String {
 fn unknown_key(section: SchemaKey, before: &str, name: &str, rest: &[&str]) -> OverrideError {
     if let Some(key) = section.reserved().iter().find(|key| variable_part(key) == name) {
         return OverrideError(RESERVED_KEY, format!("`{key}` is not supported; remove the variable"));
+    }
+    if section.name == "handler" && posted_services::KEYS.iter().any(|key| variable_part(key) == name) {
+        return OverrideError(RESERVED_KEY, format!("remove the variable, because {}", posted_services::REMEDY));
     }
     let known: Vec<String> = section.keys().map(|key| variable_part(key.name)).collect();
     let advice = match nearest(name, known.iter().map(String::as_str)) {

@@ -11,7 +11,8 @@ use crate::{
     document::Node,
     schema::{self, SchemaKey},
     sections::{
-        endpoint, entities, handler, host, identity, ingress, schedule, servicebus, store, telemetry, tracking, webhook,
+        endpoint, entities, handler, handler_service, host, identity, ingress, schedule, servicebus, store, telemetry,
+        tracking, webhook,
     },
     settings::{host::Embedded, kafka::Kafka, rabbitmq::RabbitMq},
 };
@@ -87,6 +88,7 @@ impl File {
             stores: BTreeMap::new(),
             endpoints: Vec::new(),
             handlers: BTreeMap::new(),
+            posted_services: BTreeMap::new(),
             ingresses: Vec::new(),
             webhooks: Vec::new(),
             schedules: Vec::new(),
@@ -129,6 +131,7 @@ impl File {
             let handler = section.resolve(&root.get("handler").entry(&name), &name, &config);
             config.handlers.insert(name.into(), handler);
         }
+        handler_service::assign_endpoints(root, &mut config);
         for (node, section) in root.get("schedule").items().iter().zip(self.schedule) {
             config.schedules.extend(section.resolve(node, &config));
         }

@@ -34,7 +34,7 @@ impl Config {
         Self::read(file, &variables::from_environment(), Purpose::Run)
     }
 
-    /// Like [`Self::load`], but leaves a missing `publish_format` to the upgrade's report.
+    /// Like [`Self::load`], but leaves a missing `publish_format` and the services of 0.6.0 to the upgrade's report.
     pub fn load_for_upgrade(file: &Path) -> Result<Self, ConfigError> {
         Self::read(file, &variables::from_environment(), Purpose::Upgrade)
     }

@@ -10,7 +10,7 @@ use crate::{
     environment,
     error::ConfigFinding,
     file::{File, root_key},
-    java_properties, short_form,
+    java_properties, posted_services, short_form,
     validate::validate,
     variables::Variable,
 };
@@ -39,12 +39,13 @@ impl Document<'_> {
         environment::overlay(self, &mut tree, Variable::is_for_endpoint);
         short_form::expand(self, &mut tree);
         environment::overlay(self, &mut tree, |variable| !variable.is_for_endpoint());
+        let posted_services = posted_services::extract(self, &mut tree);
         let tree = DeValue::Table(tree);
         let root = Node::root(self, &tree);
         match File::deserialize(validate(&root, root_key())?) {
             Ok(file) => {
                 let config = file.resolve(&root);
-                Some(Config { source_warnings: self.warnings.take(), ..config })
+                Some(Config { posted_services, source_warnings: self.warnings.take(), ..config })
             }
             // A required key is missing or invalid, which validation has reported.
             Err(_) if !self.findings.borrow().is_empty() => None,

@@ -337,10 +337,6 @@ fn the_sample_can_be_used() {
         .replace("env:KAFKA_KEY_PASSWORD", "env:HOME")
         .replace("env:KAFKA_STORE_PASSWORD", "env:HOME")
         .replace("env_file = \".env\"", "env_file = \"/dev/null\"")
-        // A service's keys exclude a component's.
-        .replace("# url = \"http://127.0.0.1:5000", "## url = \"")
-        .replace("# secret = \"env:SPRAG_BILLING", "## secret = \"")
-        .replace("# types = [\"PaymentReceived", "## types = [\"")
         // A keystore excludes `certificate_file`.
         .replace("# keystore =", "## keystore =")
         // The sample's endpoint is not on NimBus's topology.

@@ -58,7 +58,7 @@ pub fn limits(HandlerConfig { limits, service, .. }: &HandlerConfig) -> BTreeMap
         ("recording", show_bytes(limits.recording)),
     ]
     .into_iter()
-    .filter(|(name, _)| service.is_none() || SERVICE_LIMITS.contains(name))
+    .filter(|(name, _)| !*service || SERVICE_LIMITS.contains(name))
     .map(|(name, value)| (name.to_owned(), value))
     .collect()
 }

@@ -159,15 +159,19 @@ pub(crate) fn check_handler_lists(root: &Node<'_>, config: &Config) {
     if nodes.len() < 2 || unlisted.is_empty() {
         return;
     }
-    // The names only complete the error's text, so an unreadable folder adds none.
-    let files = fs::read_dir(&config.host.handlers).into_iter().flatten().flatten();
-    let built = files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(".wasm")?.to_owned()));
-    let known = BTreeSet::from_iter(built.chain(root.get("handler").names().into_iter().map(str::to_owned)));
-    let example = if known.is_empty() { vec!["NAME".to_owned()] } else { Vec::from_iter(known) };
+    let known = known_handlers(root, config);
+    let example = if known.is_empty() { vec!["NAME".to_owned()] } else { known };
     for node in unlisted {
         let fix = format!("add handlers = {example:?}, with only the handlers that it should run");
         node.report(MISSING, format!("{} needs `handlers`, because there are several endpoints; {fix}", node.label));
     }
+}
+
+/// The names of the handlers' sections and files, sorted. An unreadable folder adds none; the host reports it.
+pub(super) fn known_handlers(root: &Node<'_>, config: &Config) -> Vec<String> {
+    let files = fs::read_dir(&config.host.handlers).into_iter().flatten().flatten();
+    let built = files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(".wasm")?.to_owned()));
+    Vec::from_iter(BTreeSet::from_iter(built.chain(root.get("handler").names().into_iter().map(str::to_owned))))
 }
 
 impl Endpoint {

@@ -19,7 +19,7 @@ use crate::{
     config::Config,
     document::{BAD_VALUE, Node, SECRET, UNKNOWN_NAME, suggest},
     json::to_json,
-    schema::{duration, mirror_enum, secret, size},
+    schema::{duration, mirror_enum, size},
     secrets,
     validate::check_name,
 };
@@ -28,16 +28,10 @@ mirror_enum!(Isolation => sprag_runtime::Isolation: Message, Session, Pooled);
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct HandlerSection {
-    /// Makes this a service handler: each message is posted to this URL of your application
-    /// (docs/handlers/services.md). `env:NAME` and `file:PATH` are resolved.
-    #[schemars(example = &"http://127.0.0.1:5000/sprag")]
-    url: Option<String>,
-    /// Signs a service's requests: `whsec_` followed by 24 to 64 bytes in base64. Required with `url`.
-    #[schemars(transform = secret, example = &"env:SPRAG_BILLING_SECRET")]
-    secret: Option<String>,
-    /// The event types of a service. Default: every type that no other handler of the endpoint claims.
-    #[schemars(length(min = 1), example = ["PaymentReceived"])]
-    types: Option<Vec<String>>,
+    /// The handler runs in your application, whose workers connect to the host (docs/handlers/services.md). A service
+    /// has its endpoints to itself, and no other key than `limits`.
+    #[schemars(extend("default" = false))]
+    service: bool,
     /// Values the handler can read; implies the `config` grant. `env:NAME` and `file:PATH` are resolved, and kept
     /// out of logs.
     #[schemars(example = json!({ "currency": "EUR" }))]
@@ -142,18 +136,9 @@ struct FolderSection {
 
 impl HandlerSection {
     pub(crate) fn resolve(self, node: &Node<'_>, name: &str, config: &Config) -> HandlerConfig {
-        if let Some(url) = &self.url {
-            let keys = handler_service::Keys { url, secret: self.secret.as_deref(), types: self.types };
-            let handler = HandlerConfig {
-                authorities: node.document.paths(&self.ca_files),
-                limits: self.limits,
-                ..HandlerConfig::default()
-            };
-            return handler_service::resolve(node, name, keys, handler, config);
+        if self.service {
+            return handler_service::resolve(node, name, self.limits);
         }
-        node.forbid(&["secret", "types"], |key| {
-            format!("`{key}` in [handler.{name}] is for a service, and requires `url`")
-        });
         let Self { mut grant, limits, ignore_refusals, allow_requests_after_writes, .. } = self;
         for (item, grant) in node.get("grant").items().iter().zip(&grant) {
             check_grant(item, grant, name, config);
@@ -189,7 +174,7 @@ impl HandlerSection {
             limits,
             isolation,
             folders,
-            service: None,
+            service: false,
         };
         handler.sql_addresses = sql_addresses::resolve(&node.get("sql_aliases"), &self.sql_aliases, &handler, stores);
         handler

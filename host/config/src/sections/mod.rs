@@ -5,7 +5,7 @@ pub(crate) mod endpoint;
 pub(crate) mod entities;
 pub(crate) mod handler;
 mod handler_env;
-mod handler_service;
+pub(crate) mod handler_service;
 pub(crate) mod host;
 pub(crate) mod identity;
 pub(crate) mod ingress;

@@ -32,8 +32,8 @@ pub struct HostOptions {
     /// Host names accepted by the console in addition to loopback, such as that of a TLS proxy. Default: none.
     #[schemars(example = ["sprag.example.com"])]
     pub console_names: Vec<String>,
-    /// Address of a second HTTP listener that serves only sends, calls, queries, incoming webhooks and health checks,
-    /// so that the console can stay private. Port 0 picks a free port. Default: off.
+    /// Address of a second HTTP listener that serves only sends, calls, queries, workers, incoming webhooks and health
+    /// checks, so that the console can stay private. Port 0 picks a free port. Default: off.
     #[schemars(example = &"0.0.0.0:8081", extend("x-kind" = "address"))]
     pub applications: Option<SocketAddr>,
     /// How long shutdown waits for running handlers.
