@@ -7,6 +7,7 @@ mod etag;
 mod origin;
 mod query;
 mod send;
+mod service;
 mod strict;
 mod waiting;
 
@@ -17,7 +18,6 @@ use sprag_endpoints::MessageMasking;
 use sprag_server::{RouteSet, Shutdown};
 use sprag_worker::outbox::HostOutbox;
 
-pub use self::answer::FailureProblem;
 use self::{
     aliases::Aliases,
     call::CallRoutes,
@@ -26,6 +26,7 @@ use self::{
     send::SendRoutes,
     waiting::{LiveSlots, Slots},
 };
+pub use self::{answer::FailureProblem, service::WorkerSockets};
 use crate::{calls::CallService, ingress::Ingresses, queries::QueryService, sends::SendService};
 
 /// The services behind the routes.

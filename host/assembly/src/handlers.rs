@@ -2,13 +2,12 @@
 
 use std::{path::Path, sync::Arc};
 
-use futures_util::future::join_all;
-use sprag_api::{shared::SharedState, view::HealthCheck};
+use sprag_api::shared::SharedState;
 use sprag_config::{self as config, Config};
 use sprag_core::ids::HandlerName;
 use sprag_releases::{FileStates, GroupConfig, HandlerVersions, VersionsConfig};
 use sprag_runtime::{
-    Handler, Registry, Runtime, probe_service,
+    Registry, Runtime,
     watch::{self, Roster, WatchConfig, Watcher},
 };
 use sprag_telemetry::Changes;
@@ -21,7 +20,7 @@ use crate::{
 /// Warnings about a configuration that is valid but would not run the handlers that its author expects.
 pub fn unused_settings(config: &Config, components: &[HandlerName]) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (name, _) in config.handlers.iter().filter(|(_, handler)| handler.service.is_none()) {
+    for (name, _) in config.handlers.iter().filter(|(_, handler)| !handler.service) {
         let file = config.host.handlers.join(format!("{name}.wasm"));
         if !file.exists() {
             let advice = match config::nearest(name.as_str(), components.iter().map(HandlerName::as_str)) {
@@ -45,33 +44,11 @@ pub(crate) fn configs(config: &Config) -> watch::Configs {
     Arc::new(move |name: &HandlerName| config.handler(name))
 }
 
-/// Call this first, so that no file or deployed version takes a service's name or types.
-pub(crate) fn add_services(runtime: &Runtime, registry: &Registry, config: &Config) -> Result<(), Failure> {
-    for (name, _) in config.handlers.iter().filter(|(_, handler)| handler.service.is_some()) {
-        let service = runtime.load_service(config.handler(name));
-        registry.insert_service(
-            service.map_err(|error| Failure::failed(format!("[handler.{name}]: {error}")).code("SPR0405"))?,
-        );
+/// Call this first, so that no file or deployed version takes a service's name.
+pub(crate) fn add_services(runtime: &Runtime, registry: &Registry, config: &Config) {
+    for name in config.services() {
+        registry.insert_service(runtime.load_service(config.handler(name)));
     }
-    Ok(())
-}
-
-/// Readiness does not depend on them: the host still stores messages, and serves its other handlers.
-pub(crate) fn service_checks(registry: &Registry) -> Vec<HealthCheck> {
-    let check = |service: &Arc<Handler>| {
-        let reason = service.outage().map(|outage| format!("messages wait since {}: {}", outage.since, outage.cause));
-        HealthCheck { name: format!("service {}", service.name()), ok: reason.is_none(), needed: false, reason }
-    };
-    registry.services().iter().map(check).collect()
-}
-
-/// Returns each service's URL, or why messages would not reach its handler.
-pub async fn probe_services(config: &Config) -> Vec<(HandlerName, Result<String, String>)> {
-    let probes = config.handlers.iter().filter_map(|(name, handler)| {
-        let target = handler.service.as_ref()?.target.as_ref()?;
-        Some(async move { (name.clone(), probe_service(target, handler).await.map(|()| target.display_url())) })
-    });
-    join_all(probes).await
 }
 
 /// Loads every component once, as a host would, and returns the refused ones with their errors.
@@ -82,7 +59,7 @@ pub fn load_all(
 ) -> Result<Vec<(HandlerName, String)>, Failure> {
     let executor = resources::executor()?;
     let runtime = executor.block_on(resources::runtime(config))?;
-    add_services(&runtime, registry, config)?;
+    add_services(&runtime, registry, config);
     let files = Arc::new(FileStates::new(config.host.handlers.clone()));
     let folder = WatchConfig { roster, ..WatchConfig::new(&config.host.handlers, configs(config)) };
     let observed = Arc::clone(&files);

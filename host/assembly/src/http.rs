@@ -10,14 +10,16 @@ use sprag_store::membership::Membership;
 use crate::{
     backup::TOKEN_FILE,
     failure::{Exit, Failure},
+    plan::Plan,
 };
 
 /// Reuses the sockets of `previous` where the addresses are unchanged.
 pub(crate) async fn bind(
-    config: &Config,
+    plan: &Plan,
     token: String,
     previous: &mut Option<ServerBinding>,
 ) -> Result<ServerBinding, Failure> {
+    let config = &plan.config;
     request_memory::share_budget();
     previous.take_if(|previous| previous.obstructs(config.host.console, config.host.applications));
     let settings = ServerConfig {
@@ -26,6 +28,7 @@ pub(crate) async fn bind(
         token,
         operator: operator(),
         tokens: config.host.engine.is_none().then(|| config.host.data.join(TOKEN_FILE)),
+        admits_local_workers: plan.show.is_some(),
     };
     let failure = |error: ServerError| {
         let code = if matches!(error, ServerError::PortTaken(_)) { "SPR0402" } else { "SPR0104" };

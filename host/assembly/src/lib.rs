@@ -29,7 +29,8 @@ mod hooks;
 mod host_group;
 pub mod hostfile;
 mod http;
-pub mod inventory;
+pub mod hubs;
+mod inventory;
 pub mod kafka;
 mod lifecycle;
 pub mod log;
@@ -64,7 +65,7 @@ mod unfinished;
 pub mod upgrade;
 mod workflow_sources;
 
-pub use handlers::{endpoints_for, load_all, probe_services, unused_settings};
+pub use handlers::{endpoints_for, load_all, unused_settings};
 pub use http::identity_provider;
 pub use pass_rule::pass_rule;
 pub use plan::Show;

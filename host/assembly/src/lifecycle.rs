@@ -43,6 +43,8 @@ pub(crate) enum StopPhase {
     Signal,
     /// Running handlers get the grace period.
     Worker,
+    /// Services' workers stay connected for the grace period, so that their results are committed.
+    Hubs,
     /// Publishers outlast the worker's outbox relay.
     Connectors,
     /// Publishes this host's final counts for the other hosts.

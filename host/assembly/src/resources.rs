@@ -184,6 +184,7 @@ impl Resources {
                 max: if endpoint.remote.is_some() { MAX_REMOTE_LOCKS } else { usize::MAX },
                 headroom: sprag_runtime::Headroom::measure,
             }),
+            service: None,
             inbox: endpoint.inbox.as_ref().map(|inbox| InboxConfig {
                 retention: inbox.retention,
                 cleanup_interval: inbox.cleanup_interval,

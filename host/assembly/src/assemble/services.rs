@@ -102,7 +102,8 @@ impl Services {
         let offsets = Arc::new(OffsetService { monitors, queues: queues.to_vec(), directory, audit, actions });
         let server = &foundation.server;
         let routes = sprag_console::routes(server, operations.clone(), releases.service.clone(), schedules, offsets)
-            .merge(sprag_applications::routes(applications, server.shutdown().clone()));
+            .merge(sprag_applications::routes(applications, server.shutdown().clone()))
+            .merge(stores.worker_sockets.routes(server));
         let health = health_source(&operations);
         Ok(Self { operations, releases, watchdog, recovery, cluster, scheduler, routes, health })
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sprag_api::shared::SharedState;
-use sprag_applications::ingress::Ingresses;
+use sprag_applications::{WorkerSockets, ingress::Ingresses};
 use sprag_config::Config;
 use sprag_core::seal::Seal;
 use sprag_hooks::Hooks;
@@ -27,7 +27,7 @@ use crate::{
     failure::{Failure, NEEDS_UPGRADE},
     handlers, hooks,
     host_group::{Handover, HostGroup},
-    http, migrations,
+    http, hubs, migrations,
     network::Network,
     persistent::Persistent,
     plan::Plan,
@@ -63,7 +63,7 @@ impl Foundation {
             }
             opened => opened?,
         };
-        let binding = http::bind(config, persistent.token.clone(), &mut persistent.sockets).await?;
+        let binding = http::bind(plan, persistent.token.clone(), &mut persistent.sockets).await?;
         let provider = http::identity_provider(config)?;
         let membership = engine.join().await;
         let shared_state = engine.shared_state();
@@ -114,7 +114,7 @@ impl LoadedHandlers {
         let wasm = persistent.wasm(&plan.config).await?;
         let endpoints = if plan.has_default_endpoint { Vec::new() } else { resources::handlers_of(&plan.config) };
         let registry = Registry::new(endpoints);
-        handlers::add_services(&wasm, &registry, &plan.config)?;
+        handlers::add_services(&wasm, &registry, &plan.config);
         let roster = shared::roster(&plan.config, shared_state.as_ref()).await?;
         let versions = handlers::open_versions(&wasm, &registry, plan, engine, group, membership, &files).await?;
         if let Some(group) = group {
@@ -140,6 +140,7 @@ pub(super) struct EndpointStores {
     pub outbox: HostOutbox,
     pub seal: Seal,
     pub modes: SourceModes,
+    pub worker_sockets: WorkerSockets,
 }
 
 impl EndpointStores {
@@ -167,13 +168,14 @@ impl EndpointStores {
             databases::check_row_security(config, name).await?;
         }
         let migrations = migrations::MigrationHealth::watch(config, stop).await;
-        let endpoints: Vec<_> = config.endpoints.iter().map(|endpoint| resources.endpoint(endpoint, config)).collect();
+        let mut endpoints = Vec::from_iter(config.endpoints.iter().map(|it| resources.endpoint(it, config)));
+        let worker_sockets = hubs::attach(plan, &foundation.membership, &mut endpoints);
         let modes = SourceModes::check(config, &resources, &endpoints).await?;
         workflow_sources::check(&engine_state, &endpoints).await?;
         Box::pin(endpoint_keys::check_and_record(plan, &endpoints, &foundation.engine, &foundation.databases)).await?;
         workflow_sources::record(&engine_state, &endpoints, foundation.shared_state.is_some()).await?;
         modes.record().await?;
-        Ok(Self { outbox, endpoints, migrations, resources, seal, modes })
+        Ok(Self { outbox, endpoints, migrations, resources, seal, modes, worker_sockets })
     }
 }
 

@@ -17,14 +17,12 @@ use crate::{
 pub(crate) struct HandlerFolderPart {
     pub watcher: Watcher,
     pub files: Arc<FileStates>,
-    pub registry: Arc<sprag_runtime::Registry>,
 }
 
 impl Part for HandlerFolderPart {
     fn health(&self) -> Option<HealthProbe> {
         let files = Arc::clone(&self.files);
-        let registry = Arc::clone(&self.registry);
-        Some(Box::new(move || [files.checks(), crate::handlers::service_checks(&registry)].concat()))
+        Some(Box::new(move || files.checks()))
     }
 
     fn start(self: Box<Self>, _: &Stop) -> Result<Vec<StopStep>, Failure> {
