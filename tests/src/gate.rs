@@ -1,5 +1,10 @@
 //! An HTTP server that holds a handler's run until the test releases it.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
 use axum::{Router, routing::any};
 use tokio::{net::TcpListener, runtime::Runtime, sync::watch};
 
@@ -12,6 +17,7 @@ use crate::{
 pub struct Gate {
     address: String,
     is_open: watch::Sender<bool>,
+    free_requests: Arc<AtomicUsize>,
     _runtime: Runtime,
 }
 
@@ -25,9 +31,16 @@ impl Gate {
         let hold = move || async move {
             shared.subscribe().wait_for(|is_open| *is_open).await.expect("this task holds a sender");
         };
-        let router = Router::new().route("/held", any(hold)).route("/free", any(|| async {}));
+        let free_requests = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&free_requests);
+        let count = move || async move { _ = counter.fetch_add(1, Relaxed) };
+        let router = Router::new().route("/held", any(hold)).route("/free", any(count));
         runtime.spawn(axum::serve(listener, router).into_future());
-        Self { address, is_open, _runtime: runtime }
+        Self { address, is_open, free_requests, _runtime: runtime }
+    }
+
+    pub fn address(&self) -> &str {
+        &self.address
     }
 
     /// The handler's `grant` key.
@@ -55,6 +68,10 @@ impl Gate {
 
     pub fn held_requests(&self) -> usize {
         self.is_open.receiver_count()
+    }
+
+    pub fn free_requests(&self) -> usize {
+        self.free_requests.load(Relaxed)
     }
 
     pub fn open(&self) {

@@ -368,6 +368,11 @@ impl Host {
         &self.address
     }
 
+    /// The host's own token.
+    pub fn token(&self) -> &str {
+        &self.token
+    }
+
     pub fn api(&self) -> Api {
         Api { agent: self.agent.clone(), address: self.address.clone(), token: self.token.clone() }
     }

@@ -65,3 +65,13 @@ pub fn resident(pid: Option<u32>) -> u64 {
         status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok());
     kib.unwrap_or(0) * 1_024
 }
+
+/// The most memory that a process has had, without the files that it maps, in MiB.
+pub fn peak_memory(pid: u32) -> usize {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
+    let field = |name: &str| -> usize {
+        let kib = status.split_once(name).and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
+        kib.expect("Linux reports it")
+    };
+    (field("VmHWM:") - field("RssFile:") - field("RssShmem:")) >> 10
+}

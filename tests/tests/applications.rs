@@ -144,6 +144,10 @@ fn check_routes(place: &Place, host: &Host, token: &str) {
         closed.extend(routes.filter(|route| !OPEN_ROUTES.contains(&route.as_str())));
     }
     assert!(closed.contains(&"POST /api/links".to_owned()) && closed.contains(&"GET /api/live".to_owned()));
+    // Both listeners serve this route, but not to an application.
+    closed.retain(|route| route != "GET /api/services/{handler}");
+    assert!(app.expect("GET /api/services/noop", "", 403).body.contains("has the role app"));
+    stranger.expect("GET /api/services/noop", "", 401);
     for route in closed.iter().map(|route| route.replace(['{', '}'], "")) {
         assert!(app.expect(&route, "", 403).body.contains("has the role app"), "{route}");
         owner.expect(&route, "", 404);

@@ -1,9 +1,10 @@
 //! The event that `markers.py` left failed after its job had committed. `tests/services` checks the libraries' side.
 
-use std::fs;
-
 use serde_json::Value;
-use sprag_tests::{host::Place, receiver::SECRET, service::FakeService};
+use sprag_tests::{
+    host::Place,
+    service::{FakeWorker, done},
+};
 
 use super::{
     fixtures::{Postgres, Release, read_json, replace_in},
@@ -12,19 +13,17 @@ use super::{
 
 /// With another key, `once` would not find the marker, and the job would commit again.
 fn resubmit(place: &Place) {
-    let service = FakeService::start();
-    replace_in(place, "sprag.toml", "SERVICE", &service.origin());
-    replace_in(place, "sprag.toml", "env:BILLING_SECRET", "file:secret.txt");
-    fs::write(place.path().join("secret.txt"), SECRET).expect("a writable directory");
+    replace_in(place, "sprag.toml", "url = \"SERVICE\"\nsecret = \"env:BILLING_SECRET\"", "service = true");
     apply(place, &[]);
     let host = place.run();
+    let worker = FakeWorker::build("billing").answer(|_| Some(done())).connect(&host);
     place.sprag(&["resubmit", "unconfirmed", "--no-wait"]).done();
     host.outcome("unconfirmed", "completed");
 
     let recorded: Value = read_json(place, "markers.json");
     let markers = recorded["sprag_markers"].as_array().expect("rows");
     let marker = markers.iter().find(|row| row["session"] == "unconfirmed").expect("the event's marker");
-    assert_eq!(service.requests_for("unconfirmed", 1)[0].event["spragkey"], marker["marker"]);
+    assert_eq!(worker.run_of("unconfirmed").event["spragkey"], marker["marker"]);
 }
 
 #[test]

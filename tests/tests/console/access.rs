@@ -9,7 +9,8 @@ const ROLES: [&str; 4] = ["reader", "operator", "deployer", "owner"];
 
 /// The roles that an operation's description names. Each of them is sufficient.
 fn documented_roles(operation: &Value) -> Vec<&'static str> {
-    let roles = Vec::from_iter(ROLES.into_iter().filter(|role| text(&operation["description"]).contains(role)));
+    let all = ROLES.into_iter().chain(["service"]);
+    let roles = Vec::from_iter(all.filter(|role| text(&operation["description"]).contains(role)));
     assert!(!roles.is_empty(), "no role is documented: {operation}");
     roles
 }

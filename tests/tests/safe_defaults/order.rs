@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use sprag_testkit::databases::migrated_database;
 use sprag_tests::{
     flow,
+    gate::Gate,
     host::{Ended, Host, PATIENCE, Place, guest, until},
-    service::FakeService,
 };
 
 const HOST: &str = "host.console = '127.0.0.1:0'\n";
@@ -24,8 +24,8 @@ fn conformance(language: &str, settings: &str) -> Place {
 }
 
 /// The handler may send requests to `service`.
-fn workflows(service: &FakeService, endpoint_keys: &str) -> Place {
-    let origin = service.origin().replace("http://", "");
+fn workflows(service: &Gate, endpoint_keys: &str) -> Place {
+    let origin = service.address();
     let config = format!(
         "{HOST}handler.work = {{ limits.time = '1h', grant = ['state', 'sql:embedded', 'http:{origin}'] }}\n\
          endpoint = [{{ name = 'work', inbox.mode = 'transaction', {endpoint_keys} }}]\n"
@@ -176,7 +176,7 @@ fn a_scenario_blocks_as_the_real_source_does() {
 
 #[test]
 fn a_second_start_is_a_dead_letter_and_only_a_copy_is_a_duplicate() {
-    let place = workflows(&FakeService::start(), "");
+    let place = workflows(&Gate::closed(), "");
     let host = place.run();
     let start = |id: &str| {
         sprag(&place, &format!(r#"send work --type Script --session s --id {id} --body {{"receive":["Go"]}} --wait"#))
@@ -201,7 +201,7 @@ fn a_second_start_is_a_dead_letter_and_only_a_copy_is_a_duplicate() {
 
 #[test]
 fn an_unreadable_start_blocks_and_an_unreadable_signal_does_not() {
-    let place = workflows(&FakeService::start(), "");
+    let place = workflows(&Gate::closed(), "");
     let host = place.run();
     host.send("work", &[message("start", "s", "Script", json!("{"))]);
     assert_fails_without_retry(&host, "start", "bad-body");
@@ -217,7 +217,7 @@ fn an_unreadable_start_blocks_and_an_unreadable_signal_does_not() {
 
 #[test]
 fn an_unreadable_cancellation_blocks_until_it_is_corrected() {
-    let place = workflows(&FakeService::start(), "");
+    let place = workflows(&Gate::closed(), "");
     let host = place.run();
     let start = message("start", "s", "Script", json!({ "receive": ["Go"] }));
     let cancel = message("cancel", "s", "sprag.CancelWorkflow", json!("{"));
@@ -230,7 +230,7 @@ fn an_unreadable_cancellation_blocks_until_it_is_corrected() {
 
 #[test]
 fn a_malformed_envelope_blocks_for_a_start_and_not_for_a_signal() {
-    let place = workflows(&FakeService::start(), "");
+    let place = workflows(&Gate::closed(), "");
     let host = place.run();
     let malformed = |id: &str, session: &str, event_type: &str| {
         let mut sent = message(id, session, event_type, json!("{"));
@@ -248,7 +248,7 @@ fn a_malformed_envelope_blocks_for_a_start_and_not_for_a_signal() {
 
 #[test]
 fn a_start_with_the_running_ones_id_and_another_payload_is_a_dead_letter() {
-    let place = workflows(&FakeService::start(), "");
+    let place = workflows(&Gate::closed(), "");
     let host = place.run();
     host.send("work", &[message("p1", "s", "Script", json!({ "receive": ["Go"] }))]);
     host.outcome("p1", "completed");
@@ -260,8 +260,8 @@ fn a_start_with_the_running_ones_id_and_another_payload_is_a_dead_letter() {
 }
 
 /// Sends a request, writes, and is refused its second request.
-fn sweep(service: &FakeService) -> Value {
-    let post = json!({ "post": service.origin() });
+fn sweep(service: &Gate) -> Value {
+    let post = json!({ "post": service.free_url() });
     json!([post, { "execute": "INSERT INTO sent VALUES (1)" }, post])
 }
 
@@ -276,12 +276,12 @@ fn with_table(place: Place) -> Place {
 
 #[test]
 fn a_refusal_is_not_retried_in_a_message_or_a_step() {
-    let (service, ungranted) = (FakeService::start(), FakeService::start());
+    let (service, ungranted) = (Gate::closed(), Gate::closed());
     let place = with_table(workflows(&service, "retry = { attempts = 5 }"));
     let host = place.run();
-    let denied = json!([{ "post": service.origin() }, { "post": ungranted.origin() }]);
+    let denied = json!([{ "post": service.free_url() }, { "post": ungranted.free_url() }]);
     for (kind, actions) in [("request-after-write", sweep(&service)), ("http-denied", denied)] {
-        let before = service.requests().len();
+        let before = service.free_requests();
         host.send("work", &[message(kind, kind, "Plain", json!({ "actions": actions }))]);
         assert_fails_without_retry(&host, kind, kind);
 
@@ -294,18 +294,18 @@ fn a_refusal_is_not_retried_in_a_message_or_a_step() {
             let wake = until("the workflow fails", PATIENCE, || host.items(&failed).pop());
             assert_fails_without_retry(&host, &wake["event_id"].as_str().unwrap().replace('/', "%2F"), kind);
         }
-        assert_eq!(service.requests().len() - before, 3, "{kind}");
+        assert_eq!(service.free_requests() - before, 3, "{kind}");
     }
 }
 
 #[test]
 fn a_refusal_is_retried_if_the_policy_names_its_kind() {
-    let service = FakeService::start();
+    let service = Gate::closed();
     let place = with_table(workflows(&service, "retry = { attempts = 2, base = '1ms', on = ['request-after-write'] }"));
     let host = place.run();
     host.send("work", &[message("sweep", "s", "Plain", json!({ "actions": sweep(&service) }))]);
     until("the retry has failed", PATIENCE, || (host.outcome("sweep", "failed")["attempts"] == 2).then_some(()));
-    assert_eq!(service.requests().len(), 2);
+    assert_eq!(service.free_requests(), 2);
 }
 
 #[test]

@@ -4,10 +4,10 @@ use std::{fs, time::Duration};
 
 use sprag_core::message::{Body, Message};
 use sprag_servicebus::{Config, ConnectionString, ServiceBus};
-use sprag_tests::{flow, host::Place};
+use sprag_tests::{flow, host::Place, machine::peak_memory};
 use sprag_transport::{Error, MessageSender as _};
 
-use super::memory::{host_file, peak_memory};
+use super::memory::host_file;
 
 const KEY: &str = "the key of this test";
 const CONFIG: &str = r#"
@@ -72,7 +72,7 @@ fn concurrent_large_messages_stay_within_the_memory() {
             });
         }
     });
-    let peak = peak_memory(&host);
+    let peak = peak_memory(host.pid());
     println!("a peak of {peak} MiB");
     assert!(peak < 256, "{peak} MiB");
 }

@@ -9,7 +9,10 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use sprag_tests::host::{Host, PATIENCE, Place};
+use sprag_tests::{
+    host::{PATIENCE, Place},
+    machine::peak_memory,
+};
 
 const MIB: usize = 1 << 20;
 
@@ -38,15 +41,6 @@ fn place_with(mebibytes: usize, engine: &str) -> Place {
 pub(super) fn host_file(place: &Place, key: &str) -> String {
     let file: Value = serde_json::from_slice(&fs::read(place.path().join(".sprag/host.json")).unwrap()).unwrap();
     file[key].as_str().unwrap_or_else(|| panic!("{key} is missing")).trim_start_matches("http://").to_owned()
-}
-
-/// The most memory that the host has had, without the files that it maps, in MiB.
-pub(super) fn peak_memory(host: &Host) -> usize {
-    let status = fs::read_to_string(format!("/proc/{}/status", host.pid())).unwrap();
-    let field = |name: &str| -> usize {
-        status.split_once(name).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
-    };
-    (field("VmHWM:") - field("RssFile:") - field("RssShmem:")) >> 10
 }
 
 /// Messages of 28 KiB, which fill about this much.
@@ -113,7 +107,7 @@ fn check_concurrent_batches(place: &Place, memory: usize, senders: usize, mebiby
             scope.spawn(move || send(place, listener, &headers, body));
         }
     });
-    let peak = peak_memory(&host);
+    let peak = peak_memory(host.pid());
     println!("{senders} batches of {} bytes: a peak of {peak} MiB", body.len());
     assert!(peak < memory, "{peak} MiB");
     let queues = host.items("/api/entities");
