@@ -106,8 +106,6 @@ impl<'a> Simulator<'a> {
             // A saturated endpoint makes its sessions take turns in real time.
             config.concurrency = config.concurrency.max(4);
             config.growth = None;
-            // The scenario states a service's results, so the endpoint waits for no worker.
-            config.service = None;
             self.endpoints.push(Endpoint {
                 name: config.name.clone(),
                 source: config.source.clone(),

@@ -24,7 +24,15 @@ const COLUMNS = [
   ["Worker", (worker) => h("b", {}, longName(worker.name ?? worker.id))],
   ["State", (worker) => h("span", { class: `badge ${TONES[worker.state]}` }, worker.state)],
   ["Host", (worker) => longName(worker.host)],
-  ["Types", (worker) => h("ul", { class: "names" }, worker.types.map((type) => h("li", {}, longName(type))))],
+  [
+    "Types",
+    (worker) =>
+      h(
+        "ul",
+        { class: "names" },
+        worker.types.map((type) => h("li", {}, longName(type))),
+      ),
+  ],
   ["Concurrency", (worker) => number(worker.concurrency), "count"],
   ["Jobs", (worker) => number(worker.jobs), "count"],
   ["Stalls", ({ stalls }) => (stalls > 0 ? h("span", { class: "badge bad" }, number(stalls)) : number(0)), "count"],
