@@ -48,6 +48,7 @@ find_missing() {
     libfaketime) compgen -G '/usr/lib/*/faketime/libfaketime.so.1' >/dev/null || packages+=(libfaketime) ;;
     apache) [ -x /usr/sbin/apache2 ] || packages+=(apache2-bin) ;;
     tinyproxy) have tinyproxy || packages+=(tinyproxy-bin) ;;
+    nginx) have nginx || [ -x /usr/sbin/nginx ] || packages+=(nginx-light) ;;
     chromium)
       [ -n "${SPRAG_CHROMIUM:-}" ] || have chromium-headless-shell || have chromium || have chromium-browser ||
         have google-chrome || packages+=(chromium-headless-shell)

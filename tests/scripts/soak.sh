@@ -22,7 +22,7 @@ kafka         three Kafka brokers and two cells under faults, and the Kafka samp
 postgresql    the PostgreSQL tests on version 18
 libraries     all npm and PyPI packages of docs/handlers/libraries.md
 orms          all ORMs against their real drivers, and the dialect suite of SQLAlchemy
-receivers     service handlers with every framework and driver, a receiver in Go, and a long history check
+receivers     service handlers with every driver, a worker in Go, and a long history check
 azure-faults  the Python, JavaScript and Rust SDKs for Service Bus under random faults
 azure-orders  500 orders from the Python SDK through two hosts in connector mode, under kills and lost locks
 azure-sdks    the Go and Java SDKs for Service Bus, and lock renewal
@@ -154,6 +154,7 @@ soak_refund() {
 
 soak_receivers() {
   prepare receivers
+  install_tools go
   SPRAG_SOAK=$soak_factor test_receivers
 }
 

@@ -55,3 +55,8 @@ class Database:
 
     def column(self, statement: str, *parameters: object) -> list[Any]:
         return [row[0] for row in self.query(statement, *parameters)]
+
+    def execute_script(self, script: str) -> None:
+        """Executes several statements on PostgreSQL."""
+        with self.connect() as connection:
+            connection.execute(script)

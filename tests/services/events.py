@@ -101,6 +101,9 @@ class Blocker:
     def release(self) -> None:
         self.path.touch()
 
+    def engage(self) -> None:
+        self.path.unlink()
+
 
 EFFECTS = ["reply", "publish", "timers"]
 RESULT_MEMBERS = {

@@ -1,8 +1,8 @@
 """Real hosts with a service handler."""
 
 import json
-import os
 import subprocess
+import unittest
 from contextlib import closing
 from http.client import HTTPConnection
 from typing import Any
@@ -10,16 +10,13 @@ from urllib.parse import quote
 
 import fixture
 from databases import AT_EXIT, SCRATCH
-from events import SECRET, new_name
+from events import new_name
 from fixture import LIMIT, SPRAG, until
 from services import reserve_port
 
 EMBEDDED = '[embedded]\nlisten = "off"\nadministration = "off"\n'
-os.environ["SPRAG_SECRET"] = SECRET
-
-
-def configure_handler(url: str) -> str:
-    return f'[handler.billing]\nurl = "{url}"\nsecret = "env:SPRAG_SECRET"\n'
+SERVICE = "[handler.billing]\nservice = true\n"
+needs_host = unittest.skipUnless(SPRAG, "no host was given")
 
 
 class Host(fixture.Host):
@@ -35,6 +32,16 @@ class Host(fixture.Host):
         finally:
             AT_EXIT.callback(self.kill)
         self.token = json.loads((self.directory / ".sprag/host.json").read_text())["token"]
+
+    def stop(self) -> None:
+        self.process.terminate()
+        assert self.process.wait(LIMIT) == 0, self.read_log()
+
+    def read_log(self) -> str:
+        return (self.directory / "log").read_text()[-3000:]
+
+    def create_service_token(self) -> str:
+        return self.print("token", "create", new_name(), "--role=service", "--handler=billing").strip()
 
     def print(self, *arguments: str) -> str:
         """Runs a command, and returns the output that a user sees."""

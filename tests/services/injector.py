@@ -1,234 +1,227 @@
-"""A balancing proxy between the hosts and the instances, which injects each transfer's planned fault.
+"""The faults of the history check.
 
-A fault starts when its transfer reaches a given point, and ends on a condition. It therefore hits a running job on a
-machine of any speed.
+A worker's fault first holds a job at a chosen point, so it hits a running job on a machine of any speed. The faults of
+the hosts and of nginx hit all running jobs, which pause at random points.
 """
 
-import json
-import os
-import select
 import signal
 import threading
 import time
-import traceback
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
-from dataclasses import dataclass
-from http.client import HTTPException
-from http.server import BaseHTTPRequestHandler
+from dataclasses import dataclass, field
+from time import monotonic
 
-from fixture import Request, Response, Server
+from cluster import WORKERS, Cluster
+from databases import Database
 from hosts import Host
-from services import BACKGROUND, Service
-from transfers import AFTER_COMMIT, FAILURES, SKIPS, Fault, Transfer
+from instances import CONCURRENCY, LEASE, Instance
+from jobs import Job, JobServer
+from transfers import Point, Transfer
 
-ERROR_PAGE = Response(500, body=b"<html>")
+# In seconds. Both exceed a session's lock and a worker's wait for `welcome`, and only the second exceeds the lease.
+BRIEF, LONG = 7, LEASE + 5
 
 
-@dataclass(eq=False)
-class Delivery:
-    transfer: Transfer
-    host: Host
-    request: Request
-    instance: Service | None = None
-    status: int | None = None
+class Closed(Exception):
+    """The check has ended during a fault."""
+
+
+@dataclass
+class Trap:
+    point: Point
+    fails: bool
+    job: Future[Job] = field(default_factory=Future)
+    is_released: threading.Event = field(default_factory=threading.Event)
+
+
+@contextmanager
+def freeze(send_signal: Callable[[int], None]) -> Iterator[None]:
+    send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        send_signal(signal.SIGCONT)
 
 
 class Injector:
-    def __init__(self, transfers: list[Transfer], instances: list[Service]) -> None:
-        self.transfers = {transfer.id: transfer for transfer in transfers}
-        self.instances = instances
-        # A host's URL ends with its index here.
-        self.hosts: list[Host] = []
-        self.deliveries: dict[Transfer, list[Delivery]] = {transfer: [] for transfer in transfers}
-        # The operator adds the ids of the events that it sees in these states.
-        self.resolved: set[str] = set()
-        self.failed: set[str] = set()
-        self.timed_out: set[Transfer] = set()
-        self.started: set[Transfer] = set()
-        self.finished: list[Fault] = []
-        self.observed: Counter[str] = Counter()
-        self.errors: list[str] = []
-        self.active: set[BaseHTTPRequestHandler] = set()
-        self.is_closed = False
-        self.lock = threading.Lock()
-        # One host and one instance always work, so every fault can end.
-        self.host_fault, self.instance_fault = threading.Lock(), threading.Lock()
-        self.host_choice = threading.Lock()
-        self.disturbed_host: Host | None = None
-        self.disturbances: Counter[Host] = Counter()
-        self.url = f"http://{Server(self.serve).address}"
+    def __init__(self, ledger: Database) -> None:
+        self.server = JobServer(self.intercept)
+        self.cluster = Cluster(ledger, self.server.instances)
+        self.is_full, self.is_draining = threading.Event(), threading.Event()
+        # At most one for each worker, under its index.
+        self.traps: dict[int, Trap] = {}
+        # A lease runs down only while another worker is connected.
+        self.cut_off = threading.Lock()
+        self.deaths: Counter[Transfer] = Counter()
+        self.failed_on_purpose: set[Transfer] = set()
+
+    def intercept(self, job: Job, point: Point) -> bool:
+        transfer = job.transfer
+        self.is_full.wait()
+        if transfer.is_deadly:
+            self.await_turn_to_die(job)
+        elif transfer.is_to_be_skipped:
+            return point is not Point.BEGIN
+        elif trap := self.spring_trap(job, point):
+            trap.is_released.wait()
+            return not trap.fails
+        elif point is transfer.pause_point:
+            self.is_draining.wait(transfer.pause)
+        return True
+
+    def await_turn_to_die(self, job: Job) -> None:
+        """The reservation is never returned, because the process ends."""
+        while not job.instance.has_exited.is_set():
+            if job.instance.reservation.acquire(timeout=0.1):
+                self.deaths[job.transfer] += job.instance.process.returncode is None
+                return
+
+    def spring_trap(self, job: Job, point: Point) -> Trap | None:
+        """Only a transfer's first run is trapped, because it has no marker yet."""
+        with self.cluster.replacement:
+            index = self.cluster.workers.index(job.instance) if job.instance in self.cluster.workers else -1
+            trap = self.traps.get(index)
+            if not trap or trap.point is not point or job.instance.has_exited.is_set():
+                return None
+            runs = [it for instance in self.server.instances.values() for it, _ in instance.runs]
+            if runs.count(job.transfer.id) > 1 or not job.instance.reservation.acquire(blocking=False):
+                return None
+            self.traps.pop(index).job.set_result(job)
+            return trap
 
     @contextmanager
-    def borrow_host(self) -> Iterator[Host]:
-        """Yields a working host, and keeps faults away from it meanwhile."""
-        with self.host_choice:
-            yield next(host for host in self.hosts if host is not self.disturbed_host)
-
-    def serve(self, handler: BaseHTTPRequestHandler) -> None:
-        self.active.add(handler)
+    def hold(self, worker: int, point: Point, fails: bool = False) -> Iterator[tuple[Job, Callable[[], None]]]:
+        """Reserves the worker, and holds its next job at the point. Yields it with a function to release it early."""
+        trap = self.traps[worker] = Trap(point, fails)
+        self.wait(trap.job.done)
         try:
-            name = handler.path.removeprefix("/")
-            response = self.serve_job(self.transfers[name]) if handler.command == "GET" else self.relay(handler)
-            if response:
-                handler.send_response_only(response.status)
-                handler.send_header("content-type", response.headers.get("content-type", "text/html"))
-                handler.send_header("content-length", str(len(response.body)))
-                handler.end_headers()
-                handler.wfile.write(response.body)
-        except ConnectionError:
-            pass
-        except Exception:
-            self.errors.append(traceback.format_exc())
+            yield trap.job.result(), trap.is_released.set
         finally:
-            self.active.remove(handler)
-
-    def serve_job(self, transfer: Transfer) -> Response:
-        delivery = next(it for it in reversed(self.deliveries[transfer]) if it.instance)
-        return self.inject(delivery, Response(204)) or Response(204)
-
-    def relay(self, handler: BaseHTTPRequestHandler) -> Response | None:
-        length = int(handler.headers["content-length"])
-        body = handler.rfile.read(length)
-        if len(body) < length:
-            return None
-        headers = {name.lower(): value for name, value in handler.headers.items()}
-        transfer = self.transfers[json.loads(body)["id"]]
-        request = Request("POST", "/sprag", headers, body, "", handler.connection)
-        delivery = Delivery(transfer, self.hosts[int(handler.path[1:])], request)
-        self.deliveries[transfer].append(delivery)
-        if transfer.fault in SKIPS and transfer in self.started and transfer.id not in self.resolved:
-            return ERROR_PAGE
-        if transfer.fault == Fault.SKIP_DELAYED:
-            return self.inject(delivery, ERROR_PAGE)
-        if transfer.fault == Fault.TIME_OUT and transfer not in self.timed_out:
-            self.withhold_response(delivery)
-            return None
-        response = self.forward(delivery)
-        if response and response.status == 200 and transfer.fault in AFTER_COMMIT:
-            return self.inject(delivery, response)
-        return response
-
-    def forward(self, delivery: Delivery) -> Response | None:
-        """A transfer's deliveries alternate between the instances. None means that the connection broke."""
-        first = (delivery.transfer.number // 2 + self.deliveries[delivery.transfer].index(delivery)) % 2
-        for instance in self.instances[first:] + self.instances[:first]:
-            delivery.instance, delivery.request.upstream = instance, instance.address
-            try:
-                response = delivery.request.forward()
-            except ConnectionRefusedError:
-                continue
-            except (ConnectionError, HTTPException):
-                return None
-            delivery.status = response.status
-            self.observe(f"{instance.combination.language} answered {response.status}")
-            return response
-        return Response(503)
-
-    def withhold_response(self, delivery: Delivery) -> None:
-        """Waits until the host closes the connection. That is a timeout, unless the host was killed or frozen."""
-        host, poll = delivery.host, select.poll()
-        before, was_disturbed = self.disturbances[host], host is self.disturbed_host
-        forwarded = BACKGROUND.submit(self.forward, delivery)
-        poll.register(delivery.request.client, select.POLLIN)
-        self.wait(lambda: poll.poll(0))
-        if not was_disturbed and self.disturbances[host] == before:
-            self.timed_out.add(delivery.transfer)
-        forwarded.result()
-
-    def inject(self, delivery: Delivery, response: Response) -> Response | None:
-        """Injects the transfer's fault. Returns the response, or the one that the fault has chosen."""
-        transfer = delivery.transfer
-        assert transfer.fault
-        with self.lock:
-            is_first = transfer not in self.started
-            self.started.add(transfer)
-        if is_first:
-            if transfer.fault not in (*FAILURES, Fault.LOSE_RESPONSE):
-                getattr(self, transfer.fault)(delivery)
-            self.finished.append(transfer.fault)
-        # The job's call gets the error, or else the host does after the commit. Another fault can hide one failure.
-        if transfer.fault in FAILURES and transfer.id not in self.failed:
-            return ERROR_PAGE
-        return None if is_first and transfer.fault == Fault.LOSE_RESPONSE else response
-
-    def observe(self, name: str) -> None:
-        with self.lock:
-            self.observed[name] += 1
+            trap.is_released.set()
+            trap.job.result().instance.reservation.release()
 
     def wait(self, condition: Callable[[], object]) -> None:
         """Has no time limit, because faults wait for each other. The operator detects a hang."""
-        while not self.is_closed and not condition():
-            time.sleep(0.02)
+        while not condition():
+            if self.cluster.is_closed:
+                raise Closed
+            time.sleep(0.05)
 
-    def await_redelivery(self, delivery: Delivery, is_enough: Callable[[Delivery], object]) -> None:
-        deliveries = self.deliveries[delivery.transfer]
-        start = deliveries.index(delivery) + 1
-        self.wait(lambda: any(map(is_enough, deliveries[start:])) or delivery.transfer.id in self.resolved)
+    def last_for(self, seconds: float) -> None:
+        end = monotonic() + seconds
+        self.wait(lambda: monotonic() >= end)
 
-    def await_successor(self, transfer: Transfer, is_enough: Callable[[Delivery], object]) -> None:
-        later = [it for it in self.deliveries if it.session == transfer.session and it.number > transfer.number]
-        self.wait(lambda: any(is_enough(delivery) for it in later for delivery in self.deliveries[it]))
+    def fill_workers(self) -> None:
+        """Holds the first jobs until every worker runs as many as it can."""
+        self.wait(lambda: len(self.server.list_running()) >= CONCURRENCY * len(WORKERS))
+        self.is_full.set()
 
-    @contextmanager
-    def disturb_host(self, host: Host) -> Iterator[None]:
-        with self.host_fault:
-            with self.host_choice:
-                self.disturbed_host = host
-                self.disturbances[host] += 1
-            yield
-            self.disturbed_host = None
+    def restart_dead_workers(self) -> None:
+        """Acts as a process supervisor."""
+        for worker in list(self.cluster.workers):
+            if worker.has_exited.is_set():
+                assert worker.process.returncode in (0, -signal.SIGKILL), worker.log.read_text()
+                self.cluster.replace(worker)
 
-    @contextmanager
-    def freeze(self, target: Host | Service) -> Iterator[None]:
-        target.process.send_signal(signal.SIGSTOP)
-        state = os.waitid(os.P_PID, target.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-        assert state and state.si_code == os.CLD_STOPPED, state
-        try:
-            yield
-        finally:
-            target.process.send_signal(signal.SIGCONT)
+    # The faults of a worker
 
-    def restart(self, target: Host | Service) -> None:
-        target.kill()
-        assert target.process.returncode == -signal.SIGKILL, f"it had exited with {target.process.returncode}"
-        if not self.is_closed:
-            target.start()
+    def kill_worker(self, worker: int, point: Point) -> None:
+        with self.hold(worker, point) as (job, _):
+            job.instance.kill()
 
-    def kill_instance(self, delivery: Delivery) -> None:
-        """Kills the instance between the debit and the credit."""
-        assert delivery.instance
-        with self.instance_fault:
-            self.restart(delivery.instance)
+    def freeze_worker(self, worker: int, seconds: float) -> None:
+        with self.hold(worker, Point.BEFORE_CREDIT) as (job, _), freeze(job.instance.process.send_signal):
+            self.last_for(seconds)
 
-    def freeze_instance(self, delivery: Delivery) -> None:
-        """Freezes the instance between the debit and the credit, until the other one has answered a redelivery."""
-        assert delivery.instance
-        with self.instance_fault, self.freeze(delivery.instance):
-            self.await_redelivery(delivery, lambda it: it.status)
+    def restart_worker(self, worker: int, is_deployment: bool) -> None:
+        """In a deployment, the new process connects before the old one stops."""
+        with self.hold(worker, Point.BEFORE_CREDIT) as (job, release):
+            if is_deployment:
+                self.cluster.replace(job.instance)
+                self.wait(lambda: self.cluster.workers[worker].renewals)
+            job.instance.process.terminate()
+            self.last_for(1)
+            release()
+        self.wait(job.instance.has_exited.is_set)
+        if not self.has_run_deadly_job(job.instance):
+            job.instance.await_clean_exit()
 
-    def time_out(self, delivery: Delivery) -> None:
-        """Holds the transaction until a redelivery is answered. The job then commits, but its response is lost."""
-        self.wait(lambda: delivery.transfer in self.timed_out)
-        self.await_redelivery(delivery, lambda it: it.status)
+    def has_run_deadly_job(self, instance: Instance) -> bool:
+        return any(job.instance is instance and job.transfer.is_deadly for job in self.server.jobs)
 
-    def skip_running(self, delivery: Delivery) -> None:
-        """Holds the transaction while the transfer fails and is skipped, and until its successor is answered."""
-        self.await_successor(delivery.transfer, lambda it: it.status)
+    def block_job(self, worker: int, seconds: float) -> None:
+        """Blocks the job's thread, which in Node.js is the event loop."""
+        with self.hold(worker, Point.BEGIN) as (job, release):
+            job.transfer.blocker.engage()
+            release()
+            self.last_for(seconds)
+            job.transfer.blocker.release()
 
-    def skip_delayed(self, delivery: Delivery) -> None:
-        """Delays the request while the transfer fails and is skipped, and until its successor has committed."""
-        self.await_successor(delivery.transfer, lambda it: it.status == 200)
-        self.wait(lambda: self.forward(delivery) and delivery.status)
-        self.observe(f"a delayed request got {delivery.status}")
+    def fail_job(self, worker: int, point: Point) -> None:
+        """The operator resubmits it. At the end, the job has committed already."""
+        with self.hold(worker, point, fails=True) as (job, _):
+            self.failed_on_purpose.add(job.transfer)
 
-    def kill_host(self, delivery: Delivery) -> None:
-        """Kills the host between the job's commit and its response."""
-        with self.disturb_host(delivery.host):
-            self.restart(delivery.host)
+    def cut_off_worker(self, worker: int, point: Point) -> None:
+        """Cuts a worker's network while its job's repeat fails and is skipped, and until the successor has run.
 
-    def freeze_host(self, delivery: Delivery) -> None:
-        """Freezes the host between the job's commit and its response, until the other host has taken over."""
-        with self.disturb_host(delivery.host), self.freeze(delivery.host):
-            self.await_redelivery(delivery, lambda it: it.host is not delivery.host)
+        A job that was held before its transaction then meets the fence. Inside it, the job has made its successor wait.
+        """
+        with self.cut_off, self.hold(worker, point) as (job, release), job.instance.relay.cut():
+            transfer = job.transfer
+            transfer.is_to_be_skipped = True
+            self.failed_on_purpose.add(transfer)
+            successor = f"{transfer.session}-{transfer.number + 1}"
+            if point is Point.BEGIN:
+                self.wait(lambda: self.cluster.ledger.query("SELECT 1 FROM commits WHERE transfer = ?", successor))
+            else:
+                self.wait(lambda: any(it.transfer.id == successor and it.has_ended for it in self.server.jobs))
+            release()
+            self.wait(lambda: job.has_ended)
+
+    # The faults of a host
+
+    def kill_host(self, host: Host) -> None:
+        with self.cluster.disturb_host(host):
+            host.kill()
+            assert host.process.returncode == -signal.SIGKILL, host.read_log()
+            self.last_for(2)
+            host.start()
+
+    def deploy_host(self, host: Host) -> None:
+        with self.cluster.disturb_host(host):
+            host.stop()
+            host.start()
+
+    def freeze_host(self, host: Host, seconds: float) -> None:
+        with self.cluster.disturb_host(host), freeze(host.process.send_signal):
+            self.last_for(seconds)
+
+    def cut_database(self, host: Host, seconds: float) -> None:
+        with self.cluster.disturb_host(host), self.cluster.database_relays[host].cut():
+            self.last_for(seconds)
+
+    def stall_database(self, host: Host, seconds: float) -> None:
+        with self.cluster.disturb_host(host), self.cluster.database_relays[host].stall():
+            self.last_for(seconds)
+
+    # The faults of nginx
+
+    def kill_nginx(self, seconds: float) -> None:
+        self.cluster.nginx.kill()
+        self.last_for(seconds)
+        self.cluster.nginx.start()
+
+    def restart_nginx(self) -> None:
+        self.cluster.nginx.stop()
+        self.cluster.nginx.start()
+
+    def reload_nginx(self) -> None:
+        self.cluster.nginx.reload()
+
+    def freeze_nginx(self, seconds: float) -> None:
+        with freeze(self.cluster.nginx.send_signal):
+            self.last_for(seconds)

@@ -47,10 +47,16 @@ class Process:
         self.process: subprocess.Popen[bytes]
 
     def start(self) -> None:
+        self.launch()
+        self.await_ready()
+
+    def launch(self) -> None:
         environment = ENVIRONMENT | self.variables
         with self.log.open("w") as log:
             self.process = subprocess.Popen(COMMANDS[self.language], env=environment, stdout=log, stderr=log)
         AT_EXIT.callback(self.kill)
+
+    def await_ready(self) -> None:
         until(lambda: "ready" in self.lines or self.process.poll() is not None)
         assert "ready" in self.lines, f"the {self.language} service has exited:\n{self.log.read_text()}"
 

@@ -2,12 +2,14 @@
 
 import base64
 import json
+import unittest
 from typing import Any
 
-from events import Step, new_name, once, publish, reply, sql
+from combinations import Combination
+from events import AWAIT_CANCEL, RunCounter, Step, catch, new_name, once, publish, reply, sql, wait_at
 from fixture import ODD, each_client, until
-from hosts import EMBEDDED, Host, configure_handler
-from services import Row, Service, ServiceTestCase, one_per_language
+from hosts import EMBEDDED, SERVICE, Host, needs_host
+from services import BACKGROUND, Process, ResultTestCase, Row, create_database, one_per_language
 
 ENTITIES = """
 [[endpoint]]
@@ -30,22 +32,47 @@ def await_published(host: Host, session: str, count: int) -> list[dict[str, Any]
     return host.read_all(listing)
 
 
-class ThroughHost(ServiceTestCase):
-    combinations = one_per_language()
+class Site:
+    """A host and a worker of one library."""
+
+    def __init__(self, combination: Combination, handler_settings: str = "") -> None:
+        self.name, self.combination, self.database = str(combination), combination, create_database("postgresql")
+        self.host = Host(EMBEDDED + SERVICE + handler_settings + ENTITIES, 'shutdown_grace = "0s"')
+        self.host.start()
+        self.token = self.host.create_service_token()
+        self.worker = self.start_worker()
+
+    def start_worker(self) -> Process:
+        variables = {"SPRAG_URL": f"http://{self.host.address}", "SPRAG_TOKEN": self.token, "STOP_MS": 100}
+        variables |= {"DRIVER": self.combination.driver, "DATABASE_URL": self.database.url}
+        worker = Process(self.combination.language, **variables)
+        worker.start()
+        return worker
+
+    def close(self) -> None:
+        self.worker.kill()
+        self.host.kill()
+
+
+@needs_host
+@unittest.skipUnless(one_per_language(), "SPRAG_SERVICES selects no service on PostgreSQL")
+class HostTestCase(ResultTestCase):
+    handler_settings = ""
+    clients: list[Site]
 
     @classmethod
     def setUpClass(cls) -> None:
-        super().setUpClass()
-        cls.hosts = {service: Host(EMBEDDED + configure_handler(service.url) + ENTITIES) for service in cls.clients}
-        for host in cls.hosts.values():
-            host.start()
-            cls.addClassCleanup(host.kill)
+        cls.clients = list(BACKGROUND.map(lambda it: Site(it, cls.handler_settings), one_per_language()))
+        for site in cls.clients:
+            cls.addClassCleanup(site.close)
 
+
+class ThroughHost(HostTestCase):
     @each_client
-    def test_a_call_gets_the_reply(self, service: Service) -> None:
+    def test_a_call_gets_the_reply(self, site: Site) -> None:
         body, call_id = '{"invoice": 820982911946154508, "amount": 19.90}', new_name()
         options = ["--type=Echo", f"--id={call_id}", f"--session={ODD}", "--correlation-id=c-1", f"--header=to={ODD}"]
-        answer = self.hosts[service].print("call", "billing", *options, f"--body={body}", "--timeout=1m")
+        answer = site.host.print("call", "billing", *options, f"--body={body}", "--timeout=1m")
         echoed = json.loads(answer)
         self.assertEqual(base64.b64decode(echoed["body_base64"]).decode(), body)
         expected = {"id": call_id, "endpoint": "billing", "session": ODD, "correlation_id": "c-1"}
@@ -54,8 +81,8 @@ class ThroughHost(ServiceTestCase):
         self.assertEqual(echoed["properties"]["to"], ODD)
 
     @each_client
-    def test_published_messages_arrive_in_order(self, service: Service) -> None:
-        host, session = self.hosts[service], new_name()
+    def test_published_messages_arrive_in_order(self, site: Site) -> None:
+        host, session = site.host, new_name()
         first = publish("A", json=[820982911946154508], id=session, correlation_id="c-1", properties={"count": 7})
         steps = [once(first, publish("B", text=ODD)), publish("C", base64="AP8="), reply("Dropped")]
         self.assertEqual(host.await_event(send_script(host, session, *steps))["outcome"], "completed")
@@ -65,8 +92,8 @@ class ThroughHost(ServiceTestCase):
         self.assertEqual((a["body"], b["body"], c["body_base64"]), ("[820982911946154508]", ODD, "AP8="))
 
     @each_client
-    def test_a_timer_fires_unless_it_is_cancelled(self, service: Service) -> None:
-        host, session = self.hosts[service], new_name()
+    def test_a_timer_fires_unless_it_is_cancelled(self, site: Site) -> None:
+        host, session = site.host, new_name()
 
         def set_timer(name: str, delay_ms: int) -> Step:
             script = {"steps": [publish(name)]}
@@ -78,8 +105,8 @@ class ThroughHost(ServiceTestCase):
         self.assertIn("cancelled", host.print("scheduled", f"--session={session}"))
 
     @each_client
-    def test_a_handoff_blocks_its_session_until_it_is_completed(self, service: Service) -> None:
-        host, session = self.hosts[service], new_name()
+    def test_a_handoff_blocks_its_session_until_it_is_completed(self, site: Site) -> None:
+        host, session = site.host, new_name()
         handoff = {"op": "handoff", "reason": "waits for approval", "external_id": "ticket-9"}
         event_id = send_script(host, session, once(publish("Asked"), handoff))
         self.assertEqual(host.await_event(event_id)["outcome"], "handoff")
@@ -89,17 +116,55 @@ class ThroughHost(ServiceTestCase):
         self.assertEqual([it["event_type"] for it in await_published(host, session, 2)], ["Asked", "Next"])
 
     @each_client
-    def test_a_failure_shows_its_stack_trace_and_can_be_resubmitted(self, service: Service) -> None:
-        host, session, row = self.hosts[service], new_name(), Row(service)
+    def test_a_failure_shows_its_stack_trace_and_can_be_resubmitted(self, site: Site) -> None:
+        host, session, row = site.host, new_name(), Row(site.database)
         job = once(row.insert, sql("DELETE FROM invoices"), publish("Repaired"))
         event_id = send_script(host, session, job)
         event = host.await_event(event_id)
         self.assertEqual((event["outcome"], event["error"]["kind"], row.count), ("failed", "exception", 0))
         self.assertIn("invoices", event["error"]["text"])
         shown = host.print("events", "show", event_id)
-        self.assertRegex(shown, FRAMES[service.combination.language])
+        self.assertRegex(shown, FRAMES[site.combination.language])
 
-        service.database.query("CREATE TABLE invoices (number int)")
+        site.database.query("CREATE TABLE invoices (number int)")
         host.print("resubmit", event_id)
         self.assertEqual([it["event_type"] for it in await_published(host, session, 1)], ["Repaired"])
         self.assertEqual((host.await_event(event_id)["outcome"], row.count), ("completed", 1))
+
+    @each_client
+    def test_a_job_outlives_its_host_and_runs_once(self, site: Site) -> None:
+        for end_host in (site.host.kill, site.host.stop):
+            gate, session = self.new_gate(), new_name()
+            event_id = send_script(site.host, session, wait_at(gate), publish("Survived"))
+            gate.await_run()
+            end_host()
+            site.host.start()
+            gate.open()
+            self.assertEqual(site.host.await_event(event_id)["outcome"], "completed")
+            self.assertEqual((len(await_published(site.host, session, 1)), gate.arrivals.qsize()), (1, 0))
+
+    @each_client
+    def test_a_stop_passes_a_job_to_the_next_worker_and_a_skip_cancels_it(self, site: Site) -> None:
+        host, session, runs = site.host, new_name(), RunCounter()
+        event_id = send_script(host, session, runs.step, AWAIT_CANCEL)
+        until(lambda: runs.count == 1)
+        site.worker.process.terminate()
+        site.worker.await_clean_exit()
+        site.worker = site.start_worker()
+        until(lambda: runs.count == 2)
+        until(lambda: host.request(f"events/{event_id}")[1].get("outcome") == "pending")
+        host.print("skip", event_id, "--reason=it does not end")
+        self.assertEqual(host.await_event(send_script(host, session))["outcome"], "completed")
+        self.assertEqual((host.await_event(event_id)["outcome"], runs.count), ("skipped", 2))
+
+
+class TimeLimit(HostTestCase):
+    handler_settings = 'limits = { time = "1s" }\n'
+
+    @each_client
+    def test_a_cancelled_job_fails_as_a_timeout_and_rolls_back_unless_it_succeeds(self, site: Site) -> None:
+        row = Row(site.database)
+        event = site.host.await_event(send_script(site.host, new_name(), once(row.insert, AWAIT_CANCEL)))
+        self.assertEqual((event["outcome"], event["error"]["kind"], row.count), ("failed", "timeout", 0))
+        event = site.host.await_event(send_script(site.host, new_name(), catch(AWAIT_CANCEL)))
+        self.assertEqual(event["outcome"], "completed")

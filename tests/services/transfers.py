@@ -3,15 +3,15 @@
 import json
 import random
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from itertools import pairwise
 from typing import Any
 
 from databases import Database
-from events import once, publish, sql
+from events import EXIT, Blocker, Step, catch, once, publish, sql
 
-ACCOUNTS = 200
+ACCOUNTS = 2000
 OPENING_BALANCE = 1_000_000
 # The trigger runs in the COMMIT and holds its lock until the end of it, so `position` is the order of the commits.
 SCHEMA = f"""
@@ -29,67 +29,60 @@ FOR EACH ROW EXECUTE FUNCTION record_commit();
 """
 
 
-class Fault(StrEnum):
-    """injector.py describes each."""
+class Point(StrEnum):
+    """The points at which a job calls the `JobServer`."""
 
-    KILL_INSTANCE = auto()
-    FREEZE_INSTANCE = auto()
-    TIME_OUT = auto()
-    FAIL_JOB = auto()
-    SKIP_RUNNING = auto()
-    SKIP_DELAYED = auto()
-    LOSE_RESPONSE = auto()
-    REPLACE_RESPONSE = auto()
-    KILL_HOST = auto()
-    FREEZE_HOST = auto()
+    BEGIN = auto()
+    BEFORE_CREDIT = auto()
+    END = auto()
 
 
-SKIPS = {Fault.SKIP_RUNNING, Fault.SKIP_DELAYED}
-FAILURES = {Fault.FAIL_JOB, Fault.REPLACE_RESPONSE}
-BEFORE_DEBIT = {Fault.TIME_OUT, Fault.SKIP_RUNNING}
-BEFORE_CREDIT = {Fault.KILL_INSTANCE, Fault.FREEZE_INSTANCE, Fault.FAIL_JOB}
-AFTER_COMMIT = {Fault.LOSE_RESPONSE, Fault.REPLACE_RESPONSE, Fault.KILL_HOST, Fault.FREEZE_HOST}
-
-
-@dataclass(frozen=True)
+@dataclass(eq=False)
 class Transfer:
     session: str
     number: int
     payer: int
     payee: int
     amount: int
-    fault: Fault | None
+    # Each job of this transfer takes this many seconds at this point.
+    pause: float
+    pause_point: Point
+    is_deadly: bool = False
+    # A fault sets this. The transfer's next jobs then fail, and the operator skips it.
+    is_to_be_skipped: bool = False
+    # It is released, unless a fault engages it.
+    blocker: Blocker = field(default_factory=Blocker)
 
     @property
     def id(self) -> str:
         return f"{self.session}-{self.number}"
 
-    def encode(self, injector: str) -> str:
-        """The body of its `Script`. For a fault inside the transaction, the job calls the injector at that point."""
-        call = [{"op": "get", "url": f"{injector}/{self.id}"}]
-        job = once(
-            *(call if self.fault in BEFORE_DEBIT else []),
+    def encode(self, url: str) -> str:
+        """The body of its `Script`. A job fails with the error of `once` even if it catches it to report its end."""
+
+        def call(point: Point) -> Step:
+            return {"op": "get", "url": f"{url}/{self.id}/{point}"}
+
+        transaction = once(
             sql(f"UPDATE accounts SET balance = balance - {self.amount} WHERE id = {self.payer}"),
-            *(call if self.fault in BEFORE_CREDIT else []),
+            call(Point.BEFORE_CREDIT),
             sql(f"UPDATE accounts SET balance = balance + {self.amount} WHERE id = {self.payee}"),
             sql(f"INSERT INTO applied VALUES ('{self.id}')"),
             publish("Transferred", "transferred", text=self.id),
             join=self.number % 2 == 1,
         )
-        return json.dumps({"steps": [job]})
+        steps = [call(Point.BEGIN), EXIT if self.is_deadly else self.blocker.step, catch(transaction), call(Point.END)]
+        return json.dumps({"steps": steps})
 
 
-def plan_transfers(seed: int, sessions: int, length: int, repeats: int) -> list[Transfer]:
-    """Each fault is planned `repeats` times. A session's last transfer has none, so that a skip has a successor."""
-    generator = random.Random(seed)
-    slots = [(f"s{session}", number) for number in range(length) for session in range(sessions)]
-    faults = list(Fault) * repeats
-    planned = dict(zip(generator.sample(slots[:-sessions], len(faults)), faults, strict=True))
-    transfers = []
-    for slot in slots:
-        payer, payee = generator.sample(range(1, ACCOUNTS + 1), 2)
-        transfers.append(Transfer(*slot, payer, payee, generator.randint(1, 1000), planned.get(slot)))
-    return transfers
+def plan_transfer(seed: int, session: str, number: int) -> Transfer:
+    """One in six takes longer than a session's lock lasts, so that it outlives the claim of a host that fails."""
+    generator = random.Random(f"{seed} {session} {number}")
+    payer, payee = generator.sample(range(1, ACCOUNTS + 1), 2)
+    pause = 8 if generator.random() < 1 / 6 else generator.uniform(0, 2)
+    transfer = Transfer(session, number, payer, payee, generator.randint(1, 1000), pause, generator.choice(list(Point)))
+    transfer.blocker.release()
+    return transfer
 
 
 def find_violations(
@@ -104,7 +97,7 @@ def find_violations(
 
     for transfer in transfers:
         outcome, applied, sent = outcomes.get(transfer.id), commit_counts[transfer], message_counts[transfer]
-        is_skipped = transfer.fault in SKIPS
+        is_skipped = transfer.is_to_be_skipped or transfer.is_deadly
         if outcome != ("skipped" if is_skipped else "completed"):
             violations.append(f"{transfer.id} has the outcome {outcome}")
         if applied != 1 and not (is_skipped and applied == 0):
