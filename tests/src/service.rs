@@ -95,6 +95,7 @@ impl WorkerBuilder {
             runs: Vec::new(),
             dones: Vec::new(),
             welcome: Value::Null,
+            hellos: 0,
             welcomes: 0,
             ending: None,
         };
@@ -114,6 +115,8 @@ struct State {
     runs: Vec<Run>,
     dones: Vec<String>,
     welcome: Value,
+    /// Those of the latest connection.
+    hellos: usize,
     welcomes: usize,
     ending: Option<Received>,
 }
@@ -134,6 +137,7 @@ impl State {
         let mut hello = self.hello.clone();
         hello["connection"] = json!(self.connection);
         hello["jobs"] = json!(Vec::from_iter(self.jobs.keys()));
+        self.hellos += 1;
         self.send(hello);
     }
 
@@ -195,6 +199,7 @@ impl FakeWorker {
         let mut state = self.state.lock();
         state.connection += 1;
         (state.sender, state.ending) = (Some(socket.sender()), None);
+        (state.hellos, state.welcomes) = (0, 1);
         state.send_hello();
         state.welcome = socket.expect("welcome");
         for result in Vec::from_iter(state.jobs.values().flatten().cloned()) {
@@ -214,14 +219,15 @@ impl FakeWorker {
         }
     }
 
-    /// Announces a stop, and waits for the next `welcome`.
+    /// Announces a stop, and waits until the host has stored it.
     #[track_caller]
     pub fn begin_stop(&self) {
         let mut state = self.state.lock();
         state.hello["concurrency"] = json!(0);
         state.send_hello();
+        let hellos = state.hellos;
         drop(state);
-        self.wait_for_welcomes(2);
+        self.wait("the host answers", |state| (state.welcomes >= hellos).then_some(()));
     }
 
     /// Announces a stop, waits until every job has had its `done`, and closes the connection.

@@ -57,7 +57,7 @@ pub(crate) fn attach(plan: &Plan, membership: &Membership, endpoints: &mut [Endp
                 endpoint.concurrency = UNLIMITED_CONCURRENCY;
             }
         }
-        sockets.add(hub, max_result_bytes);
+        sockets.add(hub);
     }
     sockets
 }

@@ -22,7 +22,7 @@ use sprag_server::{
     tokens::Tokens,
     websocket::{self, Close, Ended, Message, Reader, Socket, Upgrade, Writer},
 };
-use sprag_worker::services::{self, Connection, Frames, Hello, Hub, WorkerFrame};
+use sprag_worker::services::{self, Connection, Frames, Hub, WorkerFrame};
 use tokio::{sync::watch, time::Instant};
 
 /// Room for the members of a `result` frame other than the result.
@@ -33,15 +33,9 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The hubs of a host's services, and the sockets of their workers.
 #[derive(Clone, Default)]
 pub struct WorkerSockets {
-    services: BTreeMap<HandlerName, Service>,
+    hubs: BTreeMap<HandlerName, Arc<Hub>>,
     /// Each open socket holds a receiver.
     open: watch::Sender<()>,
-}
-
-#[derive(Clone)]
-struct Service {
-    hub: Arc<Hub>,
-    max_result_bytes: usize,
 }
 
 struct ServiceRoutes {
@@ -51,12 +45,12 @@ struct ServiceRoutes {
 }
 
 impl WorkerSockets {
-    pub fn add(&mut self, hub: Arc<Hub>, max_result_bytes: usize) {
-        self.services.insert(hub.handler().clone(), Service { hub, max_result_bytes });
+    pub fn add(&mut self, hub: Arc<Hub>) {
+        self.hubs.insert(hub.handler().clone(), hub);
     }
 
     pub fn hubs(&self) -> impl Iterator<Item = &Arc<Hub>> {
-        self.services.values().map(|service| &service.hub)
+        self.hubs.values()
     }
 
     pub fn routes(&self, server: &Server) -> RouteSet {
@@ -91,27 +85,27 @@ async fn connect(
 ) -> Result<Response, Problem> {
     access.authorize_worker(&handler)?;
     let (response, upgrade) = websocket::accept(request)?;
-    let Some(service) = state.sockets.services.get(&handler).cloned() else {
+    let Some(hub) = state.sockets.hubs.get(&handler).cloned() else {
         let detail =
             format!("there is no service {handler:?}; declare it with `service = true` in [handler.{handler}]");
         return Err(Problem::new(NO_SUCH_PLACE, detail));
     };
     let open = state.sockets.open.subscribe();
     tokio::spawn(async move {
-        serve(&state, &service, &access, upgrade).await;
+        serve(&state, &hub, &access, upgrade).await;
         drop(open);
     });
     Ok(response)
 }
 
-async fn serve(state: &ServiceRoutes, service: &Service, access: &Access, upgrade: Upgrade) {
-    let handler = service.hub.handler();
-    let (mut reader, mut writer) = match upgrade.open(service.max_result_bytes + ENVELOPE_BYTES).await {
+async fn serve(state: &ServiceRoutes, hub: &Arc<Hub>, access: &Access, upgrade: Upgrade) {
+    let handler = hub.handler();
+    let (mut reader, mut writer) = match upgrade.open(hub.limits().max_result_bytes + ENVELOPE_BYTES).await {
         Ok(halves) => halves,
         Err(error) => return tracing::debug!(%handler, %error, "cannot upgrade a worker's connection"),
     };
     let Err(ended) = tokio::select! {
-        result = exchange(&service.hub, &mut reader, &mut writer, &state.shutdown) => result,
+        result = exchange(hub, &mut reader, &mut writer, &state.shutdown) => result,
         () = state.tokens.wait_until_invalid(access) => Err(violation("the token has expired or was revoked")),
     };
     // The worker logs the reason once. It may reconnect several times a second, and be refused each time.
@@ -135,10 +129,10 @@ async fn exchange(
         () = shutdown.wait() => return Err(refused(services::Close::Stopping)),
     };
     let WorkerFrame::Hello(hello) = parse(first)? else { return Err(violation("the first frame must be a `hello`")) };
-    let (connection, frames) = hub.connect(hello.clone()).await.map_err(refused)?;
+    let (connection, frames) = hub.connect(hello).await.map_err(refused)?;
     // A worker may not read while it writes a long frame, so neither direction waits for the other.
     let Err(ended) = tokio::select! {
-        result = receive(reader, &connection, hello) => result,
+        result = receive(reader, &connection) => result,
         result = send(writer, frames) => result,
     };
     if matches!(ended, Ended::Closed(Some(Close::NORMAL))) {
@@ -147,22 +141,21 @@ async fn exchange(
     Err(ended)
 }
 
-/// A long result keeps the worker's next `hello` waiting. The last one is repeated meanwhile, because the worker would
-/// otherwise lose its lease, or reconnect and begin the same result again.
-async fn receive(reader: &mut Reader<Socket>, connection: &Connection, mut hello: Hello) -> Result<Infallible, Ended> {
+/// A long result keeps the worker's next `hello` waiting. Its progress renews the lease meanwhile, because the worker
+/// would otherwise lose that, or reconnect and begin the same result again.
+async fn receive(reader: &mut Reader<Socket>, connection: &Connection) -> Result<Infallible, Ended> {
     let mut renewed_at = Instant::now();
     loop {
-        let mut renewal = Ok(());
         let renew = || {
-            if renewal.is_ok() && renewed_at.elapsed() >= RENEWAL_INTERVAL {
+            if renewed_at.elapsed() >= RENEWAL_INTERVAL {
                 renewed_at = Instant::now();
-                renewal = connection.receive(WorkerFrame::Hello(hello.clone()));
+                // If the hub has ended the connection, `send` gets the same error.
+                _ = connection.keep_alive();
             }
         };
         let frame = parse(reader.next(renew).await?)?;
-        renewal.map_err(refused)?;
-        if let WorkerFrame::Hello(latest) = &frame {
-            (hello, renewed_at) = (latest.clone(), Instant::now());
+        if matches!(frame, WorkerFrame::Hello(_)) {
+            renewed_at = Instant::now();
         }
         connection.receive(frame).map_err(refused)?;
     }
