@@ -1,4 +1,3 @@
-import { createServer } from "node:http";
 import {
   createService,
   deliver,
@@ -17,6 +16,7 @@ const handlers: Handlers<Messages> = {
   async Quote(message) {
     typeOf(message.type).is<"Quote">(true);
     typeOf(message.json()).is<{ sku: string; quantity: number }>(true);
+    typeOf(message.signal).is<AbortSignal>(true);
     message.reply({ type: "Quoted", json: { total: 9, validUntil: new Date() } });
     message.publish({ entity: "orders", type: "Approved", json: { by: "ann" }, at: new Date() });
     message.setTimer("sweep", 1000, { type: "Sweep" });
@@ -42,19 +42,23 @@ const handlers: Handlers<Messages> = {
   "*": (message) => discard(message.type),
 };
 
-const service = createService<Messages>({ secret: process.env.SECRET, handlers });
-createServer(service.listener);
-typeOf(await service.fetch(new Request("http://localhost"))).is<Response>(true);
+const service = createService<Messages>({ handlers, databases: [database] });
+typeOf(await service.run({ handler: "orders", concurrency: 10, token: process.env.TOKEN })).is<void>(true);
+typeOf(service.health().healthy).is<boolean>(true);
+process.on("SIGHUP", service.stop);
 await deliver<Messages>(handlers, { type: "Quote", json: order, session: "o1" });
 
 // @ts-expect-error: the body of another type
 await deliver<Messages>(handlers, { type: "Approved", json: order });
+// @ts-expect-error: no handler's name
+await service.run({ concurrency: 10 });
+// @ts-expect-error: a pool instead of its adapter
+createService({ handlers: {}, databases: [pool] });
 // @ts-expect-error: an undeclared type
-createService<Messages>({ secret: "", handlers: { Qoute() {} } });
+createService<Messages>({ handlers: { Qoute() {} } });
 
 // Without a declaration, any type and body are accepted.
 createService({
-  secret: "",
   handlers: { Any: (message) => message.publish({ entity: "out", type: "Other", json: message.json<Order>().sku }) },
 });
 await deliver({ Any: (message) => message.reply({ type: "Text", body: message.text() }) }, { type: "Any", body: "a" });

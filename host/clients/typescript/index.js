@@ -3,7 +3,7 @@
 import { CallPending, SpragError } from "./errors.js";
 import { parse, stringify } from "./exact-json.js";
 import { Operation, parseObject } from "./operation.js";
-import { OPTIONS, checkOptions, checkReference } from "./options.js";
+import { OPTIONS, checkOptions, checkReference, checkToken, checkUrl } from "./options.js";
 import { hasProxyVariable, selectProxy } from "./proxy.js";
 import { watchResponses } from "./watch.js";
 
@@ -23,16 +23,13 @@ export class Sprag {
   constructor(options, ...surplus) {
     checkOptions("new Sprag", options, OPTIONS.client, surplus);
     const { url, token, timeout = 30_000, fetch } = options;
-    const base = URL.canParse(url) ? new URL(url) : undefined;
-    if (!base || !/^https?:$/.test(base.protocol) || base.username || base.password || base.search || base.hash) {
-      throw new TypeError("url must be an http or https address without credentials, query or fragment");
-    }
-    // Checked here because fetch's own error would quote the token.
-    if (typeof token !== "string" || !/^[!-~]+$/.test(token.trim())) {
-      throw new TypeError("token must be a non-empty string of printable ASCII characters");
-    }
-    const address = base.origin + base.pathname.replace(/\/+$/, "");
-    this.#connection = { url: address, token: token.trim(), timeout, fetch: fetch ?? defaultFetch(base) };
+    const address = checkUrl("url", url);
+    this.#connection = {
+      url: address,
+      token: checkToken("token", token),
+      timeout,
+      fetch: fetch ?? defaultFetch(new URL(address)),
+    };
   }
 
   /** @type {api.Sprag["typed"]} */

@@ -13,7 +13,7 @@ import tls from "node:tls";
 const KEEP_ALIVE = { keepAlive: true, timeout: 4000 };
 
 /** Opens TLS connections through a proxy's CONNECT method. */
-class TunnelAgent extends https.Agent {
+export class TunnelAgent extends https.Agent {
   #proxy;
 
   /** @param {Proxy} proxy */

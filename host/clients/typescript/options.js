@@ -55,3 +55,20 @@ export function checkReference(where, call) {
   const own = Object.entries(call).filter(([name]) => !ERROR_MEMBERS.includes(name));
   checkOptions(`the reference of ${where}`, Object.fromEntries(own), REFERENCE);
 }
+
+/** Returns the host's address without a final slash. @param {string} name @param {string | URL} url */
+export function checkUrl(name, url) {
+  const base = URL.canParse(url) ? new URL(url) : undefined;
+  if (!base || !/^https?:$/.test(base.protocol) || base.username || base.password || base.search || base.hash) {
+    throw new TypeError(`${name} must be an http or https address without credentials, query or fragment`);
+  }
+  return base.origin + base.pathname.replace(/\/+$/, "");
+}
+
+/** Checked here because fetch's own error would quote the token. @param {string} name @param {unknown} token */
+export function checkToken(name, token) {
+  if (typeof token !== "string" || !/^[!-~]+$/.test(token.trim())) {
+    throw new TypeError(`${name} must be a non-empty string of printable ASCII characters`);
+  }
+  return token.trim();
+}

@@ -12,6 +12,7 @@ import { deliver, postgresql, sqlite } from "@sprag/client/service";
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { openDriver } from "./drivers.mjs";
+import { startWorker } from "./fake-host.mjs";
 
 assert.ok(process.env.DATABASE_URL, "set DATABASE_URL");
 const withoutOptional = !existsSync(new URL("generated", import.meta.url)) && "needs the optional packages";
@@ -119,7 +120,7 @@ for (const dialect of ["postgresql", "sqlite"]) {
         assert.deepEqual([result.kind, result.reply], ["once-aborted", undefined]);
       });
 
-      test("the response waits for a once that the handler has not awaited", async (context) => {
+      test("the result waits for a once that the handler has not awaited", async (context) => {
         const { database } = await openWithTables(context, name, dialect);
         const result = await run((message) => void message.once(database, () => Promise.reject(new Error("late"))));
         assert.equal(result.text, "late");
@@ -142,10 +143,10 @@ for (const dialect of ["postgresql", "sqlite"]) {
       });
 
       if (dialect === "sqlite") {
-        test("a job that holds the connection makes the next one transient", async (context) => {
+        test("a job that holds the connection makes the next one wait", async (context) => {
           const { database } = await openWithTables(context, name, dialect);
           const release = await holdJob(database);
-          assert.equal((await runJob(database, assert.fail)).result, "transient");
+          assert.equal((await runJob(database, assert.fail)).result, "wait");
           assert.deepEqual([await release(), await runJob(database)], [DONE, DONE]);
         });
         return;
@@ -258,4 +259,21 @@ test("an effect from a driver's callback fails, and one after awaiting it is sto
     message.once(database, (client) => client.query("SELECT 1").then(() => publish(message)));
   assert.match((await run(inCallback, { id: "m" })).text ?? "", /outside the job/);
   for (const handler of [afterAwait, inCallback]) assert.equal((await run(handler, { id: "m" })).publish.length, 1);
+});
+
+test("an error after a joined transaction is the job's own answer only if that has rolled back", async (context) => {
+  const { database, transact } = await openWithTables(context, "pg", "postgresql");
+  const { host } = await startWorker(context, {
+    async Test(message) {
+      await transact(async (tx) => {
+        await message.once(database.join(tx), () => {});
+        if (message.json().rollsBack) throw new Error("before the commit");
+      });
+      throw new Error("after the commit");
+    },
+  });
+  const before = await host.run({ data: '{"rollsBack":true}' });
+  assert.deepEqual([before.result.text, before.cause], ["before the commit", undefined]);
+  const after = await host.run();
+  assert.deepEqual([after.result.text, after.cause], ["after the commit", "after-commit"]);
 });

@@ -1,12 +1,12 @@
 // The test service that tests/services/README.md describes.
 
 import { once } from "node:events";
-import { createServer, get } from "node:http";
+import { existsSync } from "node:fs";
+import { get } from "node:http";
 import { createService, deadLetter, discard, failed, transient } from "@sprag/client/service";
-import { openDriver } from "./drivers.mjs";
 
-const { PORT, SPRAG_SECRET, SERVER = "node", DRIVER = "pg", DATABASE_URL } = process.env;
-const driver = DATABASE_URL ? await openDriver(DRIVER, DATABASE_URL) : undefined;
+const { CONCURRENCY, STOP_MS, UNHEALTHY_MS, ECHO_TYPES, DRIVER = "pg", DATABASE_URL } = process.env;
+const driver = DATABASE_URL ? await (await import("./drivers.mjs")).openDriver(DRIVER, DATABASE_URL) : undefined;
 await driver?.database.createTables();
 
 function toContent(step) {
@@ -44,10 +44,19 @@ const OPERATIONS = {
   },
   async get(step) {
     // fetch would give up after five minutes.
-    const [response] = await once(get(step.url, { agent: false }), "response");
+    const [response] = await once(get(step.url, { agent: false, headers: { worker: process.pid } }), "response");
     response.resume();
     if (response.statusCode >= 300) throw new Error(`GET returned ${response.statusCode}`);
   },
+  async await_cancel(step, { signal }) {
+    if (!signal.aborted) await once(signal, "abort");
+    throw signal.reason;
+  },
+  block(step) {
+    const cell = new Int32Array(new SharedArrayBuffer(4));
+    while (!existsSync(step.path)) Atomics.wait(cell, 0, 0, 10);
+  },
+  exit: () => process.kill(process.pid, "SIGKILL"),
   // Ignoring the error is the behaviour under test.
   catch: (step, message, transaction) => perform(step.steps, message, transaction).catch(() => {}),
   once(step, message) {
@@ -62,52 +71,48 @@ async function perform(steps, message, transaction) {
   for (const step of steps) await OPERATIONS[step.op](step, message, transaction);
 }
 
+function echo(message) {
+  const json = {
+    id: message.id,
+    type: message.type,
+    endpoint: message.endpoint,
+    session: message.session ?? null,
+    attempt: message.attempt,
+    delivery_count: message.deliveryCount,
+    correlation_id: message.correlationId ?? null,
+    content_type: message.contentType ?? null,
+    properties: message.properties,
+    body_base64: Buffer.from(message.payload()).toString("base64"),
+  };
+  message.reply({ type: "Echoed", json });
+}
+
 const service = createService({
-  secret: SPRAG_SECRET,
+  databases: driver ? [driver.database] : [],
   handlers: {
-    Echo(message) {
-      const json = {
-        id: message.id,
-        type: message.type,
-        endpoint: message.endpoint,
-        session: message.session ?? null,
-        attempt: message.attempt,
-        delivery_count: message.deliveryCount,
-        correlation_id: message.correlationId ?? null,
-        content_type: message.contentType ?? null,
-        properties: message.properties,
-        body_base64: Buffer.from(message.payload()).toString("base64"),
-      };
-      message.reply({ type: "Echoed", json });
-    },
+    Echo: echo,
     Forward: (message) => message.publish({ entity: "out", type: "Forwarded", json: message.json() }),
     Script: (message) => perform(message.json().steps, message),
+    ...Object.fromEntries(ECHO_TYPES ? ECHO_TYPES.split(",").map((type) => [type, echo]) : []),
   },
 });
 
-const SERVERS = {
-  node: () => createServer(service.listener),
-  async express() {
-    const { default: express } = await import("express");
-    return createServer(express().all("/sprag", service.listener).use(express.json()));
-  },
-  async fastify() {
-    const { default: fastify } = await import("fastify");
-    const app = fastify();
-    app.register(async (scope) => {
-      scope.removeAllContentTypeParsers();
-      scope.addContentTypeParser("*", (request, body, done) => done(null));
-      scope.all("/sprag", (request, reply) => service.listener(request.raw, reply.hijack().raw));
-    });
-    await app.ready();
-    return app.server;
-  },
-  async hono() {
-    const { Hono } = await import("hono");
-    const { createAdaptorServer } = await import("@hono/node-server");
-    return createAdaptorServer(new Hono().all("/sprag", (context) => service.fetch(context.req.raw)));
-  },
-};
+const toNumber = (text) => (text === undefined ? undefined : Number(text));
+const running = service.run({
+  handler: "billing",
+  concurrency: toNumber(CONCURRENCY),
+  stopTimeout: toNumber(STOP_MS),
+  unhealthyAfter: toNumber(UNHEALTHY_MS),
+});
+console.log("ready");
 
-const server = await SERVERS[SERVER]();
-server.listen(Number(PORT), "127.0.0.1", () => console.log("ready"));
+let printedHealth;
+setInterval(() => {
+  const health = service.health().healthy ? "healthy" : "unhealthy";
+  if (health !== printedHealth) console.log(health);
+  printedHealth = health;
+}, 20);
+
+await running;
+console.log("stopped");
+process.exit(0);

@@ -1,6 +1,6 @@
 // Recognises the errors of pg, better-sqlite3 and Prisma, also inside an ORM's own.
 
-import { Failure, failed, messageOf, transient, withCauses } from "./results.js";
+import { Failure, failed, messageOf, transient, wait, withCauses } from "./results.js";
 
 const TRANSIENT_SQLSTATES = new Set([
   ...["08000", "08001", "08003", "08004", "08006", "08007"], // Connection failures
@@ -65,6 +65,12 @@ export function asTransient(error, isOutsideJob = false) {
     (each) => isTransient(each) || (isOutsideJob && TRANSIENT_OUTSIDE_JOB.has(codeOf(each))),
   );
   return found && transient(`temporary database error: ${driverMessage(found)}`, { cause: error });
+}
+
+/** The result for an error of a statement that begins `once`, if it has waited for a lock. @param {unknown} error */
+export function asLocked(error) {
+  const isLocked = unwrap(error).some((each) => codeOf(each) === "55P03" || codeOf(each).startsWith("SQLITE_BUSY"));
+  return isLocked ? wait("another transaction has locked the message's marker or its session") : undefined;
 }
 
 /** The result for an error of a statement that begins `once`, if a table is missing. @param {unknown} error */

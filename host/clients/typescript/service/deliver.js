@@ -1,4 +1,4 @@
-// Calls a handler without HTTP, for unit tests.
+// Calls a handler without a host, for unit tests.
 
 import { createHash, randomUUID } from "node:crypto";
 import { parse } from "../exact-json.js";
@@ -19,7 +19,7 @@ export async function deliver(handlers, message) {
   if (json !== undefined) contentType = "application/json";
   else if (body !== undefined) contentType = typeof body === "string" ? "text/plain" : "application/octet-stream";
 
-  const response = await handleEvent(handlers, {
+  const event = {
     attributes: {
       id,
       type: checkName("type", message.type),
@@ -38,6 +38,6 @@ export async function deliver(handlers, message) {
     },
     dispatched: BigInt(Date.now()),
     payload: json === undefined ? (body ?? "") : toJson("json", json),
-  });
-  return response.body === undefined ? { result: "done" } : parse(response.body);
+  };
+  return parse((await handleEvent(handlers, event, [message.type], new AbortController().signal)).json);
 }

@@ -5,10 +5,9 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { JsonNumber, stringify } from "../exact-json.js";
 import { checkDuration, checkMembers, checkName, checkText, checkTime, optional } from "./checks.js";
 import { rawItems, rawMember } from "./raw-json.js";
-import { resultResponse } from "./results.js";
 
 /** @import * as api from "./index.js" */
-/** @import { HttpResult } from "./results.js" */
+/** @import { JobResult } from "./results.js" */
 /** @typedef {"reply" | "publish" | "timers" | "handoff"} Member */
 /** @typedef {{ member: Member, json: string }} Effect */
 
@@ -166,12 +165,13 @@ export class Effects {
     this.#isClosed = true;
   }
 
-  /** The response of a success. @returns {HttpResult} */
-  toResponse() {
-    if (this.#effects.length === 0) return { status: 204 };
+  /** The result of a success. @returns {JobResult} */
+  toResult() {
     const handoff = this.#effects.find((effect) => effect.member === "handoff");
-    const result = JSON.stringify(handoff ? { result: "handoff", ...JSON.parse(handoff.json) } : { result: "done" });
-    const members = writeMembers(this.#effects.filter((effect) => effect !== handoff));
-    return resultResponse(200, `${[result.slice(0, -1), ...members].join(",")}}`);
+    const messages = this.#effects.filter((effect) => effect !== handoff);
+    const result = handoff ? "handoff" : "done";
+    const head = JSON.stringify({ result, ...(handoff && JSON.parse(handoff.json)) });
+    const json = `${[head.slice(0, -1), ...writeMembers(messages)].join(",")}}`;
+    return { result, json, messageCount: messages.length };
   }
 }

@@ -1,4 +1,4 @@
-// Reads the CloudEvent of a request.
+// Reads the CloudEvent of a run.
 
 import { parse } from "../exact-json.js";
 import { rawMember } from "./raw-json.js";
@@ -13,9 +13,8 @@ const NOT_EMPTY = /./s;
 /** Throws if the bytes are not UTF-8, and drops a byte order mark. @param {Uint8Array} bytes */
 export const decodeUtf8 = (bytes) => UTF8.decode(bytes);
 
-/** Throws if the body is not an event of the service protocol. @param {Uint8Array} body */
-export function readEvent(body) {
-  const source = decodeUtf8(body);
+/** Throws if the JSON is not an event of the service protocol. @param {string} source */
+export function readEvent(source) {
   const event = JSON.parse(source);
   if (event?.specversion !== "1.0") throw new TypeError("specversion is not 1.0");
 

@@ -4,12 +4,12 @@ import { parse } from "../exact-json.js";
 import { asTransient } from "./database-errors.js";
 import { Effects } from "./effects.js";
 import { decodeUtf8 } from "./event.js";
-import { confirmCommit, runOnce } from "./once.js";
-import { deadLetter, errorResponse, failed, messageOf } from "./results.js";
+import { hasCommitted, runOnce } from "./once.js";
+import { deadLetter, errorResult, failed, isFailure, messageOf, wait } from "./results.js";
 
 /** @import * as api from "./index.js" */
 /** @import { ServiceEvent } from "./event.js" */
-/** @import { HttpResult } from "./results.js" */
+/** @import { JobResult } from "./results.js" */
 
 /** @type {<T>(format: string, read: () => T) => T} */
 function readOrDeadLetter(format, read) {
@@ -20,11 +20,12 @@ function readOrDeadLetter(format, read) {
   }
 }
 
-/** @type {(event: ServiceEvent, effects: Effects, once: api.Message["once"]) => api.Message} */
-function createMessage({ attributes, payload }, effects, once) {
+/** @type {(event: ServiceEvent, effects: Effects, once: api.Message["once"], signal: AbortSignal) => api.Message} */
+function createMessage({ attributes, payload }, effects, once, signal) {
   const text = () => (typeof payload === "string" ? payload : decodeUtf8(payload));
   return {
     ...attributes,
+    signal,
     payload: () => (typeof payload === "string" ? new TextEncoder().encode(payload) : new Uint8Array(payload)),
     text: () => readOrDeadLetter("UTF-8", text),
     json: () => readOrDeadLetter("JSON", () => parse(text())),
@@ -37,18 +38,23 @@ function createMessage({ attributes, payload }, effects, once) {
   };
 }
 
-/** @type {(handlers: api.Handlers, event: ServiceEvent) => Promise<HttpResult>} */
-export async function handleEvent(handlers, event) {
-  const { type } = event.attributes;
-  const handler = (Object.hasOwn(handlers, type) ? handlers[type] : undefined) ?? handlers["*"];
-  if (!handler) {
-    const remedy = "add one, or list `types` under the handler in sprag.toml";
-    return errorResponse(failed("unknown-type", `the service has no handler for the type ${type}; ${remedy}`));
-  }
+/**
+ * @param {api.Handlers} handlers
+ * @param {ServiceEvent} event
+ * @param {string[]} aliases The names of the message's type, in order of priority.
+ * @param {AbortSignal} signal
+ * @returns {Promise<JobResult>}
+ */
+export async function handleEvent(handlers, event, aliases, signal) {
+  const alias = aliases.find((each) => Object.hasOwn(handlers, each));
+  const type = alias ?? event.attributes.type;
+  const handler = handlers[alias ?? "*"];
+  if (!handler) return errorResult(wait(`the worker has no handler for the type ${type}`));
 
   const effects = new Effects();
   /** @type {{ target: unknown, settled: Promise<unknown> } | undefined} */
   let call;
+  const progress = { isRepeat: false, hasFinished: false };
   let hasEnded = false;
   /** @type {unknown[]} The errors that left `once`. The first decides the result, even if the handler caught it. */
   const onceErrors = [];
@@ -58,7 +64,7 @@ export async function handleEvent(handlers, event) {
     if (hasEnded) return Promise.reject(new Error("the handler has already ended; await the code that calls once"));
     const running = call
       ? Promise.reject(new Error("once was called twice for one message; do all of its work in one job"))
-      : runOnce(target, event, effects, job);
+      : runOnce(target, event, effects, progress, job);
     const settled = running.catch((error) => onceErrors.push(error));
     call ??= { target, settled };
     return running;
@@ -66,7 +72,10 @@ export async function handleEvent(handlers, event) {
 
   const handlerErrors = [];
   try {
-    await handler.call(handlers, createMessage(event, effects, once));
+    await handler.call(
+      handlers,
+      createMessage({ ...event, attributes: { ...event.attributes, type } }, effects, once, signal),
+    );
   } catch (error) {
     handlerErrors.push(asTransient(error) ?? error);
   }
@@ -76,11 +85,17 @@ export async function handleEvent(handlers, event) {
   effects.close();
 
   const errors = [...onceErrors, ...handlerErrors];
-  if (errors.length > 0) return errorResponse(errors[0]);
+  let mayHaveCommitted = progress.hasFinished;
   try {
-    if (call) await confirmCommit(call.target, event);
+    if (progress.hasFinished && !(await hasCommitted(call?.target, event))) {
+      mayHaveCommitted = false;
+      errors.push(failed("once-aborted", "the handler ended without committing the transaction that once joined"));
+    }
   } catch (error) {
-    return errorResponse(error);
+    errors.push(error);
   }
-  return effects.toResponse();
+  const { isRepeat } = progress;
+  const result = errors.length > 0 ? errorResult(errors[0]) : effects.toResult();
+  const isAfterCommit = isFailure(result) && (mayHaveCommitted || isRepeat);
+  return { ...result, isRepeat, cause: isAfterCommit ? "after-commit" : undefined };
 }

@@ -73,6 +73,11 @@ export interface Message<Messages = unknown> {
   /** When the transport accepted the message. */
   readonly enqueuedAt: Date | undefined;
   readonly properties: Readonly<Record<string, PropertyValue>>;
+  /**
+   * Aborts at the handler's time limit, when a stop has run out of time, and when the host no longer wants the run.
+   * Pass it to slow calls. The job keeps its slot and its session until it ends, and a success still counts.
+   */
+  readonly signal: AbortSignal;
 
   /** The payload, without its envelope. */
   payload(): Uint8Array;
@@ -132,35 +137,60 @@ export type Handlers<Messages = unknown> = unknown extends Messages
 export type NotInferred<T> = [T][T extends unknown ? 0 : never];
 
 export interface ServiceOptions<Messages = unknown> {
-  /** The handler's `secret` in sprag.toml. A missing or malformed one throws a `TypeError`. */
-  secret: string | undefined;
   handlers: Handlers<NotInferred<Messages>>;
-  /** A larger request gets 413. Default: 16 MiB. */
-  maxBodyBytes?: number;
+  /** The adapters that the handlers pass to `once`. */
+  databases?: readonly Database<any>[];
 }
 
-/** The members of `IncomingMessage` that identify it, so that these types need no `@types/node`. */
-export interface NodeRequest extends AsyncIterable<unknown> {
-  method?: string | undefined;
-  headers: Record<string, string | string[] | undefined>;
+export interface RunOptions {
+  /** The name of the handler in sprag.toml. */
+  handler: string;
+  /** How many jobs run at a time. Default: 1. */
+  concurrency?: number;
+  /** The host's address. Default: `SPRAG_URL`, or else `http://127.0.0.1:8080`. */
+  url?: string;
+  /** A token with the role `service`. Default: `SPRAG_TOKEN`. Only `sprag dev` accepts a worker without a token. */
+  token?: string;
+  /** The worker's name in listings. Default: the machine's name and the process id. */
+  name?: string;
+  /** Aborting it has the effect of {@link Service.stop}. */
+  signal?: AbortSignal;
+  /**
+   * The process signals that stop the worker. Default: `SIGTERM` and `SIGINT`. If the application has no listener of
+   * its own and is still running a second after the stop, the signal has its usual effect.
+   */
+  stopSignals?: readonly string[];
+  /** How long a stop waits before it cancels the jobs, in milliseconds. Default: 20 seconds. */
+  stopTimeout?: number;
+  /** How long a job may run past its time limit until the worker is unhealthy, in milliseconds. Default: 30 seconds. */
+  unhealthyAfter?: number;
+  /** Gets a line when the worker connects, cannot connect, cancels a job or stops. Default: `console.error`. */
+  log?: (line: string) => void;
 }
 
-/** The same for `ServerResponse`. */
-export interface NodeResponse {
-  /** Sends the status and the headers. */
-  writeHead(status: number, headers?: Record<string, string>): unknown;
-  /** Sends the body, and ends the response. */
-  end(body?: string): unknown;
-  /** Closes the connection. */
-  destroy(error?: Error): unknown;
+export interface Health {
+  /** Whether the worker is connected to a host, and is not stalled. */
+  healthy: boolean;
+  /** Whether a job ignores its time limit. A restart ends that job, so this suits a liveness probe. */
+  stalled: boolean;
+  /** Why the worker is not healthy. */
+  reason?: string;
 }
 
-/** Both functions accept any path, and can be passed on without `bind`. */
+/** Its functions can be passed on without `bind`. */
 export interface Service {
-  /** For Hono, Next.js and other servers with the Fetch API. */
-  fetch: (request: Request) => Promise<Response>;
-  /** For `node:http`, Express and Fastify. */
-  listener: (request: NodeRequest, response: NodeResponse) => Promise<void>;
+  /**
+   * Connects to a host, and handles messages until the worker is stopped. While no host accepts the worker, it logs the
+   * cause and keeps trying. It rejects if an option is invalid, or if the service is running already.
+   */
+  run: (options: RunOptions) => Promise<void>;
+  /**
+   * Takes no more jobs, and resolves when the host has the results of the running ones. After `stopTimeout` it cancels
+   * them, and waits at most 5 more seconds. A message whose job then throws goes to another worker.
+   */
+  stop: () => Promise<void>;
+  /** For the application's health check. */
+  health: () => Health;
 }
 
 /** `Messages` optionally declares each type's body and reply, as for the client's `typed`. */
@@ -294,16 +324,16 @@ export interface TestMessage extends Content {
   deliveryCount?: number;
 }
 
-/** A message or a timer in a response of the service protocol. */
+/** A message or a timer in a result of the service protocol. */
 export interface ResultMessage {
   type?: string;
   data?: any;
   [member: string]: unknown;
 }
 
-/** A response of the service protocol. */
+/** A result of the service protocol. */
 export interface Result {
-  result: "done" | "handoff" | "discard" | "failed" | "transient" | "dead-letter";
+  result: "done" | "handoff" | "discard" | "failed" | "transient" | "dead-letter" | "wait";
   reply?: ResultMessage;
   publish?: ResultMessage[];
   timers?: ResultMessage[];
@@ -316,7 +346,7 @@ export interface Result {
   retry_after_ms?: number;
 }
 
-/** Runs a handler without HTTP, for a unit test. Returns the result that the host would get, also for a failure. */
+/** Runs a handler without a host, for a unit test. Returns the result that the host would get, also for a failure. */
 export function deliver<Messages = unknown>(
   handlers: Handlers<NotInferred<Messages>>,
   message: Declared<NotInferred<Messages>, TestMessage>,

@@ -1,13 +1,14 @@
 // Runs a job in a transaction with its marker.
 
 import { createHash } from "node:crypto";
-import { asMissingTable, asTransient } from "./database-errors.js";
+import { asLocked, asMissingTable, asTransient } from "./database-errors.js";
 import { Database, JoinedTransaction, execute } from "./database.js";
 import { failed, messageOf, transient } from "./results.js";
 
 /** @import { Claim, Query } from "./database.js" */
 /** @import { Effects } from "./effects.js" */
 /** @import { ServiceEvent } from "./event.js" */
+/** @typedef {{ isRepeat: boolean, hasFinished: boolean }} Progress What a call of `once` has found and done. */
 
 const STALE = "a later delivery in this session has already committed, so this one must not; check the hosts' clocks";
 const INCOMPLETE =
@@ -25,16 +26,20 @@ function toClaim({ attributes: { key, endpoint, session }, dispatched }) {
   return { marker: key, fence, session: session.replaceAll("\0", ""), dispatched };
 }
 
-/** @type {(database: Database, query: Query, claim: Claim, effects: Effects, job: () => unknown) => Promise<void>} */
-async function runWithMarker(database, query, claim, effects, job) {
+/**
+ * @param {Database} database @param {Query} query @param {Claim} claim @param {Effects} effects
+ * @param {Progress} progress @param {() => unknown} job
+ */
+async function runWithMarker(database, query, claim, effects, progress, job) {
   const { begin, statements } = database.dialect;
   const state = await begin(query, claim).catch((error) => {
-    throw asMissingTable(error) ?? error;
+    throw asLocked(error) ?? asMissingTable(error) ?? error;
   });
   if (state === "stale") throw transient(STALE);
   if (state === "repeat") {
     const [marker] = await execute(query, statements.read[0], claim);
     if (!marker) throw transient("the message's marker was deleted while it was being read");
+    progress.isRepeat = true;
     if (marker.outcome === null) throw failed("once-incomplete", `${INCOMPLETE} ${claim.marker}`);
     return effects.replay(marker.outcome);
   }
@@ -48,8 +53,11 @@ async function runWithMarker(database, query, claim, effects, job) {
   await database.purgeIfDue(query, claim.dispatched);
 }
 
-/** @type {(target: unknown, event: ServiceEvent, effects: Effects, job: (tx: any) => unknown) => Promise<void>} */
-export async function runOnce(target, event, effects, job) {
+/**
+ * @param {unknown} target @param {ServiceEvent} event @param {Effects} effects @param {Progress} progress
+ * @param {(tx: any) => unknown} job
+ */
+export async function runOnce(target, event, effects, progress, job) {
   const database = target instanceof JoinedTransaction ? target.database : target;
   if (!(database instanceof Database)) {
     throw new TypeError("once needs an adapter such as postgresql.drizzle(db), or the result of its join(transaction)");
@@ -72,7 +80,7 @@ export async function runOnce(target, event, effects, job) {
     if (running.has(transaction)) throw new Error("another message's job is running in this transaction");
     running.add(transaction);
     try {
-      await runWithMarker(database, query, toClaim(event), effects, () => runJob(transaction));
+      await runWithMarker(database, query, toClaim(event), effects, progress, () => runJob(transaction));
     } catch (error) {
       errors.push(asTransient(error, true) ?? error);
       throw error;
@@ -90,26 +98,27 @@ export async function runOnce(target, event, effects, job) {
     } else {
       await database.driver.transact(body);
     }
+    progress.hasFinished = true;
   } catch (error) {
     throw errors.length > 0 ? errors[0] : (asTransient(error, true) ?? error);
   }
 }
 
 /**
- * Throws unless the application has committed the transaction that `once` joined. It may have rolled back, or caught
- * the commit's error, and the job's effects must not be sent then.
- * @type {(target: unknown, event: ServiceEvent) => Promise<void>}
+ * Whether a finished `once` has committed. The application may have rolled back a joined transaction, or caught the
+ * commit's error. Throws if the database cannot tell.
+ * @type {(target: unknown, event: ServiceEvent) => Promise<boolean>}
  */
-export async function confirmCommit(target, event) {
-  if (!(target instanceof JoinedTransaction)) return;
+export async function hasCommitted(target, event) {
+  if (!(target instanceof JoinedTransaction)) return true;
   const { driver, dialect } = target.database;
+  let isFound = false;
   try {
     await driver.transact(async (_, query) => {
-      const [marker] = await execute(query, dialect.statements.read[0], { marker: event.attributes.key });
-      if (marker) return;
-      throw failed("once-aborted", "the handler ended without committing the transaction that once joined");
+      isFound = (await execute(query, dialect.statements.read[0], { marker: event.attributes.key })).length > 0;
     });
   } catch (error) {
     throw asTransient(error, true) ?? error;
   }
+  return isFound;
 }

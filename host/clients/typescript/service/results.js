@@ -1,12 +1,20 @@
-// The results other than success, and their responses.
+// The results other than `done` and `handoff`.
 
 import { checkDuration, checkMembers, checkName, optional } from "./checks.js";
 
 /** @import * as api from "./index.js" */
-/** @typedef {{ status: number, headers?: Record<string, string>, body?: string }} HttpResult */
-/** @typedef {{ result: keyof typeof STATUSES, kind?: string, reason?: string, retry_after_ms?: number }} Members */
+/** @typedef {{ result: api.Result["result"], kind?: string, reason?: string, retry_after_ms?: number }} Members */
+/**
+ * @typedef {object} JobResult
+ * @property {api.Result["result"]} result
+ * @property {string} json The whole result, as the host gets it.
+ * @property {number} messageCount
+ * @property {boolean} [isRepeat] Whether `once` has found its marker.
+ * @property {"timeout" | "after-commit" | "refused"} [cause] Marks a result that is not the job's own answer.
+ */
 
-const STATUSES = { discard: 200, failed: 500, transient: 429, "dead-letter": 422 };
+/** @param {JobResult} result */
+export const isFailure = ({ result }) => result === "failed" || result === "transient" || result === "dead-letter";
 
 export class Failure extends Error {
   name = "Failure";
@@ -45,6 +53,11 @@ export function discard(reason) {
   throw new Failure({ result: "discard", reason: String(reason).toWellFormed() }, reason);
 }
 
+/** Returns the message to the host without using a delivery. Only the library can. @param {string} reason */
+export function wait(reason) {
+  return new Failure({ result: "wait" }, reason);
+}
+
 /** An error and the errors that it wraps, outermost first. @type {(error: unknown) => any[]} */
 export function withCauses(error) {
   /** @type {Set<any>} */
@@ -68,17 +81,24 @@ function stackOf(error) {
   return stack.includes(messageOf(error)) ? stack : `${messageOf(error)}\n${stack}`.trimEnd();
 }
 
-/** @type {(status: number, body: string) => HttpResult} */
-export function resultResponse(status, body) {
-  return { status, headers: { "content-type": "application/vnd.sprag.result+json" }, body };
-}
-
-/** @type {(error: unknown) => HttpResult} */
-export function errorResponse(error) {
+/** @type {(error: unknown) => Members & { text?: string, stack?: string }} */
+function describe(error) {
   /** @type {Members} */
   const members = error instanceof Failure ? error.members : { result: "failed", kind: "exception" };
-  if (members.result === "discard") return resultResponse(STATUSES.discard, JSON.stringify(members));
+  if (members.result === "discard") return members;
   const text = messageOf(error).toWellFormed();
-  const stack = withCauses(error).map(stackOf).join("\nCaused by: ").toWellFormed();
-  return resultResponse(STATUSES[members.result], JSON.stringify({ ...members, text, stack }));
+  if (members.result === "wait") return { ...members, text };
+  return { ...members, text, stack: withCauses(error).map(stackOf).join("\nCaused by: ").toWellFormed() };
+}
+
+/** @type {(error: unknown) => JobResult} */
+export function errorResult(error) {
+  const members = describe(error);
+  return { result: members.result, json: JSON.stringify(members), messageCount: 0 };
+}
+
+/** A failure that replaces the job's result. @type {(kind: string, text: string) => JobResult} */
+export function refusedResult(kind, text) {
+  const json = JSON.stringify({ result: "failed", kind, text: text.toWellFormed() });
+  return { result: "failed", json, messageCount: 0, cause: "refused" };
 }

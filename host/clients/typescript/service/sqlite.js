@@ -2,7 +2,7 @@
 
 import { Database, compile, execute } from "./database.js";
 import { kyselyDriver, prismaDriver } from "./orm-drivers.js";
-import { transient } from "./results.js";
+import { wait } from "./results.js";
 import { sqlite as sources } from "./statements.js";
 
 /** @import * as api from "./index.js" */
@@ -46,7 +46,7 @@ function serialize(driver) {
       const waiter = { start, timer: setTimeout(giveUp, LOCK_TIMEOUT) };
       function giveUp() {
         waiting.delete(waiter);
-        reject(transient("the SQLite database is locked by another message's job"));
+        reject(wait("the SQLite database is locked by another message's job"));
       }
       waiting.add(waiter);
     });
