@@ -14,7 +14,7 @@ use sprag_embedded::Engine;
 use sprag_macros::async_trait;
 use sprag_replay::stub::Stub;
 use sprag_runtime::{
-    Environment, Isolation, Registry, RunInput, RunOutput, RunSql, Service,
+    Environment, Isolation, Registry, RunInput, RunOutput, RunSql,
     recording::{HttpError, HttpRequest, HttpResponse},
     workflow::WorkflowFunction,
 };
@@ -65,11 +65,6 @@ pub(crate) trait HandlerSource: Send + Sync {
     fn restart(&self, engine: &Engine) -> Result<(), Problem>;
 
     fn handlers(&self) -> Box<dyn Handlers>;
-
-    /// `None` unless the handler is a service.
-    fn service(&self, _name: &HandlerName) -> Option<Arc<Service>> {
-        None
-    }
 }
 
 impl HandlerSource for Arc<Registry> {
@@ -86,21 +81,16 @@ impl HandlerSource for Arc<Registry> {
     fn handlers(&self) -> Box<dyn Handlers> {
         Box::new(Registered(Arc::clone(self)))
     }
-
-    fn service(&self, name: &HandlerName) -> Option<Arc<Service>> {
-        self.get(name)?.service().cloned()
-    }
 }
 
 pub(crate) struct ProbedHandlers {
     inner: Box<dyn Handlers>,
-    source: Arc<dyn HandlerSource>,
     probe: Arc<Probe>,
 }
 
 impl ProbedHandlers {
-    pub(crate) fn new(source: Arc<dyn HandlerSource>, probe: Arc<Probe>) -> Self {
-        Self { inner: source.handlers(), source, probe }
+    pub(crate) fn new(inner: Box<dyn Handlers>, probe: Arc<Probe>) -> Self {
+        Self { inner, probe }
     }
 }
 
@@ -109,8 +99,7 @@ impl Handlers for ProbedHandlers {
     fn resolve(&self, endpoint: &EndpointName, names: &[EventType]) -> Resolved {
         match self.inner.resolve(endpoint, names) {
             Resolved::Handler(inner) => {
-                let service = self.source.service(inner.name());
-                Resolved::Handler(Arc::new(ProbedHandler { inner, service, probe: Arc::clone(&self.probe) }))
+                Resolved::Handler(Arc::new(ProbedHandler { inner, probe: Arc::clone(&self.probe) }))
             }
             other => other,
         }
@@ -141,7 +130,6 @@ impl Handlers for ProbedHandlers {
 
 struct ProbedHandler {
     inner: Arc<dyn Handler>,
-    service: Option<Arc<Service>>,
     probe: Arc<Probe>,
 }
 
@@ -172,7 +160,7 @@ impl Handler for ProbedHandler {
             };
         }
         let run = ProbedRun::begin(&self.probe, self.name(), &mut input).await;
-        let stated = self.service.as_ref().and_then(|service| {
+        let stated = self.inner.service().and_then(|service| {
             let result = self.probe.journal.lock().services.answer(self.name(), &input)?;
             Some((service, result))
         });

@@ -118,7 +118,7 @@ impl<'a> Simulator<'a> {
         let config = WorkerConfig {
             membership: sprag_store::membership::Membership::generate(),
             endpoints,
-            handlers: Arc::new(ProbedHandlers::new(Arc::clone(&self.source), Arc::clone(&self.probe))),
+            handlers: Arc::new(ProbedHandlers::new(self.source.handlers(), Arc::clone(&self.probe))),
             flight: self.broker.directory().join("flight"),
             seal: seal(),
             keep: Keep::default(),
