@@ -38,6 +38,7 @@ mod resolver;
 mod resource;
 mod rollout;
 mod running;
+pub mod services;
 mod session;
 pub mod session_changes;
 mod shared_commit;

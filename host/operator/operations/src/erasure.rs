@@ -40,7 +40,7 @@ use sprag_store::Store;
 use sprag_worker::{
     config::{Named, once},
     handlers::Handlers,
-    limits,
+    limits, services,
 };
 
 use self::callees::{CalleeSearch, Callees};
@@ -296,6 +296,7 @@ impl<'a> Job<'a> {
             }
             self.visit_recordings(&*store).await?;
             if self.erases {
+                services::erase_sessions(&*store, &self.selection.sessions, &named).await?;
                 for endpoint in &served {
                     self.erase_reserved_calls(&*store, endpoint).await?;
                 }
