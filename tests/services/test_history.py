@@ -13,7 +13,10 @@ from transfers import Point
 
 # These triggers each disable one safeguard, without a change to the product.
 WITHOUT_HOLDER = """
-@HOLDER@
+CREATE FUNCTION lose() RETURNS trigger LANGUAGE plpgsql AS
+$$ BEGIN DELETE FROM sprag_state WHERE endpoint = NEW.endpoint AND key = NEW.key; RETURN NULL; END $$;
+CREATE CONSTRAINT TRIGGER lose AFTER INSERT OR UPDATE ON sprag_state INITIALLY DEFERRED FOR EACH ROW
+WHEN (NEW.endpoint = chr(1) || 'services' AND position('"state":{"held"' IN NEW.value) > 0) EXECUTE FUNCTION lose();
 """
 WITHOUT_MARKER = """
 CREATE FUNCTION forget() RETURNS trigger LANGUAGE plpgsql AS
