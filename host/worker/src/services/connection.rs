@@ -102,7 +102,7 @@ impl Hub {
         let (records, now) = (self.records(), self.roster.lock().now());
         let new = Registration {
             connection: hello.connection,
-            host: self.config.host.to_string(),
+            host: format!("{}/{}", sprag_platform::host_name(), std::process::id()),
             name: hello.name.clone(),
             types: hello.types.clone(),
             jobs: hello.jobs.clone(),
