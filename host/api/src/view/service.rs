@@ -23,7 +23,7 @@ pub struct Worker {
     pub id: String,
     /// Chosen by the application. The libraries default to its machine's name and its process id.
     pub name: Option<String>,
-    /// The Sprag host to which it has last connected.
+    /// The Sprag host to which it has last connected, as `MACHINE/PROCESS`.
     pub host: String,
     pub state: WorkerState,
     pub types: Vec<EventType>,
