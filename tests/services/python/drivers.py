@@ -75,7 +75,6 @@ def use_sqlalchemy(url: str) -> Connect:
 
 
 def configure_django(url: str) -> None:
-    """Turns on the settings that the view must be exempt from."""
     import django
     from django.conf import settings
 
@@ -87,19 +86,13 @@ def configure_django(url: str) -> None:
 
         options = conninfo_to_dict(url)
         database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
-    settings.configure(
-        ALLOWED_HOSTS=["*"],
-        DATABASES={"default": database | {"ATOMIC_REQUESTS": True}},
-        MIDDLEWARE=["django.middleware.common.CommonMiddleware", "django.middleware.csrf.CsrfViewMiddleware"],
-        ROOT_URLCONF="__main__",
-        SECRET_KEY="test",
-    )
+    settings.configure(DATABASES={"default": database})
     django.setup()
 
 
 def use_django(url: str) -> Connect:
     configure_django(url)
-    from django.db import close_old_connections, connection, transaction
+    from django.db import connection, transaction
     from sprag_client.service.django import Django
 
     def execute(statement: str) -> None:
@@ -108,12 +101,8 @@ def use_django(url: str) -> Connect:
 
     @contextmanager
     def connect(join: bool) -> Iterator[Connected]:
-        try:
-            with transaction.atomic() if join else nullcontext():
-                yield Django(join=join), execute
-        finally:
-            if join and not connection.in_atomic_block:
-                close_old_connections()
+        with transaction.atomic() if join else nullcontext():
+            yield Django(join=join), execute
 
     return connect
 

@@ -1,26 +1,32 @@
 """The test service of the Python library. ../README.md describes its variables and message types."""
 
+import asyncio
 import base64
 import os
-import socket
+import re
+import signal
+import threading
+import time
 import urllib.request
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from urllib.parse import urlsplit
 
-from drivers import DRIVERS, configure_django
+from drivers import DRIVERS
 from sprag_client.service import Delivery, Service, create_tables, dead_letter, discard, failed, transient
 
 Step = dict[str, Any]
 Execute = Callable[[str], object]
 
-service = Service(os.environ["SPRAG_SECRET"])
-connect = DRIVERS[os.environ["DRIVER"]](os.environ["DATABASE_URL"])
+service = Service()
+connect = DRIVERS[os.environ["DRIVER"]](os.environ["DATABASE_URL"]) if os.environ.get("DRIVER") else None
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+opener.addheaders = [("Worker", str(os.getpid()))]
 
 
-@service.on("Echo")
+@service.on("Echo", *filter(None, os.environ.get("ECHO_TYPES", "").split(",")))
 async def echo(delivery: Delivery) -> None:
     names = "id type endpoint session attempt delivery_count correlation_id content_type properties".split()
     members = {name: getattr(delivery, name) for name in names}
@@ -32,9 +38,37 @@ def forward(delivery: Delivery) -> None:
     delivery.publish("out", "Forwarded", json=delivery.json())
 
 
-@service.on("Script")
 def script(delivery: Delivery) -> None:
     perform_all(delivery.json()["steps"], delivery, None)
+
+
+async def script_async(delivery: Delivery) -> None:
+    await perform_all_async(delivery.json()["steps"], delivery)
+
+
+async def perform_all_async(steps: list[Step], delivery: Delivery) -> None:
+    for step in steps:
+        match step["op"]:
+            case "get":
+                await get_async(step["url"])
+            case "await_cancel":
+                await asyncio.Event().wait()
+            case "catch":
+                with suppress(Exception, asyncio.CancelledError):
+                    await perform_all_async(step["steps"], delivery)
+            case _:
+                perform(step, delivery, None)
+
+
+async def get_async(url: str) -> None:
+    """Uses no executor, whose threads would keep the process alive while a request is stuck."""
+    parts = urlsplit(url)
+    reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
+    with closing(writer):
+        target = parts._replace(scheme="", netloc="").geturl() or "/"
+        writer.write(f"GET {target} HTTP/1.0\r\nHost: {parts.netloc}\r\nWorker: {os.getpid()}\r\n\r\n".encode())
+        if not re.match(rb"HTTP/1\.[01] 2", status := await reader.readline()):
+            raise RuntimeError(f"{url} has answered {status!r}")
 
 
 def perform_all(steps: list[Step], delivery: Delivery, execute: Execute | None) -> None:
@@ -60,10 +94,17 @@ def perform(step: Step, delivery: Delivery, execute: Execute | None) -> None:
         case "get":
             with opener.open(step["url"]) as response:
                 response.read()
+        case "await_cancel":
+            delivery.sleep(threading.TIMEOUT_MAX)
+        case "block":
+            while not os.path.exists(step["path"]):
+                time.sleep(0.01)
+        case "exit":
+            os.kill(os.getpid(), signal.SIGKILL)
         case "catch":
-            with suppress(Exception):
+            with suppress(Exception, asyncio.CancelledError):
                 perform_all(step["steps"], delivery, execute)
-        case "once":
+        case "once" if connect:
             with connect(step.get("join", False)) as (database, execute_in_job):
                 delivery.once(database, lambda: perform_all(step["steps"], delivery, execute_in_job))
         case "sql" if execute:
@@ -96,63 +137,36 @@ def to_error(step: Step) -> Exception:
     return RuntimeError(text)
 
 
-def serve_asgi(listener: socket.socket, application: Any = service.asgi) -> None:
-    import uvicorn
-
-    server = uvicorn.Server(uvicorn.Config(application, log_level="warning", lifespan="off"))
-    print("ready", flush=True)
-    server.run([listener])
+def say(line: str) -> None:
+    """One write, so that no other thread's output divides the line."""
+    os.write(1, f"{line}\n".encode())
 
 
-def serve_wsgi(listener: socket.socket, application: Any = service.wsgi) -> None:
-    from werkzeug.serving import make_server
-
-    server = make_server(*listener.getsockname(), application, threaded=True, fd=listener.fileno())
-    print("ready", flush=True)
-    server.serve_forever()
-
-
-def serve_fastapi(listener: socket.socket) -> None:
-    from fastapi import FastAPI
-
-    app = FastAPI()
-    app.add_route("/sprag", service.asgi)
-    serve_asgi(listener, app)
+def report_state() -> None:
+    # `run` installs its handler.
+    while signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        time.sleep(0.001)
+    say("ready")
+    reported = None
+    while True:
+        if (health := "healthy" if service.is_healthy() else "unhealthy") != reported:
+            say(reported := health)
+        time.sleep(0.02)
 
 
-def serve_flask(listener: socket.socket) -> None:
-    from flask import Flask
+def read_options() -> dict[str, Any]:
+    options: dict[str, Any] = {"concurrency": int(os.environ["CONCURRENCY"])} if "CONCURRENCY" in os.environ else {}
+    for variable, option in (("STOP_MS", "stop_grace"), ("UNHEALTHY_MS", "unhealthy_after")):
+        if variable in os.environ:
+            options[option] = timedelta(milliseconds=int(os.environ[variable]))
+    return options
 
-    app = Flask(__name__)
-    app.add_url_rule("/sprag", "sprag", lambda: service.wsgi, methods=["POST"], provide_automatic_options=False)
-    serve_wsgi(listener, app)
-
-
-urlpatterns: list[Any] = []
-
-
-def serve_django(listener: socket.socket) -> None:
-    from django.core.wsgi import get_wsgi_application
-    from django.urls import path
-    from sprag_client.service.django import as_view
-
-    configure_django(os.environ["DATABASE_URL"])
-    urlpatterns.append(path("sprag", as_view(service)))
-    serve_wsgi(listener, get_wsgi_application())
-
-
-SERVERS: dict[str, Callable[[socket.socket], None]] = {
-    "asgi": serve_asgi,
-    "wsgi": serve_wsgi,
-    "fastapi": serve_fastapi,
-    "flask": serve_flask,
-    "django": serve_django,
-}
 
 if __name__ == "__main__":
-    with connect(False) as (database, _):
-        create_tables(database)
-    listener = socket.create_server(("127.0.0.1", int(os.environ["PORT"])), backlog=1024)
-    # Accepted sockets inherit this. Without it, a response's body would wait for the ACK of its head.
-    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    SERVERS[os.environ["SERVER"]](listener)
+    if connect:
+        with connect(False) as (database, _):
+            create_tables(database)
+    service.on("Script")(script_async if os.environ.get("STYLE") == "async" else script)
+    threading.Thread(target=report_state, daemon=True).start()
+    service.run(handler="billing", **read_options())
+    say("stopped")

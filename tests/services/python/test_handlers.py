@@ -1,13 +1,7 @@
-"""Handlers, payloads and effects, through the entry for unit tests and through ASGI."""
+"""Handlers, payloads and effects, through the entry for unit tests."""
 
-import asyncio
-import base64
-import contextvars
-import hmac
 import subprocess
 import sys
-import threading
-import time
 import unittest
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -18,10 +12,6 @@ from typing import Any, Literal
 import pydantic
 from sprag_client import Message
 from sprag_client.service import Delivery, Service
-from sprag_client.service._event import write_event
-
-KEY = b"k" * 24
-SECRET = base64.b64encode(KEY).decode()
 
 
 class Currency(Enum):
@@ -48,7 +38,7 @@ class Payment(pydantic.BaseModel):
 
 
 def invoke(handler: Any, body: object = None, payload: Any = None) -> dict[str, Any]:
-    service = Service(SECRET)
+    service = Service()
     service.on("Test", payload=payload)(handler)
     return service.invoke(Message("Test", body))
 
@@ -62,15 +52,8 @@ class Registration(unittest.TestCase):
         check = "import sys, sprag_client; print('sprag_client.service' in sys.modules)"
         self.assertEqual(subprocess.check_output([sys.executable, "-c", check], text=True), "False\n")
 
-    def test_secrets(self) -> None:
-        for size in (24, 25, 26, 64):
-            self.assertIsNotNone(Service(f" whsec_{base64.b64encode(b'k' * size).decode()}\n"))
-        for secret in (None, "", "hunter2!" * 5, *(base64.b64encode(b"k" * size).decode() for size in (23, 65))):
-            with self.subTest(secret), self.assertRaisesRegex(ValueError, "^the secret must be .* after `whsec_`$"):
-                Service(secret)
-
     def test_star_gets_the_other_types(self) -> None:
-        service = Service(SECRET)
+        service = Service()
         service.on("*")(lambda delivery: delivery.reply("Other"))
         service.on("A", "B")(lambda delivery: delivery.reply("Known"))
         replies = [service.invoke(Message(type))["reply"]["type"] for type in "ABC"]
@@ -80,7 +63,7 @@ class Registration(unittest.TestCase):
         def generator(delivery: Delivery) -> Any:
             yield
 
-        service = Service(SECRET)
+        service = Service()
         service.on("A")(print)
         self.assertRaisesRegex(ValueError, "already has a handler", service.on("A"), print)
         self.assertRaisesRegex(TypeError, "generator", service.on("B"), generator)
@@ -88,7 +71,7 @@ class Registration(unittest.TestCase):
         self.assertRaisesRegex(TypeError, "cannot read set", service.on, "C", payload=set[int])
 
     def test_invoke_passes_the_message_on(self) -> None:
-        service, seen = Service(SECRET), []
+        service, seen = Service(), []
         service.on("A")(seen.append)
         result = service.invoke(Message("A", "é", id="m", session="s", headers={"n": 2**63}), attempt=3)
         self.assertEqual(result, {"result": "done"})
@@ -170,39 +153,3 @@ class Effects(unittest.TestCase):
         result = invoke(lambda delivery: delivery.publish("out", "A", at=timedelta(hours=1)))
         self.assertTrue(before <= datetime.fromisoformat(result["publish"][0]["at"]) - timedelta(hours=1))
         self.assertTrue(datetime.fromisoformat(result["publish"][0]["at"]) <= datetime.now(UTC) + timedelta(hours=1))
-
-
-class Asgi(unittest.IsolatedAsyncioTestCase):
-    async def post(self, service: Service) -> int:
-        body, timestamp = write_event(Message("Test"), 1, 1), str(int(time.time())).encode()
-        signature = b"v1," + base64.b64encode(hmac.digest(KEY, b"1." + timestamp + b"." + body, "sha256"))
-        headers = [(b"webhook-id", b"1"), (b"webhook-timestamp", timestamp), (b"webhook-signature", signature)]
-        requests, responses = asyncio.Queue(), asyncio.Queue()
-        requests.put_nowait({"type": "http.request", "body": body})
-        await service.asgi({"type": "http", "method": "POST", "headers": headers}, requests.get, responses.put)
-        return responses.get_nowait()["status"]
-
-    async def test_plain_handlers_run_concurrently_in_the_request_context(self) -> None:
-        service, barrier, variable = Service(SECRET), threading.Barrier(128), contextvars.ContextVar("variable")
-        service.on("Test")(lambda _: (barrier.wait(60), variable.get()))
-        variable.set(1)
-        self.assertEqual(await asyncio.gather(*[self.post(service) for _ in range(128)]), [204] * 128)
-
-    async def test_cancelled_request_does_not_cancel_the_handler(self) -> None:
-        service, started, released, ended = Service(SECRET), asyncio.Event(), asyncio.Event(), asyncio.Event()
-
-        @service.on("Test")
-        async def handle(delivery: Delivery) -> None:
-            started.set()
-            await released.wait()
-            ended.set()
-
-        request = asyncio.create_task(self.post(service))
-        await started.wait()
-        request.cancel()
-        await asyncio.wait([request])
-        released.set()
-        self.assertTrue(await asyncio.wait_for(ended.wait(), 60))
-
-    async def test_max_body(self) -> None:
-        self.assertEqual(await self.post(Service(SECRET, max_body=100)), 413)

@@ -27,7 +27,6 @@ from sprag_client.service.sqlalchemy import AsyncSQLAlchemy, SQLAlchemy
 from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
-from test_handlers import SECRET
 
 POSTGRESQL = os.environ["DATABASE_URL"]
 INSERT = "INSERT INTO writes VALUES (1)"
@@ -53,7 +52,7 @@ def crash() -> None:
 
 
 def handle(handler: Callable[[Delivery], object]) -> dict[str, Any]:
-    service = Service(SECRET)
+    service = Service()
     service.on("Test")(handler)
     return service.invoke(Message("Test", id="m", session="s"))
 
@@ -378,7 +377,7 @@ class SqliteQueue(Fixture):
 
     def drain(self, connect: Callable[[], Any], adapter: Callable[[Any], Database]) -> None:
         """The jobs take two seconds together, which is twice the limit of the wait for SQLite's lock."""
-        service = Service(SECRET)
+        service = Service()
 
         @service.on("Test")
         def handler(delivery: Delivery) -> None:
@@ -395,14 +394,14 @@ class SqliteQueue(Fixture):
     def test_backlog_with_sqlalchemy(self) -> None:
         self.drain(sessionmaker(self.engine(pool_size=40)), SQLAlchemy)
 
-    def test_stalled_queue_is_transient(self) -> None:
+    def test_stalled_queue_waits(self) -> None:
         other, results = self.enterContext(closing(sqlite3.connect(self.path))), []
 
         def wait_behind_this_job() -> None:
             results.append(handle(lambda it: it.once(Sqlite(other), crash)))
 
         self.assertEqual(once(Sqlite(self.observer), wait_behind_this_job), "done")
-        self.assertEqual(results[0]["result"], "transient")
+        self.assertEqual(results[0]["result"], "wait")
         self.assertIn("another message's job", results[0]["text"])
         self.assertEqual(once(Sqlite(other)), "done")
 
@@ -435,7 +434,7 @@ class Tables(Fixture):
 
 class Statements(Fixture):
     def test_usual_path_adds_only_begin_and_finish(self) -> None:
-        service, statements = Service(SECRET), []
+        service, statements = Service(), []
 
         class Recorder(psycopg.Cursor):
             def execute(self, query: str, *arguments: Any) -> Any:
@@ -510,7 +509,7 @@ class WithAsyncpg(Fixture, unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
         # asyncpg does not take libpq's `sslmode`.
         url = to_sqlalchemy_url(self.url.partition("?")[0], self.driver, self.driver)
-        self.async_engine, self.service = create_async_engine(url), Service(SECRET)
+        self.async_engine, self.service = create_async_engine(url), Service()
         self.addAsyncCleanup(self.async_engine.dispose)
 
     async def test_joined_commit_is_confirmed(self) -> None:

@@ -58,19 +58,28 @@ T = TypeVar("T")
 Steps = Generator[Attempt, httpx.Response | Exception, T]
 
 
+def check_url(url: str) -> str:
+    """Returns the address without a final slash."""
+    try:
+        base = httpx.URL(url)
+    except httpx.InvalidURL:
+        base = httpx.URL()
+    if base.scheme not in ("http", "https") or not base.host or base.userinfo or base.query or base.fragment:
+        raise ValueError("url must be an http or https address without credentials, query or fragment")
+    return str(base).rstrip("/")
+
+
+def check_token(token: str) -> str:
+    # Checked here because the HTTP library's own error would quote the token.
+    if not token or not re.fullmatch("[!-~]+", token.strip()):
+        raise ValueError("token must be a non-empty string of printable ASCII characters")
+    return token.strip()
+
+
 class Connection:
     def __init__(self, url: str, token: str, timeout: float) -> None:
-        try:
-            base = httpx.URL(url)
-        except httpx.InvalidURL:
-            base = httpx.URL()
-        if base.scheme not in ("http", "https") or not base.host or base.userinfo or base.query or base.fragment:
-            raise ValueError("url must be an http or https address without credentials, query or fragment")
-        # Checked here because the HTTP library's own error would quote the token.
-        if not token or not re.fullmatch("[!-~]+", token.strip()):
-            raise ValueError("token must be a non-empty string of printable ASCII characters")
-        self.url = str(base).rstrip("/")
-        self.authorization = f"Bearer {token.strip()}"
+        self.url = check_url(url)
+        self.authorization = f"Bearer {check_token(token)}"
         self.timeout = timeout
 
 

@@ -8,12 +8,15 @@ from ._delivery import Delivery
 from ._failures import Failure, dead_letter, discard, failed, transient
 from ._service import Service
 from ._tables import create_tables, purge, schema
+from ._worker import Worker, WorkerOptions
 
 __all__ = [
     "Database",
     "Delivery",
     "Failure",
     "Service",
+    "Worker",
+    "WorkerOptions",
     "create_tables",
     "dead_letter",
     "discard",

@@ -2,9 +2,11 @@
 
 import asyncio
 import inspect
+import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Unpack
 
@@ -13,9 +15,9 @@ from ._arguments import check_name, check_optional, check_text, to_milliseconds,
 from ._database import AsyncDatabase, Database
 from ._effects import Content, Effects, write_message
 from ._event import Event
-from ._failures import report
-from ._http import Response
-from ._once import prepare_commit_check, run_once
+from ._failures import Failure, report, report_refused
+from ._once import Marker, prepare_commit_check, run_once
+from ._results import Result
 from ._tables import Purger
 from ._text import to_json
 
@@ -35,8 +37,29 @@ class Delivery(Event):
         self._once_ended = False
         self._once_error: BaseException | None = None
         self._check_commit: Callable[[], None] | None = None
-        self._call_blocking: Callable[[Callable[[], Response]], Awaitable[Response]] = asyncio.to_thread
+        self._call_blocking: Callable[[Callable[[], Result]], Awaitable[Result]] = asyncio.to_thread
+        self._marker = Marker()
         self._is_finished = False
+        self._cancelled = threading.Event()
+        self._cancellation = ""
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether the job should end: its time limit has passed, its worker is stopping, or it is no longer wanted.
+
+        A handler that returns has succeeded even then. To leave its work unfinished, it must raise.
+        """
+        return self._cancelled.is_set()
+
+    def raise_if_cancelled(self) -> None:
+        """Raises `asyncio.CancelledError` if the job is cancelled. Call it between the steps of a plain handler."""
+        if self.cancelled:
+            raise asyncio.CancelledError(self._cancellation)
+
+    def sleep(self, seconds: float) -> None:
+        """`time.sleep` for a plain handler. It raises `asyncio.CancelledError` as soon as the job is cancelled."""
+        self._cancelled.wait(seconds)
+        self.raise_if_cancelled()
 
     def reply(self, type: str, **content: Unpack[Content]) -> None:
         """Replies to the caller or the message's reply address, with `json=` or `body=`. A second reply is an error."""
@@ -87,7 +110,7 @@ class Delivery(Event):
         with self._end_once():
             if not isinstance(database, Database):
                 raise TypeError("once needs an adapter such as SQLAlchemy(session); an async one needs once_async")
-            if _is_on_event_loop():
+            if find_running_loop():
                 raise RuntimeError("once would block the event loop; use a plain handler, or once_async")
             self._run_once(database, job)
 
@@ -139,7 +162,7 @@ class Delivery(Event):
                 raise self._once_error
             return effects
 
-        self._effects.extend(run_once(database, self, collect_effects, self._purger))
+        self._effects.extend(run_once(database, self, collect_effects, self._purger, self._marker))
         if database._join:
             self._check_commit = prepare_commit_check(database, self)
 
@@ -161,28 +184,39 @@ class Delivery(Event):
         if self._is_finished:
             raise RuntimeError("the handler has returned, and its result has been sent")
 
-    def _finish(self, error: BaseException | None) -> Response:
+    def _cancel(self, text: str) -> None:
+        self._cancellation = text
+        self._cancelled.set()
+
+    def _finish(self, error: BaseException | None) -> Result:
         self._is_finished = True
         error = self._once_error or error
-        if error is None and self._once_began and not self._once_ended:
-            error = RuntimeError("the handler returned before once had ended; await it")
-        if error is not None:
-            return report(error)
+        if self._once_began and not self._once_ended:
+            # It may still commit.
+            return report_refused(error or RuntimeError("the handler returned before once had ended; await it"))
+        is_committed = self._marker.is_found or self._marker.is_written
         if self._check_commit:
             try:
                 self._check_commit()
             except Exception as check_error:
-                return report(check_error)
-        return self._effects.to_response()
+                # Any other error leaves the commit in doubt.
+                is_aborted = isinstance(check_error, Failure) and check_error.members.get("kind") == "once-aborted"
+                is_committed = not is_aborted
+                error = error or check_error
+        if error is None:
+            result = self._effects.to_result()
+        else:
+            result = report(error, self.cancelled and isinstance(error, asyncio.CancelledError))
+        is_after_commit = is_committed and not result.is_success
+        return replace(result, is_repeat=self._marker.is_found, cause="after-commit" if is_after_commit else None)
 
-    async def _finish_async(self) -> Response:
-        """`_finish` for a handler that has succeeded on an event loop, which the commit check must not block."""
-        return await self._call_blocking(lambda: self._finish(None)) if self._check_commit else self._finish(None)
+    async def _finish_async(self, error: BaseException | None) -> Result:
+        """`_finish` for a handler on an event loop, which the commit check must not block."""
+        return await self._call_blocking(lambda: self._finish(error)) if self._check_commit else self._finish(error)
 
 
-def _is_on_event_loop() -> bool:
+def find_running_loop() -> asyncio.AbstractEventLoop | None:
     try:
-        asyncio.get_running_loop()
+        return asyncio.get_running_loop()
     except RuntimeError:
-        return False
-    return True
+        return None

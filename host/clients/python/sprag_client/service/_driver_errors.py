@@ -23,6 +23,14 @@ def is_transient(error: BaseException) -> bool:
     return any(map(_is_transient_itself, _causes(error)))
 
 
+def is_lock_timeout(error: BaseException) -> bool:
+    return has_state(error, "55P03") or any(map(_is_sqlite_locked, _causes(error)))
+
+
+def _is_sqlite_locked(error: BaseException) -> bool:
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF in (_SQLITE_BUSY, _SQLITE_LOCKED)
+
+
 def _causes(error: BaseException | None) -> Iterator[BaseException]:
     """SQLAlchemy and Django raise their own errors `from` the driver's."""
     seen = set()
@@ -50,7 +58,7 @@ def _is_transient_itself(error: Any) -> bool:
     if state := _state(error):
         return state.startswith(_TRANSIENT_STATES)
     if isinstance(error, _class("sqlite3", "Error")):
-        return getattr(error, "sqlite_errorcode", 0) & 0xFF in (_SQLITE_BUSY, _SQLITE_LOCKED)
+        return _is_sqlite_locked(error)
     if isinstance(error, _class("sqlalchemy.exc", "DBAPIError")):
         return error.connection_invalidated
     # Without a state, these come from the connection or its pool, and not from the server.

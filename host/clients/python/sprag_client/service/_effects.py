@@ -1,4 +1,4 @@
-"""What a handler adds to its response, kept as JSON text so that a marker stores it with every digit."""
+"""What a handler adds to its result, kept as JSON text so that a marker stores it with every digit."""
 
 import base64
 from collections.abc import Mapping
@@ -6,9 +6,8 @@ from dataclasses import dataclass, field
 from typing import Any, Self, TypedDict
 
 from ._arguments import check_name, check_optional, check_text
-from ._failures import RESULT_TYPE
-from ._http import Response
-from ._text import join_object, split_object, to_json
+from ._results import Result
+from ._text import join_object, split_array, split_object, to_json
 
 
 class Content(TypedDict, total=False):
@@ -65,13 +64,8 @@ class Effects:
     @classmethod
     def from_outcome(cls, outcome: str) -> Self:
         members = split_object(outcome)
-
-        def elements(name: str) -> list[str]:
-            """The elements are only joined again, so they stay one piece of text."""
-            text = members.get(name, "[]")[1:-1].strip()
-            return [text] if text else []
-
-        return cls(members.get("reply"), members.get("handoff"), elements("publish"), elements("timers"))
+        publish, timers = (split_array(members.get(name, "[]")) for name in ("publish", "timers"))
+        return cls(members.get("reply"), members.get("handoff"), publish, timers)
 
     def check_compatible(self, other: "Effects") -> None:
         if self.reply and other.reply:
@@ -89,12 +83,9 @@ class Effects:
     def to_outcome(self) -> str:
         return join_object(self._messages() | ({"handoff": self.handoff} if self.handoff else {}))
 
-    def to_response(self) -> Response:
-        messages = self._messages()
-        if not messages and not self.handoff:
-            return Response(204)
+    def to_result(self) -> Result:
         result = {"result": '"handoff"', **split_object(self.handoff)} if self.handoff else {"result": '"done"'}
-        return Response(200, RESULT_TYPE, join_object(result | messages).encode())
+        return Result(result | self._messages(), bool(self.reply) + len(self.publish) + len(self.timers))
 
     def _messages(self) -> dict[str, str]:
         members = {"reply": self.reply} if self.reply else {}

@@ -1,4 +1,4 @@
-"""Reads the CloudEvent of a request, and writes one for a unit test."""
+"""Reads the CloudEvent of a `run` frame, and writes one for a unit test."""
 
 import base64
 import hashlib
@@ -12,7 +12,6 @@ from .._json import loads
 from .._protocol import encode_body, id_of, present
 from .._types import Message
 from ._failures import dead_letter
-from ._http import Refusal
 from ._text import refuse_constant, split_object, to_json
 
 _JSON_TYPE = re.compile(r"\s*(application/json|text/json|[^;]*\+json)\s*(;|$)", re.IGNORECASE)
@@ -61,14 +60,12 @@ class Event:
             raise dead_letter("bad-body", f"{self.type}: cannot read the payload as JSON: {error}") from error
 
 
-def read_event(body: bytes) -> dict[str, Any]:
+def read_event(text: str) -> dict[str, Any]:
     """Returns the fields of an `Event`."""
     try:
-        return _read_fields(split_object(body.decode()))
-    except RecursionError as error:
-        raise dead_letter("bad-body", "the payload is nested too deeply for Python's JSON parser") from error
+        return _read_fields(split_object(text))
     except ValueError as error:
-        raise Refusal(400, f"the body is not a CloudEvent from Sprag: {error}") from error
+        raise ValueError(f"the event is not a CloudEvent from Sprag: {error}") from error
 
 
 def _read_fields(members: dict[str, str]) -> dict[str, Any]:
@@ -119,7 +116,7 @@ def _read_payload(data: str | None, data_base64: str | None, content_type: str |
     return json.loads(data).encode()
 
 
-def write_event(message: Message, attempt: int, delivery_count: int) -> bytes:
+def write_event(message: Message, attempt: int, delivery_count: int) -> str:
     id, now = id_of(message), datetime.now(UTC)
     body, content_type = encode_body(message)
     attributes = {
@@ -138,4 +135,4 @@ def write_event(message: Message, attempt: int, delivery_count: int) -> bytes:
         "datacontenttype": content_type,
         "data_base64": base64.b64encode(body.encode() if isinstance(body, str) else body or b"").decode(),
     }
-    return to_json(present(attributes)).encode()
+    return to_json(present(attributes))

@@ -1,17 +1,14 @@
-"""The exceptions that end a handler, and their responses."""
+"""The exceptions that end a handler, and their results."""
 
-import logging
 import traceback
+from dataclasses import replace
 from datetime import timedelta
 
 from ._arguments import check_name, to_milliseconds
 from ._driver_errors import is_transient
-from ._http import Response
-from ._text import escape_surrogates, to_json
-
-RESULT_TYPE = "application/vnd.sprag.result+json"
-_STATUSES = {"discard": 200, "failed": 500, "transient": 429, "dead-letter": 422}
-_log = logging.getLogger("sprag_client.service")
+from ._log import log
+from ._results import Result
+from ._text import escape_surrogates
 
 
 class Failure(Exception):
@@ -20,7 +17,7 @@ class Failure(Exception):
     def __init__(self, text: str, members: dict[str, str | int]) -> None:
         super().__init__(text, members)
         self.members = members
-        """The members of the response, such as `result` and `kind`."""
+        """The members of the result, such as `result` and `kind`."""
 
     def __str__(self) -> str:
         return str(self.args[0])
@@ -46,20 +43,32 @@ def discard(reason: str) -> Failure:
     return Failure(reason, {"result": "discard", "reason": escape_surrogates(str(reason))})
 
 
+def locked(text: str) -> Failure:
+    """Another job holds a lock that `once` needs. The message waits, and uses no delivery."""
+    return Failure(text, {"result": "wait"})
+
+
 def _delay(retry_after: timedelta | None) -> dict[str, str | int]:
     return {} if retry_after is None else {"retry_after_ms": to_milliseconds("retry_after", retry_after)}
 
 
-def report(error: BaseException) -> Response:
+def report(error: BaseException, is_cancellation: bool = False) -> Result:
     if isinstance(error, Failure):
         members = dict(error.members)
     elif is_transient(error):
         members = {"result": "transient"}
     else:
         members = {"result": "failed", "kind": "exception"}
-        # The framework never sees this error, so the log is where the application's error tracker finds it.
-        _log.error("a handler raised an exception", exc_info=error)
+        if not is_cancellation:
+            # Nothing else sees this error, so the log is where the application's error tracker finds it.
+            log.error("a handler raised an exception", exc_info=error)
     if members["result"] != "discard":
         members["text"] = escape_surrogates(str(error) or type(error).__name__)
+    if members["result"] not in ("discard", "wait"):
         members["stack"] = escape_surrogates("".join(traceback.format_exception(error)))
-    return Response(_STATUSES[str(members["result"])], RESULT_TYPE, to_json(members).encode())
+    return Result.create(**members)
+
+
+def report_refused(error: BaseException) -> Result:
+    """Reports an error that the job has not raised, so that no caller takes it for the job's answer."""
+    return replace(report(error), cause="refused")

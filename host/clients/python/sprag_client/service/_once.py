@@ -2,32 +2,62 @@
 
 import hashlib
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from ._database import Database, Parameters, Transaction
-from ._driver_errors import has_state, is_transient
+from ._driver_errors import has_state, is_lock_timeout, is_transient
 from ._effects import Effects
 from ._event import Event
-from ._failures import Failure, failed, transient
+from ._failures import Failure, failed, locked, transient
 from ._tables import Purger, has_tables
 
 _UNDEFINED_TABLE = "42P01"
 _FIND_SCHEMA = "SELECT text(regnamespace(relnamespace)) FROM pg_class WHERE oid = to_regclass('sprag_markers')"
 
 
-def run_once(database: Database, event: Event, job: Callable[[], Effects], purger: Purger) -> Effects:
+@dataclass
+class Marker:
+    """What a delivery knows about its marker."""
+
+    is_found: bool = False
+    """An earlier delivery has committed it."""
+    is_written: bool = False
+    """This delivery has committed it, may have done so, or has left the commit to the application."""
+
+
+def run_once(database: Database, event: Event, job: Callable[[], Effects], purger: Purger, marker: Marker) -> Effects:
     """Returns the effects of the job, or those that its earlier run has stored."""
     parameters = _to_parameters(event)
-    with database._take_turn(), database._transaction() as transaction:
-        state = _begin(transaction, parameters)
-        if state == "stale":
-            raise transient("a later delivery of this session has committed, so this one must not")
-        if state == "repeat":
-            return _read_outcome(transaction, parameters)
-        effects = job()
-        _finish(transaction, {**parameters, "outcome": effects.to_outcome()})
-        # Last, so that the locks on old fences are not held while the job runs.
-        purger.purge_if_due(transaction, event.dispatched)
-        return effects
+    state = None
+    try:
+        with database._take_turn(), database._transaction() as transaction:
+            state = _begin(transaction, parameters)
+            if state == "stale":
+                raise transient("a later delivery of this session has committed, so this one must not")
+            if state == "repeat":
+                marker.is_found = True
+                return _read_outcome(transaction, parameters)
+            effects = job()
+            _finish(transaction, {**parameters, "outcome": effects.to_outcome()})
+            # Last, so that the locks on old fences are not held while the job runs.
+            purger.purge_if_due(transaction, event.dispatched)
+            marker.is_written = True
+            return effects
+    except Exception as error:
+        if state is None and is_lock_timeout(error):
+            raise locked("another transaction has locked this message's marker or its session's fence") from error
+        # A deferred constraint fails before the commit takes effect, but a hook such as `on_commit` fails after it.
+        marker.is_written = marker.is_written and _may_have_marker(database, parameters)
+        raise
+
+
+def _may_have_marker(database: Database, parameters: Parameters) -> bool:
+    try:
+        with database._transaction() as transaction:
+            return bool(transaction.run("read", parameters))
+    except Exception:
+        # The caller raises the commit's own error.
+        return True
 
 
 def prepare_commit_check(database: Database, event: Event) -> Callable[[], None]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 
-from ._failures import transient
+from ._failures import locked
 
 _STALL_SECONDS = 1
 _lock = threading.Lock()
@@ -28,7 +28,7 @@ def take_turn(path: str, wait: Callable[[Future[None], float], None]) -> Iterato
             running = queue[0]
             wait(turn, _STALL_SECONDS)
             if queue[0] is running and not turn.done():
-                raise transient("the SQLite database is locked by another message's job")
+                raise locked("the SQLite database is locked by another message's job")
         yield
     finally:
         with _lock:

@@ -1,4 +1,4 @@
-"""Reads and writes the JSON text of requests and results."""
+"""Reads and writes the JSON text of frames and results."""
 
 import dataclasses
 import json
@@ -23,6 +23,8 @@ _STRING = r'"(?:[^"\\]|\\.)*+"'
 _NAME = re.compile(rf"[ \t\r\n]*([{{,])[ \t\r\n]*({_STRING})[ \t\r\n]*:[ \t\r\n]*")
 _END = re.compile(r"[ \t\r\n]*}[ \t\r\n]*")
 _EMPTY = re.compile(r"[ \t\r\n]*{" + _END.pattern)
+_ELEMENT = re.compile(r"[ \t\r\n]*[\[,][ \t\r\n]*+(?!])")
+_STRING_OR_BRACKET = re.compile(rf"{_STRING}|([\[{{])|([\]}}])")
 
 
 def split_object(text: str) -> dict[str, str]:
@@ -30,11 +32,34 @@ def split_object(text: str) -> dict[str, str]:
     members: dict[str, str] = {}
     position = 0
     while (name := _NAME.match(text, position)) and name[1] == ("," if members else "{"):
-        position = _SKIPPER.raw_decode(text, name.end())[1]
+        position = _skip_value(text, name.end())
         members[_SKIPPER.raw_decode(name[2])[0]] = text[name.end() : position]
     if not (_END if members else _EMPTY).fullmatch(text, position):
         raise ValueError("expected a JSON object")
     return members
+
+
+def split_array(text: str) -> list[str]:
+    """Returns the exact text of each element of a valid JSON array."""
+    elements = []
+    position = 0
+    while start := _ELEMENT.match(text, position):
+        position = _skip_value(text, start.end())
+        elements.append(text[start.end() : position])
+    return elements
+
+
+def _skip_value(text: str, start: int) -> int:
+    try:
+        return _SKIPPER.raw_decode(text, start)[1]
+    except RecursionError:
+        # A deeply nested payload must not make its whole frame unreadable.
+        depth = 0
+        for token in _STRING_OR_BRACKET.finditer(text, start):
+            depth += bool(token[1]) - bool(token[2])
+            if not depth:
+                return token.end()
+        raise ValueError("a JSON value is not closed") from None
 
 
 def join_object(members: Mapping[str, str]) -> str:

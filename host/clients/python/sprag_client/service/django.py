@@ -1,41 +1,16 @@
-"""A view that receives messages, and the adapter for `once`, for Django 4.2 or later."""
+"""The adapter for `once`, for Django 4.2 or later."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, connections
-from django.db.transaction import atomic, non_atomic_requests
-from django.http import HttpRequest, HttpResponse
-from django.views.decorators.csrf import csrf_exempt
+from django.db.transaction import atomic
 
 from ._database import Database, Execute, Parameters, Rows, Transaction, to_pyformat
-from ._service import Service
 
-__all__ = ["Django", "as_view"]
-
-
-def as_view(service: Service) -> Callable[[HttpRequest], HttpResponse]:
-    """A view that is exempt from CSRF checks, `LoginRequiredMiddleware` and `ATOMIC_REQUESTS`.
-
-    The service's `max_body` applies instead of `DATA_UPLOAD_MAX_MEMORY_SIZE`.
-    """
-
-    @csrf_exempt
-    def view(request: HttpRequest) -> HttpResponse:
-        environ = request.META
-        # Under WSGI, Django takes a body without a length to be empty, so only the server's stream has it.
-        if environ.get("CONTENT_LENGTH") or "wsgi.input" not in environ:
-            environ = environ | {"wsgi.input": request, "wsgi.input_terminated": True}
-        response = service.wsgi._respond(environ)
-        return HttpResponse(response.body, status=response.status, headers=response.headers())
-
-    view.login_required = False
-    # A failure is a response and not an exception, so a transaction around the request would commit after it.
-    for alias in connections:
-        non_atomic_requests(alias)(view)
-    return view
+__all__ = ["Django"]
 
 
 class Django(Database):
@@ -55,7 +30,7 @@ class Django(Database):
             elif not connection.in_atomic_block:
                 if not _is_autocommit(connection):
                     raise RuntimeError("Django's autocommit is off; call once in `atomic` with join=True, and commit")
-                # Outside Django's own request cycle, nothing else replaces a broken or expired connection.
+                # In a thread that the job has started, nothing else replaces a broken or expired connection.
                 connection.close_if_unusable_or_obsolete()
                 stack.callback(connection.close_if_unusable_or_obsolete)
             # With `transaction_mode`, BEGIN itself waits for SQLite's lock.
