@@ -35,6 +35,8 @@ pub mod kind {
     pub const SKIPPED: &str = "skipped";
     /// A message that was not this call has used its id. Callers get a conflict instead of this failure.
     pub const ID_USED: &str = "id-used";
+    /// The event has failed without the result of its service's job, which may have taken effect.
+    pub const OUTCOME_UNKNOWN: &str = "outcome-unknown";
 }
 
 /// Whether the handler of this message may reply to [`CALLER`].

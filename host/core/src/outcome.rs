@@ -39,8 +39,12 @@ pub mod kind {
     pub const OUTPUT_LIMIT: &str = "output-limit";
     /// The handler has used an API or a package that the sandbox lacks.
     pub const REFUSED: &str = "refused";
-    /// A service has answered outside the protocol.
+    /// A service's result is outside the protocol.
     pub const SERVICE_RESPONSE: &str = "service-response";
+    /// A service's workers kept ending during the job.
+    pub const WORKER_ENDED: &str = "worker-ended";
+    /// In an event's history: a service could not run the job yet.
+    pub const WAIT: &str = "wait";
     pub const NEEDS_COMPONENT: &str = "needs-component";
     pub const HTTP_DENIED: &str = "http-denied";
     pub const HTTP_TOO_MUCH: &str = "http-too-much";

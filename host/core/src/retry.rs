@@ -80,7 +80,7 @@ impl RetryPolicy {
     fn schedule_for(&self, failed: Failed<'_>) -> Option<&Schedule> {
         let kind = failed.failure.kind.as_str();
         let named = self.on.iter().any(|on| on == kind);
-        let would_recur = kind::is_refusal(kind) || kind == kind::BAD_BODY;
+        let would_recur = kind::is_refusal(kind) || [kind::BAD_BODY, kind::WORKER_ENDED].contains(&kind);
         let would_repeat_job = [kind::HANDOFF_EXPIRED, kind::HANDOFF_FAILED].contains(&kind);
         let needs_name = would_recur || would_repeat_job;
         let rule = self

@@ -205,6 +205,7 @@ async fn a_forged_copy_is_a_message_like_any_other() {
                     random: 0.5,
                     must_park: false,
                     is_outage: false,
+                    is_in_doubt: false,
                 };
                 let Concluded::Commit(commit) = machine::conclude(&host.rules, &arrival, &known, ended) else {
                     panic!("it is done")

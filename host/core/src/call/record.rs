@@ -134,6 +134,9 @@ pub struct Record {
     /// Set if the caller is a workflow, which gets each answer as a message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub return_to: Option<Box<ReturnAddress>>,
+    /// The last run has ended without the result of its service's job, so no failure says that the job had no effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_doubt: bool,
 }
 
 impl Record {
@@ -154,6 +157,7 @@ impl Record {
             is_refused: false,
             is_workflow: false,
             return_to: None,
+            is_in_doubt: false,
         }
     }
 
@@ -210,10 +214,19 @@ impl Record {
                 let event = FailedEvent { event_id: event_id.clone(), attempts: *attempts };
                 // A dead letter and an unsupported event can be resubmitted too.
                 let repairable = (*outcome != Outcome::Skipped).then_some(event);
-                Err(CallFailure { has_begun: self.is_workflow, ..CallFailure::new(failure.clone(), repairable) })
+                let failure = self.failure_for_caller(failure, *outcome);
+                Err(CallFailure { has_begun: self.is_workflow, ..CallFailure::new(failure, repairable) })
             }
         };
         Some(address.answer(result, &format!("{event_id} {attempts} {} {:?}", at.0, self.progress)))
+    }
+
+    /// A caller must not take the failure of a job that may have taken effect for that job's answer.
+    fn failure_for_caller(&self, failure: &Failure, outcome: Outcome) -> Failure {
+        if !self.is_in_doubt || outcome == Outcome::Skipped {
+            return failure.clone();
+        }
+        Failure::new(kind::OUTCOME_UNKNOWN, outcome::clip(&format!("{}: {}", failure.kind, failure.text)))
     }
 
     /// The message that tells a calling workflow that its callee runs again after a repairable failure.
@@ -243,7 +256,9 @@ impl Record {
         match self.progress {
             Progress::Waiting(status) => CallState::Waiting(status),
             Progress::Completed => CallState::Answered(Answer::Completed(self.reply)),
-            Progress::Failed { failure, outcome } => CallState::Answered(Answer::Failed { failure, outcome }),
+            Progress::Failed { ref failure, outcome } => {
+                CallState::Answered(Answer::Failed { failure: self.failure_for_caller(failure, outcome), outcome })
+            }
         }
     }
 }

@@ -113,13 +113,20 @@ pub fn reserve_call(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Opti
     Some(write)
 }
 
-/// Adds the record's next version to a decision. `reply` is that of the run, if there was one.
+/// What a run has left for its caller, apart from its result.
+#[derive(Default)]
+pub(super) struct RunReport {
+    pub(super) reply: Option<Reply>,
+    pub(super) is_in_doubt: bool,
+}
+
+/// Adds the record's next version to a decision. `run` is empty if the decision follows no run.
 pub(super) fn record_decision(
     write: &mut StoreWrite,
     arrival: &Arrival,
     answer: &Answer,
     call: &StoredCall,
-    reply: Option<Reply>,
+    run: RunReport,
 ) {
     let Some(line) = &write.history else { return };
     // The run has started a workflow, which has written the record.
@@ -158,12 +165,13 @@ pub(super) fn record_decision(
         return;
     };
     let progress = Progress::of(event, Some(line));
-    let reply = match line.kind {
+    let (reply, is_in_doubt) = match line.kind {
         // Without a ticket, the run's reply is not for this caller.
-        HistoryKind::Run => reply.filter(|_| Ticket::of(&arrival.message).is_some()),
-        _ => record.reply,
+        HistoryKind::Run => (run.reply.filter(|_| Ticket::of(&arrival.message).is_some()), run.is_in_doubt),
+        _ => (record.reply, record.is_in_doubt),
     };
-    call.replace(write, &Record { progress, reply, queued_since: None, sequence: None, ..record }, is_rerun(arrival));
+    let record = Record { progress, reply, is_in_doubt, queued_since: None, sequence: None, ..record };
+    call.replace(write, &record, is_rerun(arrival));
 }
 
 /// Tells the caller of a transient result. `is_parked`: the message waits where it cannot expire.

@@ -206,8 +206,10 @@ pub struct Ended<'a> {
     /// After a transient result, the message is parked even for a short delay, so that what is queued behind it
     /// gets its turn.
     pub must_park: bool,
-    /// The transient result says that the handler could not be reached. It uses no delivery.
+    /// The transient result says that a service cannot run the job yet. It uses no delivery.
     pub is_outage: bool,
+    /// The result is not the own answer of a service's job, which may have taken effect.
+    pub is_in_doubt: bool,
 }
 
 /// The decision after a run.

@@ -111,7 +111,7 @@ pub fn uncommitted_note(arrival: &Arrival, is_first: bool, now: Timestamp, error
     StoreWrite { claims_event: arrival.kind == MessageType::Event, ..note }
 }
 
-fn note(
+pub(super) fn note(
     arrival: &Arrival,
     is_first: bool,
     now: Timestamp,

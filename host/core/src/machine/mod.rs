@@ -23,6 +23,7 @@ mod ownership;
 mod passing;
 mod recount;
 mod reuse;
+mod service;
 mod stand_in;
 mod suffix;
 #[cfg(test)]
@@ -31,8 +32,8 @@ mod transient;
 mod unlocked;
 mod workflows;
 
+use self::calls::RunReport;
 use crate::{
-    call::Reply,
     effect::{Commit, Decision, Effect, OutcomeGuard, StoreWrite},
     message::{MessageType, Origin},
     outcome::Outcome,
@@ -52,6 +53,7 @@ pub use recount::{
     needs_recount, requests_recount,
 };
 pub use reuse::reuse_id;
+pub use service::{count_service_deliveries, is_known_wait, running_note};
 pub(crate) use suffix::with_suffix;
 pub use suffix::without_suffix;
 pub use transient::{backoff_delay, delivery_count, pause_drain};
@@ -61,7 +63,7 @@ pub use workflows::{workflow_caller, workflow_slot};
 /// Decides what to do with a delivery that has arrived, before any run.
 pub fn decide(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     match by_kind(rules, arrival, known) {
-        Next::Commit(commit) => Next::Commit(finish(commit, rules, arrival, known, None)),
+        Next::Commit(commit) => Next::Commit(finish(commit, rules, arrival, known, RunReport::default())),
         other => other,
     }
 }
@@ -122,7 +124,7 @@ fn is_decided_elsewhere(arrival: &Arrival, known: &Known<'_>) -> bool {
 /// Decides what a run's end means.
 pub fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, mut ended: Ended<'_>) -> Concluded {
     let recording = ended.unit.recording.take();
-    let reply = ended.reply.take();
+    let run = RunReport { reply: ended.reply.take(), is_in_doubt: ended.is_in_doubt };
     let is_outage = ended.is_outage;
     let failed_turn = ended.unit.workflow.take_if(|turn| turn.failure.is_some());
     match end::conclude(rules, arrival, known, ended) {
@@ -131,14 +133,14 @@ pub fn conclude(rules: &Rules, arrival: &Arrival, known: &Known<'_>, mut ended: 
                 write.recording = recording.filter(|_| write.outcome.as_ref().is_some_and(|it| it.keep.is_some()));
                 write.unit.workflow = write.unit.workflow.take().or(failed_turn);
             }
-            Concluded::Commit(finish(commit, rules, arrival, known, reply))
+            Concluded::Commit(finish(commit, rules, arrival, known, run))
         }
         Concluded::PutBack { delay, mut note, postpone } => {
             note.claims_event = claims_event(arrival, known.answer);
             if let Some(event) = note.outcome.as_mut().filter(|_| note.claims_event) {
                 event.payload_digest = arrival.payload_digest();
             }
-            let mut postpone = postpone.map(|commit| finish(commit, rules, arrival, known, None));
+            let mut postpone = postpone.map(|commit| finish(commit, rules, arrival, known, RunReport::default()));
             if let Some(call) = known.call {
                 match postpone.as_mut().and_then(|commit| commit.effects.first_mut()) {
                     Some(Effect::Store(parking)) => calls::record_transient(parking, arrival, call, true),
@@ -158,7 +160,7 @@ pub fn claims_event(arrival: &Arrival, answer: &Answer) -> bool {
 }
 
 /// Adds the records of the call and the workflow, and the conditions under which the store accepts the commit.
-fn finish(mut commit: Commit, rules: &Rules, arrival: &Arrival, known: &Known<'_>, reply: Option<Reply>) -> Commit {
+fn finish(mut commit: Commit, rules: &Rules, arrival: &Arrival, known: &Known<'_>, run: RunReport) -> Commit {
     if let Some(Effect::Store(write)) = commit.effects.first_mut() {
         write.claims_event = write.outcome.is_some() && claims_event(arrival, known.answer);
         // Skipping a session decides its blocker, which the store was not asked about.
@@ -166,7 +168,7 @@ fn finish(mut commit: Commit, rules: &Rules, arrival: &Arrival, known: &Known<'_
             && write.outcome.as_ref().is_some_and(|outcome| outcome.guard != OutcomeGuard::IfAbsent);
         write.expects = decides_event.then(|| known.answer.expected());
         if let Some(call) = known.call {
-            calls::record_decision(write, arrival, known.answer, call, reply);
+            calls::record_decision(write, arrival, known.answer, call, run);
         }
     }
     workflows::record_decision(&mut commit, rules, arrival, known);

@@ -153,6 +153,7 @@ impl Case {
             random: 0.5,
             must_park: false,
             is_outage: false,
+            is_in_doubt: false,
         };
         match conclude(&self.rules, arrival, &self.known(), ended) {
             Concluded::Commit(commit) => commit,

@@ -11,16 +11,19 @@ use crate::{
     effect::{Commit, Effect, HistoryLine, OutcomeWrite, StoreWrite},
     identity,
     message::{MessageType, Origin, Value, property},
-    outcome::{Failure, Outcome, clip},
+    outcome::{Failure, Outcome, clip, kind},
     session_state::{Backoff, SessionState},
     time::Timestamp,
 };
 
 /// The longest delay, unless the handler asks for more.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// The delay during an outage, at the head of the session and outside it. The latter leaves time to cancel a try.
+/// The delay while a service cannot run a job.
 const OUTAGE_DELAY: Duration = Duration::from_secs(1);
-const POSTPONED_OUTAGE_DELAY: Duration = Duration::from_secs(10);
+/// An event cannot be skipped while its resubmission is open, so an operator needs time to cancel the scheduled try.
+const RESUBMISSION_OUTAGE_DELAY: Duration = Duration::from_secs(10);
+/// The kind of a transient result's history entry.
+pub(super) const TRANSIENT: &str = "transient";
 
 /// The delay after so many failures in a row.
 pub fn backoff_delay(rules: &Rules, failures: u32) -> Duration {
@@ -55,17 +58,17 @@ pub(super) fn conclude(
     // An outage has no end of its own, and only an ordinary message can be skipped while it is at the head.
     let is_long = if ended.is_outage { arrival.kind != MessageType::Event } else { backoff_delay >= MAX_BACKOFF };
     let parks = arrival.origin == Origin::Parked || rules.sessions && is_alone && (ended.must_park || is_long);
-    let delay = match (ended.is_outage, is_blocker || parks) {
+    let delay = match (ended.is_outage, arrival.kind == MessageType::Resubmission && (is_blocker || parks)) {
         (false, _) => backoff_delay,
         (true, false) => OUTAGE_DELAY,
-        (true, true) => POSTPONED_OUTAGE_DELAY,
+        (true, true) => RESUBMISSION_OUTAGE_DELAY,
     };
     let until = known.now.after(delay);
     let ended_by = identity::derived(&["backoff", &arrival.place, &failures.to_string(), &until.0.to_string()]);
     let ended_by = rules.seal.conceal(&ended_by);
     let backoff = Backoff { event_id: arrival.event_id.clone(), failures, until, ended_by, awaits_replays: false };
     let line = HistoryLine {
-        error: Some(Failure::new("transient", clip(text))),
+        error: Some(Failure::new(if ended.is_outage { kind::WAIT } else { TRANSIENT }, clip(text))),
         ..build::run_line(arrival, known, ended, None)
     };
     let next_attempt = || {

@@ -67,7 +67,7 @@ pub fn record_dead_letter(
         ..StoreWrite::default()
     };
     if let Some(call) = call {
-        calls::record_decision(&mut write, arrival, answer, call, None);
+        calls::record_decision(&mut write, arrival, answer, call, Default::default());
     }
     Some(write)
 }

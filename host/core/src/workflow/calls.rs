@@ -18,7 +18,7 @@ use super::{
 use crate::{
     call::{self, Ticket},
     identity::derived,
-    ids::EntityName,
+    ids::{EntityName, MessageId},
     message::MessageType,
     outcome::{self, Failure},
     problem::Problem,
@@ -29,7 +29,7 @@ use crate::{
 /// As for published messages, so that endless recursion is stopped.
 const MAX_HOPS: i64 = 32;
 /// They say nothing about the callee's work, so they are no answer.
-const HOST_FAILURES: [&str; 2] = [outcome::kind::HOST_ENDED, outcome::kind::STORE_ERROR];
+const HOST_FAILURES: [&str; 3] = [outcome::kind::HOST_ENDED, outcome::kind::STORE_ERROR, call::kind::OUTCOME_UNKNOWN];
 
 /// Where the calls among a function's commands go.
 pub struct CallRoutes<'a> {
@@ -66,6 +66,16 @@ impl CallWait {
         both.is_some_and(|(one, other)| one.entity == other.entity && one.session == other.session)
     }
 
+    /// The call whose key a repeat of this one keeps.
+    pub(super) fn first_call(&self) -> Option<MessageId> {
+        self.sent.as_ref()?.first_call_after(&self.failure.as_ref()?.failure.kind)
+    }
+
+    /// Its job may have taken effect, which only an operator can find out.
+    fn is_in_doubt(&self) -> bool {
+        self.failure.as_ref().is_some_and(|answer| answer.failure.kind == call::kind::OUTCOME_UNKNOWN)
+    }
+
     pub(super) fn failed_wake(&self) -> Option<&control::FailedEvent> {
         self.failure.as_ref()?.failed_wake()
     }
@@ -80,16 +90,29 @@ impl Turn {
     }
 
     /// Sends an open call once more, under a new id that a restore does not change.
-    pub(super) fn repeat_call(&mut self, id: OperationId, call: &Call, routes: &CallRoutes<'_>) {
+    pub(super) fn repeat_call(
+        &mut self,
+        id: OperationId,
+        call: &Call,
+        first_call: Option<MessageId>,
+        routes: &CallRoutes<'_>,
+    ) {
         let workflow = &self.workflow;
         let previous = workflow.call(id).and_then(|call| call.sent.as_ref()).map_or("", |sent| sent.id.as_str());
         let occasion = format!("{id} {} {previous}", workflow.journal.retracted.len());
         let token = derived(&["repeat", &workflow.secret, &occasion]).as_str()[..24].to_owned();
-        self.send_call(id, call, token, routes);
+        self.send_call(id, call, token, first_call, routes);
     }
 
     /// Sends an open call, or fails it. A call that is cancelled is not sent.
-    pub(super) fn send_call(&mut self, id: OperationId, call: &Call, token: String, routes: &CallRoutes<'_>) {
+    pub(super) fn send_call(
+        &mut self,
+        id: OperationId,
+        call: &Call,
+        token: String,
+        first_call: Option<MessageId>,
+        routes: &CallRoutes<'_>,
+    ) {
         let destination = match routes.destinations.get(&id) {
             _ if self.workflow.hops >= MAX_HOPS => {
                 Err(format!("the message has passed through {MAX_HOPS} handlers, which indicates a loop"))
@@ -103,7 +126,7 @@ impl Turn {
         let is_cancelled = workflow.cancellation_of(operation).is_some() || workflow.is_overtaken(operation);
         match destination {
             _ if is_cancelled => {}
-            Ok(entity) => wait.sent = Some(self.send_to(entity, call, token, routes.seal)),
+            Ok(entity) => wait.sent = Some(self.send_to(entity, call, token, first_call, routes.seal)),
             Err(text) => {
                 wait.answered_at = Some(self.workflow.clock);
                 wait.position = self.workflow.next_position();
@@ -115,20 +138,28 @@ impl Turn {
         }
     }
 
-    fn send_to(&mut self, entity: EntityName, call: &Call, token: String, seal: &Seal) -> SentCall {
+    fn send_to(
+        &mut self,
+        entity: EntityName,
+        call: &Call,
+        token: String,
+        first_call: Option<MessageId>,
+        seal: &Seal,
+    ) -> SentCall {
         let nonce = self.workflow.next_id();
         let id = control::call_id(&token);
         let workflow = &self.workflow;
         let session = call.session.as_ref().unwrap_or(&workflow.session).clone();
         let source = self.stored.source.clone();
         let event_type = workflow.event_type.clone();
+        let caller = workflow.return_address();
         let address =
-            ReturnAddress::new(seal, source, workflow.session.clone(), event_type, token, workflow.return_address());
+            ReturnAddress::new(seal, source, workflow.session.clone(), event_type, token, caller, first_call.clone());
         let mut message =
             Control::Call(address).message(id.clone(), &session, call.event_type.as_str(), call.input.as_ref());
         Ticket::attach(&mut message, &id, &nonce);
         self.send(entity.clone(), message, 1);
-        SentCall { id, entity, session, event_type: call.event_type.clone(), has_begun: false }
+        SentCall { id, entity, session, event_type: call.event_type.clone(), has_begun: false, first_call }
     }
 
     /// Keeps an answer until the function receives it. It replaces an earlier one, which a repair has outdated.
@@ -256,12 +287,13 @@ impl Turn {
     }
 
     /// Dismisses the failed callees that a cancellation or another dismissal would wait for forever. A failed workflow
-    /// gets the cancellation instead, unless it has had one.
+    /// gets the cancellation instead, unless it has had one. A job that may have taken effect is left to an operator.
     pub fn dismiss_obstacles(&mut self, seal: &Seal) {
         let workflow = &self.workflow;
         let dismissed = Vec::from_iter(workflow.calls().filter(|(_, call)| call.is_dismissing));
         let mut obstacles = Vec::new();
-        for (id, call) in workflow.calls().filter(|(_, call)| call.is_repairable() && !call.is_dismissing) {
+        let can_be_dismissed = |call: &CallWait| call.is_repairable() && !call.is_dismissing && !call.is_in_doubt();
+        for (id, call) in workflow.calls().filter(|(_, call)| can_be_dismissed(call)) {
             let has_had_cancellation = call.failure.as_ref().is_some_and(|failure| failure.follows_cancellation);
             let blocks_cancellation =
                 workflow.operations[&id].is_cancelled && (call.failed_wake().is_none() || has_had_cancellation);

@@ -235,6 +235,9 @@ pub struct ReturnAddress {
     /// The sessions of the workflows that have called this one, directly or not. The first has no caller.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ancestors: Vec<SessionId>,
+    /// The earlier call that this one repeats.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    first_call: Option<MessageId>,
     /// Without it, a sender could make the callee's endpoint send to any entity.
     signature: MessageId,
 }
@@ -247,9 +250,10 @@ impl ReturnAddress {
         event_type: EventType,
         token: String,
         caller: Option<&Self>,
+        first_call: Option<MessageId>,
     ) -> Self {
         let ancestors = caller.into_iter().flat_map(Self::calling_sessions).cloned().collect();
-        let mut address = Self { source, session, event_type, token, ancestors, signature: "".into() };
+        let mut address = Self { source, session, event_type, token, ancestors, first_call, signature: "".into() };
         address.signature = address.sign(seal);
         address
     }
@@ -264,6 +268,10 @@ impl ReturnAddress {
 
     pub fn call(&self) -> MessageId {
         call_id(&self.token)
+    }
+
+    pub(crate) fn first_call(&self) -> Option<&MessageId> {
+        self.first_call.as_ref()
     }
 
     /// The source, session and type of the workflow that waits.
@@ -298,8 +306,9 @@ impl ReturnAddress {
     }
 
     fn sign(&self, seal: &Seal) -> MessageId {
-        let Self { source, session, event_type, token, ancestors, .. } = self;
-        let mut parts = vec!["return", source.as_str(), session.as_str(), event_type.as_str(), token];
+        let Self { source, session, event_type, token, ancestors, first_call, .. } = self;
+        let mut parts = first_call.as_ref().map_or_else(|| vec!["return"], |first| vec!["repeat", first.as_str()]);
+        parts.extend([source.as_str(), session.as_str(), event_type.as_str(), token.as_str()]);
         parts.extend(ancestors.iter().map(SessionId::as_str));
         seal.sign_address(&identity::derived(&parts))
     }

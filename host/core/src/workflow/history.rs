@@ -9,7 +9,13 @@ use super::{
     protocol::{Command, Membership, Operation, OperationId, Resolution, StoredMessage, WORKFLOW_SCOPE},
     record::{Wait, Workflow},
 };
-use crate::{identity::derived, ids::EventId, outcome::Failure, problem::Problem, time::Timestamp};
+use crate::{
+    identity::derived,
+    ids::{EventId, MessageId},
+    outcome::Failure,
+    problem::Problem,
+    time::Timestamp,
+};
 
 #[derive(Debug, Clone, Default)]
 pub struct History {
@@ -63,6 +69,8 @@ pub(super) struct RecordedFailure {
     pub(super) error: Problem,
     /// It is the failure of a called workflow.
     pub(super) has_begun: bool,
+    /// For a call, the one whose key its repeat keeps.
+    pub(super) first_call: Option<MessageId>,
     pub(super) is_cancellable: bool,
     /// It may have caused a later outcome, by ending a scope or cancelling an operation. It cannot be retracted then.
     pub(super) has_consequences: bool,
@@ -116,7 +124,7 @@ impl History {
             }
             Resolution::Failed(error) => {
                 self.has_failed_since_cancellation |= self.has_cancellation;
-                let has_begun = matches!(details, Some(Details::Call(call)) if call.has_begun);
+                let call = if let Some(Details::Call(call)) = details { Some(call) } else { None };
                 let name = self.last.as_ref().map_or_else(|| "call".to_owned(), |(_, operation)| operation.name());
                 let is_cancellable = self.last.as_ref().is_some_and(|(_, operation)| operation.is_cancellable());
                 self.failures.push(RecordedFailure {
@@ -124,7 +132,8 @@ impl History {
                     id,
                     name,
                     error: error.beginning(),
-                    has_begun,
+                    has_begun: call.is_some_and(|call| call.has_begun),
+                    first_call: call.and_then(|call| call.first_call_after(&error.kind)),
                     is_cancellable,
                     has_consequences: false,
                 });

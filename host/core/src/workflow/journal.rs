@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::protocol::{Command, OperationId, Resolution, StoredMessage, WORKFLOW_SCOPE};
 use crate::{
+    call,
     ids::{Digest, EntityName, EventId, EventType, MessageId, SessionId},
     outcome::Failure,
     time::Timestamp,
@@ -85,6 +86,18 @@ pub struct SentCall {
     /// It has started a workflow, whose steps a second call would repeat.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_begun: bool,
+    /// Set if it repeats an earlier call, whose key a service has to see again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_call: Option<MessageId>,
+}
+
+impl SentCall {
+    /// The call whose key a repeat has after this one has failed as `kind`. `None` if the repeat is new work, because
+    /// the key is another workflow's, or its job's result would discard the message again.
+    pub(super) fn first_call_after(&self, kind: &str) -> Option<MessageId> {
+        let is_same_work = kind != call::kind::ID_USED && kind != call::kind::DISCARDED;
+        is_same_work.then(|| self.first_call.as_ref().unwrap_or(&self.id).clone())
+    }
 }
 
 impl Entry {

@@ -156,7 +156,7 @@ impl Turn {
         self.workflow.adopt_scopes(history);
         self.report_unshielded(&opened);
         for (id, call) in calls {
-            self.send_call(id, &call, history.call_token(&self.workflow, id), routes);
+            self.send_call(id, &call, history.call_token(&self.workflow, id), None, routes);
         }
         None
     }

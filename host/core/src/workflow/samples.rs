@@ -17,7 +17,13 @@ pub(crate) fn event_id(rest: &str) -> String {
 }
 
 pub(crate) fn return_address(seal: &Seal) -> ReturnAddress {
-    ReturnAddress::new(seal, "q".into(), "s".into(), "Order".into(), CALL_TOKEN.into(), None)
+    ReturnAddress::new(seal, "q".into(), "s".into(), "Order".into(), CALL_TOKEN.into(), None, None)
+}
+
+/// The address of a call that repeats the one of [`return_address`].
+pub(crate) fn repeat_address(seal: &Seal) -> ReturnAddress {
+    let first_call = Some(return_address(seal).call());
+    ReturnAddress::new(seal, "q".into(), "s".into(), "Order".into(), "t2".into(), None, first_call)
 }
 
 /// A workflow of the type `Order` that waits for this wake and for one call.
@@ -26,7 +32,14 @@ pub(crate) fn running(wake: &str) -> Workflow {
     workflow.phase = Phase::Running;
     workflow.wake = Some(Wake { id: wake.into(), at: Timestamp(2) });
     let id = super::control::call_id(CALL_TOKEN);
-    let sent = SentCall { id, entity: "q".into(), session: "t".into(), event_type: "Pay".into(), has_begun: false };
+    let sent = SentCall {
+        id,
+        entity: "q".into(),
+        session: "t".into(),
+        event_type: "Pay".into(),
+        has_begun: false,
+        first_call: None,
+    };
     let wait = Wait::Call(CallWait { sent: Some(sent), ..CallWait::default() });
     workflow.operations.insert(1, OpenOperation::new("pay".into(), Timestamp(1), wait));
     workflow

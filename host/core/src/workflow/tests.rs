@@ -261,9 +261,43 @@ fn a_call_is_not_sent_again_during_a_cancellation() {
     turn.keep_answer(1, Err(call_failure("skipped", false)), Timestamp(10));
     cancel(&mut turn);
     let destinations = BTreeMap::from([(1, Ok("shipping".into()))]);
-    turn.repeat_call(1, &ship, &CallRoutes { seal: &Seal::new(b"key"), destinations });
+    turn.repeat_call(1, &ship, None, &CallRoutes { seal: &Seal::new(b"key"), destinations });
     assert_eq!(next(&turn, 10), Some((1, Source::Cancellation)));
     assert!(matches!(controls(&commit(turn, 20).1)[..], [Control::Wake { .. }]));
+}
+
+#[test]
+fn a_job_that_may_have_taken_effect_waits_for_an_operator() {
+    let seal = Seal::new(b"key");
+    let (mut turn, _) = commit(waiting_for(vec![call()]), 10);
+    turn.keep_answer(1, Err(call_failure("outcome-unknown", true)), Timestamp(10));
+    assert_eq!(next(&turn, 10), None);
+    cancel(&mut turn);
+    turn.cancel_callees(&[1], &seal);
+    turn.dismiss_obstacles(&seal);
+    assert_eq!(next(&turn, 10), None, "a cancellation does not end the wait");
+    let (mut turn, unit) = commit(turn, 20);
+    assert!(!controls(&unit).contains(&Control::Dismiss));
+    turn.keep_answer(1, Ok(None), Timestamp(20));
+    assert_eq!(turn.call_resolution(1), Ok(Resolution::Returned(None)));
+}
+
+#[test]
+fn a_repeated_call_names_the_first_unless_it_is_new_work() {
+    let (Operation::Call(ship), seal) = (call(), Seal::new(b"key")) else { unreachable!() };
+    let (mut turn, unit) = commit(waiting_for(vec![call()]), 10);
+    let first = unit.outgoing[0].message.message_id.clone();
+    for (kind, expected) in [("skipped", &first), ("no-handler", &first), ("discarded", &None), ("id-used", &None)] {
+        turn.keep_answer(1, Err(call_failure(kind, false)), Timestamp(10));
+        let first_call = turn.workflow().call(1).unwrap().first_call();
+        let destinations = BTreeMap::from([(1, Ok("shipping".into()))]);
+        turn.repeat_call(1, &ship, first_call, &CallRoutes { seal: &seal, destinations });
+        let (next_turn, unit) = commit(turn, 10);
+        let address = unit.outgoing.iter().find_map(|it| ReturnAddress::of(&it.message, &seal)).unwrap();
+        assert_eq!(address.first_call(), expected.as_ref(), "{kind}");
+        assert_ne!(Some(address.call()), first);
+        turn = next_turn;
+    }
 }
 
 #[test]

@@ -309,6 +309,7 @@ impl Situation {
                     random: 0.5,
                     must_park: false,
                     is_outage: self.has("outage"),
+                    is_in_doubt: false,
                 };
                 Ok(conclude(rules, arrival, known, ended))
             }

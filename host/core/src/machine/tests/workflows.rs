@@ -53,6 +53,20 @@ fn call_from_workflow() -> Arrival {
     })
 }
 
+#[test]
+fn a_repeated_call_has_the_work_key_of_the_first() {
+    let (endpoint, address) = ("e".into(), samples::repeat_address(&rules(true).seal));
+    let repeat = arrival(Origin::Main, |message| {
+        Ticket::attach(message, &address.call(), "nonce");
+        Control::Call(address).mark(message);
+    });
+    let first = call_from_workflow();
+    assert_ne!(repeat.source_id(), first.source_id());
+    assert_eq!(repeat.work_key(&endpoint), first.work_key(&endpoint));
+    let run_again = Arrival { stands_for: Some("again".into()), ..repeat };
+    assert_ne!(run_again.work_key(&endpoint), first.work_key(&endpoint));
+}
+
 fn stored_call(record: Option<Record>) -> StoredCall {
     StoredCall { key: call::key("m1"), record, version: Version(1), retention: Duration::from_secs(60) }
 }
@@ -299,7 +313,7 @@ fn a_resubmitted_call_that_starts_a_workflow_withdraws_its_failure() {
         let mut write = Case::default().conclude(&read, End::Done).write().expect("a write").clone();
         write.unit.workflow = starts_workflow.then(Box::default);
         write.unit.writes.push(StateWrite { key: written_key.into(), value: None, ttl: None });
-        calls::record_decision(&mut write, &read, &Answer::default(), &call, None);
+        calls::record_decision(&mut write, &read, &Answer::default(), &call, Default::default());
         Vec::from_iter(write.unit.outgoing.iter().filter_map(|outgoing| Control::of(&outgoing.message)))
     };
     assert_eq!(sent_to_caller(true, &call.key), [Control::Withdrawal]);

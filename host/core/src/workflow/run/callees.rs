@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     actions::{Trigger, TurnContext},
-    state::{Offer, Stage, TurnRun},
+    state::{Offer, RepeatedCall, Stage, TurnRun},
 };
 use crate::{
     call,
@@ -12,7 +12,7 @@ use crate::{
     workflow::{
         agenda::Due,
         calls::CallRoutes,
-        protocol::{Call, Operation, OperationId, Resolution},
+        protocol::{Operation, OperationId, Resolution},
     },
 };
 
@@ -38,18 +38,20 @@ impl TurnRun {
     /// `None` if that would repeat the steps of a called workflow.
     fn call_again(&self, id: OperationId) -> Option<Stage> {
         let Operation::Call(call) = self.history.operation(id)? else { return None };
-        (!self.has_callee_begun(id)).then(|| Stage::RepeatCalls(vec![(id, call.clone())]))
+        let first_call = self.turn.workflow.call(id).and_then(|call| call.first_call());
+        let repeat = RepeatedCall { id, call: call.clone(), first_call };
+        (!self.has_callee_begun(id)).then(|| Stage::RepeatCalls(vec![repeat]))
     }
 
     pub(super) fn repeat_calls(
         &mut self,
-        calls: &[(OperationId, Call)],
+        calls: &[RepeatedCall],
         destinations: BTreeMap<OperationId, Result<EntityName, String>>,
         context: &dyn TurnContext,
     ) -> Stage {
         let routes = CallRoutes { seal: context.seal(), destinations };
-        for (id, call) in calls {
-            self.turn.repeat_call(*id, call, &routes);
+        for RepeatedCall { id, call, first_call } in calls {
+            self.turn.repeat_call(*id, call, first_call.clone(), &routes);
         }
         self.is_spent = true;
         Stage::Close

@@ -6,7 +6,7 @@
 
 use super::{
     actions::{Action, JournalPart, Repair, Trial, Trigger, TurnContext},
-    state::{Bisection, Next, Revision, Stage, TurnRun},
+    state::{Bisection, Next, RepeatedCall, Revision, Stage, TurnRun},
 };
 use crate::{
     ids::EventId,
@@ -51,8 +51,9 @@ impl TurnRun {
         }
         let mut calls = Vec::new();
         if let Some((first, history)) = &bisection.longest {
-            for &RecordedFailure { position, id, .. } in &bisection.failures[*first..] {
-                calls.extend(self.turn.retract(position, id, history.operation(id).cloned()).map(|call| (id, call)));
+            for &RecordedFailure { position, id, ref first_call, .. } in &bisection.failures[*first..] {
+                let reopened = self.turn.retract(position, id, history.operation(id).cloned());
+                calls.extend(reopened.map(|call| RepeatedCall { id, call, first_call: first_call.clone() }));
             }
             // Whether a call is sent depends on its shield.
             self.turn.workflow.adopt_scopes(history);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use super::actions::{Action, Event, FunctionError, JournalPart, RunningSteps, Trigger, TurnContext};
 use crate::{
-    ids::{EventId, EventType},
+    ids::{EventId, EventType, MessageId},
     outcome::Failure,
     run::TurnFailure,
     time::Timestamp,
@@ -96,6 +96,14 @@ pub(super) struct Unwinding {
 }
 
 #[derive(Clone)]
+pub(super) struct RepeatedCall {
+    pub(super) id: OperationId,
+    pub(super) call: Call,
+    /// The earlier call whose key it keeps.
+    pub(super) first_call: Option<MessageId>,
+}
+
+#[derive(Clone)]
 pub(super) enum UnwindingStep {
     ReadAnswer(Due, String),
     Offer(Offer),
@@ -116,7 +124,7 @@ pub(super) enum Stage {
     Deliver(Offer),
     Unwind(Box<Unwinding>, UnwindingStep),
     Follow(Vec<Command>),
-    RepeatCalls(Vec<(OperationId, Call)>),
+    RepeatCalls(Vec<RepeatedCall>),
     Bisect(Bisection),
     /// Searches the mailbox for the signal that an operator changes, from this slot on.
     FindSignal(SignalSlot, EventId, Option<Document>),
@@ -227,7 +235,9 @@ impl TurnRun {
             Stage::Offer(offer) | Stage::Deliver(offer) => Next::Act(self.resume_with(offer)),
             Stage::Unwind(unwinding, step) => Next::Act(unwinding.action(step)),
             Stage::Follow(commands) => self.route_or_follow(commands, context)?,
-            Stage::RepeatCalls(calls) => Next::Act(Action::RouteCalls(calls.clone())),
+            Stage::RepeatCalls(calls) => {
+                Next::Act(Action::RouteCalls(calls.iter().map(|it| (it.id, it.call.clone())).collect()))
+            }
             Stage::Bisect(bisection) => self.bisect(bisection),
             Stage::FindSignal(slot, event_id, payload) => {
                 self.find_signal(slot, event_id, payload.as_ref(), context)?

@@ -125,6 +125,7 @@ impl Search<'_> {
             random: 0.5,
             must_park: false,
             is_outage: false,
+            is_in_doubt: false,
         };
         match machine::conclude(&self.rules, arrival, known, ended) {
             Concluded::Commit(commit) => {

@@ -8,26 +8,34 @@ pub(super) const SERVICES: Group = Group {
     kinds: &[
         Kind {
             name: "service-response",
-            meaning: "A service answered outside the protocol: with an error status but no result, with 2xx and a \
-                      page, or with an invalid result. Its job may have run.",
-            advice: "Check the path in `url`, and the service's log. Then resubmit the event.",
+            meaning: "A worker has sent a result that is outside the protocol. Its job may have taken effect.",
+            advice: "Correct the member that the error names, and resubmit the event.",
+        },
+        Kind {
+            name: "worker-ended",
+            meaning: "The job's worker ended or lost its lease during three runs, the last time while the job ran \
+                      alone. The retry policy does not apply unless it names this kind.",
+            advice: "Look in the application's log for a crash or a lack of memory. Then resubmit or skip the event.",
+        },
+        Kind {
+            name: "outcome-unknown",
+            meaning: "A caller gets this kind if its event has failed without the job's own answer: after a crash, a \
+                      time limit, a refused result or an error after `once`. The job may have taken effect. The text \
+                      begins with the event's own kind. A calling workflow waits instead.",
+            advice: "Resubmit the event, which `once` makes safe. Skip it only after you have checked the job's data.",
+        },
+        Kind {
+            name: "wait",
+            meaning: "A service could not run the job yet, for the reason in the text. This kind appears in an event's \
+                      history, and does not fail the event or use a delivery.",
+            advice: "Nothing, unless it persists. Then check the service's workers with `sprag endpoints`, or skip the \
+                     event.",
         },
         Kind {
             name: "needs-component",
-            meaning: "A query, a scenario or a replay has reached a service handler. Sprag cannot keep a service from \
-                      having effects.",
-            advice: "Use a call instead of the query, test the service with its library, or handle this type in a \
-                     component.",
-        },
-        Kind {
-            name: "unknown-type",
-            meaning: "The service has no handler for the message's type.",
-            advice: "Add one and resubmit the event, or list the service's `types` in sprag.toml.",
-        },
-        Kind {
-            name: "body-consumed",
-            meaning: "A body parser of the application read the request before the TypeScript library could verify it.",
-            advice: "Add the service's route before the parsers, and resubmit the event.",
+            meaning: "A query or a replay has reached a service handler. Sprag cannot keep a service from having \
+                      effects.",
+            advice: "Use a call instead of the query, or handle this type in a component.",
         },
         Kind {
             name: "once-setup",

@@ -187,6 +187,7 @@ impl Search {
                 random: 0.5,
                 must_park: false,
                 is_outage: false,
+                is_in_doubt: false,
             };
             let Concluded::Commit(commit) = machine::conclude(&self.rules, arrival, known, ended) else {
                 panic!("a turn is transient{}", state.world.schedule)
