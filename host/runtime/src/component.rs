@@ -71,7 +71,7 @@ pub enum LoadError {
         "{handler}.wasm and {} both handle the event type `{event_type}` at endpoint `{endpoint}`; {}. If both should \
          run for each message, give them an endpoint each:\n\n{fix}",
         if *is_other_service { format!("the service {other}") } else { format!("{other}.wasm") },
-        if *is_other_service { "remove the file, or change the service's `types`" } else { "remove one of the files" }
+        if *is_other_service { "remove the file" } else { "remove one of the files" }
     )]
     Claimed {
         event_type: String,
@@ -83,7 +83,7 @@ pub enum LoadError {
     },
     #[error(
         "{0} is a service handler, which has no component, versions or canaries; give the component another name, or \
-         remove `url` from [handler.{0}]"
+         remove `service` from [handler.{0}]"
     )]
     IsService(String),
     #[error("the file cannot be read: {0}")]

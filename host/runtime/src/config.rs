@@ -6,8 +6,7 @@ use std::{
     time::Duration,
 };
 
-use sprag_core::ids::{EventType, HandlerName};
-use sprag_http::webhook::{Address, Secret};
+use sprag_core::ids::HandlerName;
 
 use crate::sql_address::SqlAddresses;
 
@@ -133,28 +132,6 @@ impl Default for Limits {
     }
 }
 
-#[derive(Debug, Clone)]
-pub struct ServiceConfig {
-    pub event_types: Vec<EventType>,
-    /// `None` in a configuration that was read without its secrets.
-    pub target: Option<ServiceTarget>,
-}
-
-#[derive(Debug, Clone)]
-pub struct ServiceTarget {
-    pub address: Address,
-    /// The URL came from `env:` or `file:`, so its path may be a secret.
-    pub hides_path: bool,
-    pub secret: Secret,
-}
-
-impl ServiceTarget {
-    /// The URL for logs and operators. It never has the query.
-    pub fn display_url(&self) -> String {
-        format!("{}{}", self.address, if self.hides_path { "" } else { self.address.uri().path() })
-    }
-}
-
 /// One handler, as `sprag.toml` configures it.
 #[derive(Debug, Clone, Default)]
 pub struct HandlerConfig {
@@ -179,8 +156,8 @@ pub struct HandlerConfig {
     pub limits: Limits,
     pub isolation: Isolation,
     pub folders: Vec<Folder>,
-    /// Set if the handler is the application's own process instead of a component.
-    pub service: Option<ServiceConfig>,
+    /// The handler is the application's own process instead of a component.
+    pub service: bool,
 }
 
 impl HandlerConfig {

@@ -23,7 +23,7 @@ use std::{
 
 use sprag_core::{
     ids::{Digest, EventType, HandlerName},
-    run::{End, UnitOfWork},
+    run::End,
     workflow::Definition,
 };
 use wasmtime::{
@@ -159,7 +159,7 @@ impl Runtime {
     ) -> Result<Handler, LoadError> {
         let started = sprag_clock::real::instant();
         let name = config.name();
-        if config.service.is_some() {
+        if config.service {
             return Err(LoadError::IsService(name.to_string()));
         }
         let whole = component::from_file(bytes)?;
@@ -386,11 +386,11 @@ impl Handler {
         if input.speculative && !self.can_run_ahead() {
             return RunOutput::aborted(Duration::ZERO);
         }
+        if self.is_service() {
+            return self.refuse_service_run(&input);
+        }
         let input = Arc::new(input);
         let _running = Running::begin(&self.running);
-        if let Code::Service(service) = &self.code {
-            return Box::pin(self.relay(service, input)).await;
-        }
         if !input.is_query {
             return self.run_in_turn(input).await;
         }
@@ -487,38 +487,7 @@ impl Handler {
     }
 
     fn output(&self, came: Came, state: &mut RunState, started: Instant) -> RunOutput {
-        let http_failure = state.end_http();
-        if state.external && state.input.speculative {
-            return RunOutput::aborted(started.elapsed());
-        }
-        let log_dropped = state.sink.end();
-        if matches!(came, Came::TimedOut) {
-            state.note_timeout();
-        }
-        let mut end = ends::name(came, state);
-        if state.clock.memory.excuse(&end) {
-            return RunOutput::without_memory(started.elapsed(), state.external);
-        }
-        let store_failed = state.faults.store_failed();
-        let needs_recording = state.needs_recording(&end);
-        if needs_recording {
-            state.recorder.reads(&mut state.work.seen);
-        }
-        let work = std::mem::take(&mut state.work);
-        let mut unit = match &end {
-            End::Done | End::Handoff { .. } => work.into_unit(),
-            End::Discard { .. } => UnitOfWork::default(),
-            _ => UnitOfWork { log_tail: state.sink.take_tail(&self.shared.config), ..UnitOfWork::default() },
-        };
-        if needs_recording {
-            unit.recording = state.finish_recording(self.digest, &end, &unit);
-        }
-        // After the recording, which must hold the result that a replay reproduces.
-        if let Some(failure) = http_failure {
-            failure.explain(&mut end);
-        }
-        let external = state.external || !self.config().folders.is_empty();
-        RunOutput { unit, store_failed, log_dropped, ..RunOutput::empty(end, started.elapsed(), external) }
+        state.finish_run(came, self.digest, started.elapsed())
     }
 
     fn store(&self, input: Arc<RunInput>, clock: Arc<RunClock>) -> Result<Store<RunState>, Stop> {

@@ -38,7 +38,7 @@ const MAX_HOPS: i64 = 32;
 const MAX_SHORT: usize = 128;
 /// Service Bus's limit for the name of a queue or topic.
 const MAX_ENTITY: usize = 260;
-const MAX_PROPERTIES: usize = 1_000;
+pub(crate) const MAX_PROPERTIES: usize = 1_000;
 
 impl types::Host for RunState {}
 

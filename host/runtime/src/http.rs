@@ -25,7 +25,6 @@ mod pending;
 mod pool;
 mod refusal;
 mod repeat;
-pub(crate) mod service_client;
 mod simulated;
 mod stub;
 mod timer;

@@ -8,6 +8,7 @@ use sprag_core::{
     ids::{EndpointName, EntityName, EventId, EventType, MessageId, SessionId},
     limits::Violation,
     message::Message,
+    outcome::clip,
     run::{End, StateRead, UnitOfWork, Version},
     sql::{Rows, Statement, StatementError},
     time::{Skew, Timestamp},
@@ -42,8 +43,6 @@ pub struct RunInput {
     pub source: String,
     /// Replaces `source` in the ids of outgoing messages. `None` where no sender could use such an id first.
     pub id_seed: Option<String>,
-    /// Like `source`, but distinct for events that share their first message's id.
-    pub id_source: String,
     /// Precedes the time of every later run in the session, also on a host that has taken the session over.
     pub dispatched_at: Timestamp,
     /// Where this endpoint's handlers may send.
@@ -152,7 +151,6 @@ pub(crate) fn nothing() -> RunInput {
         delivery_count: 1,
         source: String::new(),
         id_seed: None,
-        id_source: String::new(),
         dispatched_at: Timestamp::default(),
         destinations: Arc::new(Nowhere),
         state: Arc::new(NoState),
@@ -185,8 +183,10 @@ pub struct RunOutput {
     pub store_failed: bool,
     /// The end is transient because the host had no memory for the run, which says nothing about the message.
     pub lacks_memory: bool,
-    /// The end is transient because the handler's service is down, or has refused the request before it ran the job.
+    /// The end is transient because a service cannot run the job yet.
     pub is_outage: bool,
+    /// The end is not the own answer of a service's job, which may have taken effect.
+    pub is_in_doubt: bool,
     /// Log lines that were over the limit.
     pub log_dropped: u64,
     /// The run used HTTP or SQL, or had access to files. If it was speculative, it was aborted first and must be repeated.
@@ -203,9 +203,15 @@ impl RunOutput {
             store_failed: false,
             lacks_memory: false,
             is_outage: false,
+            is_in_doubt: false,
             log_dropped: 0,
             external,
         }
+    }
+
+    /// The output of a message that has to wait for its service.
+    pub fn waiting(reason: &str, took: Duration) -> Self {
+        Self { is_outage: true, ..Self::empty(End::transient(clip(reason)), took, true) }
     }
 
     pub fn without_memory(took: Duration, external: bool) -> Self {

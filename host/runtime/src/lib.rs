@@ -39,6 +39,7 @@ mod limiter;
 mod log;
 mod marks;
 mod memo;
+mod output;
 mod python_stack;
 mod random;
 pub mod recording;
@@ -65,7 +66,7 @@ pub use self::{
     cache::default_cache_dir,
     component::LoadError,
     component_file::{read_component, read_component_within},
-    config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig, ServiceConfig, ServiceTarget},
+    config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig},
     contract::{UNMARKED_NOTICE, check_contract, is_unmarked, mark_rules},
     convert::body_bytes,
     engine::{Error, Mode, Runtime},
@@ -81,7 +82,7 @@ pub use self::{
     javascript_stack::add_source_lines,
     memo::RunMemos,
     registry::{Registry, Resolution},
-    service::{Outage, needs_component, probe_service},
+    service::{Cause, Service, needs_component},
     snapshot::{SnapshotError, replace_snapshot},
     sql::EMBEDDED,
     sql_address::{SqlAddress, SqlAddresses},

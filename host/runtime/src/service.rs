@@ -1,54 +1,48 @@
-//! Relays messages to an application's own process, by the protocol in `docs/reference/service-protocol.md`.
+//! Translates between a run and the documents of `docs/reference/service-protocol.md`. It does no I/O.
 //!
-//! [`event`] writes the request, and [`response`] decides what its answer means. [`result`] then makes the calls that a
-//! component would have made, so both kinds of handler have the same rules and limits.
+//! [`event`] writes the message for a job. [`result`] makes the calls that a component would have made, so both kinds
+//! of handler have the same rules and limits.
 
 mod event;
-pub(crate) mod response;
-pub(crate) mod result;
+mod result;
 
-use std::{
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use hyper::{
-    HeaderMap, Method,
-    header::{CONTENT_TYPE, HeaderValue},
-};
 use sprag_core::{
-    identity::work_key,
-    ids::{EventType, HandlerName},
-    time::Timestamp,
+    ids::{Digest, EventType, HandlerName, MessageId},
+    outcome::{clip, kind},
+    run::End,
 };
-use tokio::{sync::watch, time::timeout};
 
-use self::response::Verdict;
+use self::result::{Answer, ServiceResult, failed};
 use crate::{
-    component::LoadError,
-    config::{HandlerConfig, Limits, ServiceTarget},
-    http::service_client::{ExchangeError, PROBE_TIMEOUT, ServiceClient, ServiceResponse},
-    input::RunInput,
+    config::{HandlerConfig, Limits},
+    ends::Came,
+    input::{RunInput, RunOutput},
+    log::Sink,
+    recording::Redactor,
+    refusals::Refusals,
+    run_clock::RunClock,
+    run_state::RunState,
+    shared::Shared,
 };
 
-/// How long a refused message keeps its slot while the service answers no other. An outage therefore costs about
-/// `concurrency` requests a second, whatever the backlog.
-const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
-
-/// Why a service's latest request has not reached its handler.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outage {
-    pub cause: String,
-    pub since: Timestamp,
+/// Why a worker's result is not the job's own answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// The job did not succeed after its deadline had cancelled it.
+    Timeout,
+    /// It failed after `once` had committed.
+    AfterCommit,
+    /// The worker could not send what it returned.
+    Refused,
 }
 
-pub(crate) struct Service {
-    /// `None` in a configuration that was read without its secrets.
-    connected: Option<(ServiceTarget, ServiceClient)>,
-    outage: watch::Sender<Option<Outage>>,
-    /// The latest request got no response. Only a probe can tell an outage from a job that has killed the service.
-    is_silent: AtomicBool,
+/// A handler whose code runs in the application's own process.
+pub struct Service {
+    pub(crate) shared: Arc<Shared>,
+    digest: Digest,
 }
 
 /// The error for a feature that only a component has, such as "be replayed".
@@ -56,103 +50,109 @@ pub fn needs_component(name: &HandlerName, feature: &str) -> String {
     format!("{name} is a service handler, and only a component can {feature}")
 }
 
-/// Checks the handler's URL and secret with a signed request that has no event, so that no job can run. The error is a
-/// sentence.
-pub async fn probe_service(target: &ServiceTarget, config: &HandlerConfig) -> Result<(), String> {
-    let client = ServiceClient::new(target.address.uri(), &config.authorities).map_err(|error| error.to_string())?;
-    let request = client.request(Method::POST, signed_headers(target, "probe", &[]), Bytes::new());
-    let exchanged =
-        client.exchange(request, PROBE_TIMEOUT, |headers| response::max_body(headers, &config.limits)).await;
-    let url = target.display_url();
-    let response = exchanged.map_err(|error| format!("{url} is unavailable: {error}"))?;
-    match response::judge(&response, target) {
-        Verdict::Outage(cause) => Err(cause),
-        _ if response.status.is_success() => {
-            Err(format!("{url} answered {} to a request without an event; check the path in `url`", response.status))
-        }
-        _ => Ok(()),
-    }
-}
-
 impl Service {
-    pub(crate) fn new(target: Option<&ServiceTarget>, config: &HandlerConfig) -> Result<Self, LoadError> {
-        let client = target.map(|target| ServiceClient::new(target.address.uri(), &config.authorities)).transpose()?;
-        Ok(Self { connected: target.cloned().zip(client), outage: watch::Sender::new(None), is_silent: false.into() })
-    }
-
-    pub(crate) fn outage(&self) -> Option<Outage> {
-        self.outage.borrow().clone()
-    }
-
-    pub(crate) async fn deliver(&self, input: &RunInput, claims: &[EventType], limits: &Limits) -> Verdict {
-        let Some((target, client)) = &self.connected else {
-            return Verdict::Outage("the service's `url` or `secret` could not be read".to_owned());
+    pub fn new(config: HandlerConfig) -> Self {
+        let shared = Shared {
+            name: config.name(),
+            imports_wasi: false,
+            http: None,
+            redactor: Redactor::for_handler(&config),
+            mask: None,
+            settings: config.settings(),
+            is_initialized: false,
+            requires_utc: false,
+            hides_variable_reads: false,
+            imports_hash_seed: false,
+            python_runtime: None,
+            source_lines: None,
+            config,
         };
-        let url = || target.display_url();
-        if self.is_silent.load(Relaxed)
-            && let Err(error) = client.probe().await
-        {
-            return Verdict::Outage(format!("{} is unavailable: {error}", url()));
-        }
-        let exchanged = post(target, client, input, claims, limits).await;
-        self.is_silent.store(exchanged.is_err(), Relaxed);
-        match exchanged {
-            Ok(response) => response::judge(&response, target),
-            Err(error @ ExchangeError::Timeout(_)) => Verdict::transient(format!("{}: {error} (limits.time)", url())),
-            Err(error) if error.is_after_sending() => Verdict::transient(format!("{}: {error}", url())),
-            Err(error) => Verdict::Outage(format!("{} is unavailable: {error}", url())),
-        }
+        // No host knows the application's version.
+        let digest = Digest::of(format!("service {}", shared.name).as_bytes());
+        Self { shared: Arc::new(shared), digest }
     }
 
-    pub(crate) fn record_answer(&self) {
-        self.outage.send_if_modified(|outage| outage.take().is_some());
+    pub fn name(&self) -> &HandlerName {
+        &self.shared.name
     }
 
-    /// Pauses if the previous request was refused too.
-    pub(crate) async fn record_outage(&self, cause: &str) {
-        let earlier = self.outage().map(|outage| outage.since);
-        let outage = Outage { cause: cause.to_owned(), since: earlier.unwrap_or_else(sprag_clock::now) };
-        // Those who pause wait only for the end.
-        self.outage.send_if_modified(|current| current.replace(outage).is_none());
-        if earlier.is_some() {
-            let mut changes = self.outage.subscribe();
-            // Either outcome ends the pause.
-            _ = timeout(OUTAGE_PAUSE, changes.changed()).await;
+    pub fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    pub fn limits(&self) -> &Limits {
+        &self.shared.config.limits
+    }
+
+    /// A result has room for its messages in JSON's encodings, and for a stack trace.
+    pub fn max_result_bytes(&self) -> usize {
+        self.limits().outgoing_bytes.saturating_mul(3).saturating_add(1 << 20)
+    }
+
+    pub fn max_messages(&self) -> usize {
+        self.limits().outgoing as usize
+    }
+
+    /// The CloudEvent of a run. Its type is the first of the message's names that is among `types`.
+    pub fn event(input: &RunInput, types: &[EventType], work_key: &MessageId) -> Bytes {
+        event::encode(input, types, work_key.as_str()).into()
+    }
+
+    /// Turns the JSON of a job's result into the output of its run.
+    pub fn apply(&self, input: RunInput, result: impl AsRef<[u8]>, cause: Option<Cause>, took: Duration) -> RunOutput {
+        self.apply_bytes(input, result.as_ref(), cause, took)
+    }
+
+    fn apply_bytes(&self, input: RunInput, result: &[u8], cause: Option<Cause>, took: Duration) -> RunOutput {
+        let result = match ServiceResult::parse(result) {
+            Ok(result) => result,
+            Err(failure) => return self.conclude(input, took, |_| Err(failure)),
+        };
+        if cause == Some(Cause::Timeout) && !result.is_success() {
+            let text = self.describe_timeout(&format!("the job reported: {}", result.text()));
+            return self.conclude(input, took, |state| {
+                result.record_stack(state);
+                Err(failed(kind::TIMEOUT, text))
+            });
         }
+        if result.is_wait() {
+            return RunOutput::waiting(result.text(), took);
+        }
+        let is_own_failure = cause.is_none() && result.is_failure();
+        let output = self.conclude(input, took, |state| result.apply(state));
+        RunOutput { is_in_doubt: output.is_in_doubt && !is_own_failure, ..output }
+    }
+
+    /// The output of a job whose worker has lost its lease after the deadline.
+    pub fn timed_out(&self, took: Duration) -> RunOutput {
+        in_doubt(End::failed(kind::TIMEOUT, self.describe_timeout("its worker has ended or is unreachable")), took)
+    }
+
+    /// The output of a job that has been interrupted too often.
+    pub fn crashed(took: Duration) -> RunOutput {
+        let text = "its worker ended or lost its lease during three runs, the last time while the job ran alone";
+        in_doubt(End::failed(kind::WORKER_ENDED, text), took)
+    }
+
+    fn describe_timeout(&self, details: &str) -> String {
+        clip(&format!("the job did not succeed within {:?} (limits.time); {details}", self.limits().time))
+    }
+
+    /// `answer` makes the host calls of the run.
+    fn conclude(&self, input: RunInput, took: Duration, answer: impl FnOnce(&mut RunState) -> Answer) -> RunOutput {
+        let (input, limits) = (Arc::new(input), self.limits());
+        let sink = Sink::new(self.name().clone(), None, Arc::clone(&input), limits.log);
+        let refusals = Refusals::new(Arc::clone(&self.shared), Arc::clone(&sink));
+        let mut state =
+            RunState::new(Arc::clone(&self.shared), input, RunClock::start(limits.time), None, sink, refusals);
+        state.external = true;
+        let answer = answer(&mut state);
+        let output = state.finish_run(Came::Answered(answer), self.digest, took);
+        let has_succeeded = matches!(output.end, End::Done | End::Handoff { .. } | End::Discard { .. });
+        RunOutput { is_in_doubt: !has_succeeded, ..output }
     }
 }
 
-fn signed_headers(target: &ServiceTarget, id: &str, body: &[u8]) -> HeaderMap {
-    let seconds = sprag_clock::now().0.div_euclid(1_000);
-    let mut headers = HeaderMap::new();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(event::MEDIA_TYPE));
-    headers.insert("webhook-id", id.parse().expect("an id has only letters and digits"));
-    headers.insert("webhook-timestamp", seconds.into());
-    headers.insert("webhook-signature", target.secret.sign(id, seconds, body).parse().expect("it is Base64"));
-    headers
-}
-
-async fn post(
-    target: &ServiceTarget,
-    client: &ServiceClient,
-    input: &RunInput,
-    claims: &[EventType],
-    limits: &Limits,
-) -> Result<ServiceResponse, ExchangeError> {
-    let key = work_key(&input.endpoint, &input.id_source);
-    let body = event::encode(input, claims, key.as_str());
-    let mut headers = signed_headers(target, key.as_str(), &body);
-    let trace = event::trace(input);
-    let texts = [
-        ("traceparent", trace.as_ref().map(|trace| trace.traceparent.as_str())),
-        ("tracestate", trace.as_ref().and_then(|trace| trace.tracestate.as_deref())),
-    ];
-    for (name, text) in texts {
-        // A producer's trace context that is no valid header is still in the event.
-        if let Some(Ok(value)) = text.map(HeaderValue::from_str) {
-            headers.insert(name, value);
-        }
-    }
-    let request = client.request(Method::POST, headers, body.into());
-    client.exchange(request, limits.time, |headers| response::max_body(headers, limits)).await
+fn in_doubt(end: End, took: Duration) -> RunOutput {
+    RunOutput { is_in_doubt: true, ..RunOutput::empty(end, took, true) }
 }

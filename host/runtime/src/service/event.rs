@@ -11,10 +11,9 @@ use sprag_core::ids::EventType;
 use crate::{
     bindings::sprag::handler::types::BodyKindParam,
     convert::{Parts, payload_content_type, properties_json, to_guest},
-    input::{RunInput, Trace},
+    input::RunInput,
 };
 
-pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";
 pub(super) const JSON: &str = "application/json";
 const TEXT: &str = "text/plain";
 pub(super) const BYTES: &str = "application/octet-stream";
@@ -25,21 +24,21 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 #[derive(Serialize)]
 struct Event<'a> {
     specversion: &'static str,
-    id: &'a str,
+    id: Cow<'a, str>,
     source: String,
-    r#type: &'a str,
+    r#type: Cow<'a, str>,
     time: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    subject: Option<&'a str>,
+    subject: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    correlationid: Option<&'a str>,
+    correlationid: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    traceparent: Option<&'a str>,
+    traceparent: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    tracestate: Option<&'a str>,
-    spragendpoint: &'a str,
+    tracestate: Option<Cow<'a, str>>,
+    spragendpoint: Cow<'a, str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    spragsession: Option<&'a str>,
+    spragsession: Option<Cow<'a, str>>,
     spragattempt: u32,
     spragdelivery: u32,
     spragkey: &'a str,
@@ -48,7 +47,7 @@ struct Event<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     spragproperties: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    spragcontenttype: Option<&'a str>,
+    spragcontenttype: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     datacontenttype: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -57,33 +56,29 @@ struct Event<'a> {
     data_base64: Option<String>,
 }
 
-pub(super) fn trace(input: &RunInput) -> Option<Trace> {
-    input.trace.clone().or_else(|| input.message.trace())
-}
-
 pub(super) fn encode(input: &RunInput, claims: &[EventType], key: &str) -> Vec<u8> {
     let parts = Parts::of(input, claims);
     let message = to_guest(input, &parts, &[]);
-    let trace = trace(input);
+    let trace = input.trace.clone().or_else(|| input.message.trace());
     let is_set = |text: &&str| !text.trim().is_empty();
     let mut event = Event {
         specversion: "1.0",
-        id: message.event_id,
+        id: attribute(message.event_id),
         source: format!("/endpoints/{}", utf8_percent_encode(input.endpoint.as_str(), ESCAPED)),
-        r#type: Some(message.event_type).filter(is_set).unwrap_or(UNTYPED),
+        r#type: attribute(Some(message.event_type).filter(is_set).unwrap_or(UNTYPED)),
         time: input.enqueued_at.to_string(),
-        subject: message.subject.filter(is_set),
-        correlationid: message.correlation_id,
-        traceparent: trace.as_ref().map(|trace| trace.traceparent.as_str()),
-        tracestate: trace.as_ref().and_then(|trace| trace.tracestate.as_deref()),
-        spragendpoint: input.endpoint.as_str(),
+        subject: message.subject.filter(is_set).map(attribute),
+        correlationid: message.correlation_id.map(attribute),
+        traceparent: trace.as_ref().map(|trace| attribute(&trace.traceparent)),
+        tracestate: trace.as_ref().and_then(|trace| trace.tracestate.as_deref()).map(attribute),
+        spragendpoint: attribute(input.endpoint.as_str()),
         // `once` would refuse a job that another of its session has overtaken.
-        spragsession: message.session_id.filter(|_| input.is_ordered),
+        spragsession: message.session_id.filter(|_| input.is_ordered).map(attribute),
         spragattempt: input.attempt,
         spragdelivery: input.delivery_count,
         spragkey: key,
         spragdispatched: input.dispatched_at.0.to_string(),
-        spragproperties: properties_json(&parts),
+        spragproperties: properties_json(&parts).map(|json| escape_json(&json)),
         spragcontenttype: None,
         datacontenttype: None,
         data: None,
@@ -99,7 +94,7 @@ pub(super) fn encode(input: &RunInput, claims: &[EventType], key: &str) -> Vec<u
 impl<'a> Event<'a> {
     fn set_payload(&mut self, payload: &'a [u8], content_type: Option<&'a str>) {
         self.datacontenttype = content_type.and_then(portable_type);
-        self.spragcontenttype = content_type.filter(|it| Some(*it) != self.datacontenttype.as_deref());
+        self.spragcontenttype = content_type.filter(|it| Some(*it) != self.datacontenttype.as_deref()).map(attribute);
         if payload.is_empty() {
             return;
         }
@@ -124,8 +119,41 @@ impl<'a> Event<'a> {
     }
 }
 
+/// CloudEvents allows neither control characters nor noncharacters in an attribute.
+fn is_forbidden(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{FDD0}'..='\u{FDEF}') || u32::from(character) & 0xFFFE == 0xFFFE
+}
+
+/// Percent-encodes the forbidden characters.
+fn attribute(text: &str) -> Cow<'_, str> {
+    escape(text, |character| utf8_percent_encode(character.encode_utf8(&mut [0; 4]), NON_ALPHANUMERIC).to_string())
+}
+
+/// Compact JSON has forbidden characters only in its strings, where an escape keeps their value.
+fn escape_json(json: &str) -> String {
+    let to_escapes = |character: char| {
+        Vec::from_iter(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}"))).concat()
+    };
+    escape(json, to_escapes).into_owned()
+}
+
+fn escape(text: &str, replacement: impl Fn(char) -> String) -> Cow<'_, str> {
+    if !text.contains(is_forbidden) {
+        return Cow::Borrowed(text);
+    }
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_forbidden(character) {
+            escaped.push_str(&replacement(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    Cow::Owned(escaped)
+}
+
 /// A content type without its parameters, in lower case.
-pub(super) fn essence(content_type: &str) -> String {
+fn essence(content_type: &str) -> String {
     content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 

@@ -1,11 +1,17 @@
 //! The body of a service's result, and the host calls that it stands for.
+//!
+//! A parsed value can take many times the bytes of its text. So lists are counted before they are built, and each
+//! message is parsed only when the one before it has passed the run's limits.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{fmt, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use serde::{Deserialize, Deserializer};
+use serde::{
+    Deserialize, Deserializer,
+    de::{Error as _, IgnoredAny, MapAccess, Visitor},
+};
 use serde_json::{Value, value::RawValue};
-use sprag_core::{excerpt::excerpt, input::json, outcome::kind};
+use sprag_core::{excerpt::excerpt, input::json, outcome::kind, retry::limit_requested_delay};
 
 use super::event::{BYTES, JSON};
 use crate::{
@@ -13,20 +19,26 @@ use crate::{
         outgoing::{Content, Host as _, OutgoingMessage, PublishError, ReplyAddress},
         types as wit,
     },
+    host::MAX_PROPERTIES,
     reply,
     run_state::RunState,
 };
 
 /// A failed attempt keeps 8 KiB of its log. Languages differ in which end of a stack trace matters.
 const STACK_END: usize = 3 << 10;
+/// Of a parser's error, which can quote a value of any size.
+const MAX_PROBLEM: usize = 500;
 
-#[derive(Default, Deserialize)]
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ServiceResult {
+pub(super) struct ServiceResult<'a> {
     result: Kind,
-    reply: Option<Effect>,
-    publish: Option<Vec<Effect>>,
-    timers: Option<Vec<Effect>>,
+    #[serde(borrow)]
+    reply: Option<&'a RawValue>,
+    #[serde(borrow)]
+    publish: Option<&'a RawValue>,
+    #[serde(borrow)]
+    timers: Option<&'a RawValue>,
     reason: Option<String>,
     external_id: Option<String>,
     expected_by: Option<String>,
@@ -36,16 +48,16 @@ pub(crate) struct ServiceResult {
     retry_after_ms: Option<u64>,
 }
 
-#[derive(Default, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Kind {
-    #[default]
     Done,
     Handoff,
     Discard,
     Failed,
     Transient,
     DeadLetter,
+    Wait,
 }
 
 /// A reply, a message to publish or a timer. Serde cannot flatten a [`RawValue`], so they share one type.
@@ -55,7 +67,7 @@ struct Effect {
     r#type: Option<String>,
     correlation_id: Option<String>,
     content_type: Option<String>,
-    properties: Option<BTreeMap<String, Box<RawValue>>>,
+    properties: Option<Properties>,
     #[serde(default, deserialize_with = "keep_null")]
     data: Option<Box<RawValue>>,
     text: Option<String>,
@@ -70,42 +82,108 @@ struct Effect {
     cancel: Option<bool>,
 }
 
+struct Properties(Vec<(String, Box<RawValue>)>);
+
+impl<'de> Deserialize<'de> for Properties {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Properties {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object of properties")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(property) = map.next_entry()? {
+            if self.0.len() == MAX_PROPERTIES {
+                return Err(A::Error::custom(format_args!("a message has more than {MAX_PROPERTIES} properties")));
+            }
+            self.0.push(property);
+        }
+        Ok(self)
+    }
+}
+
 fn keep_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Deserialize::deserialize(deserializer).map(Some)
 }
 
-pub(crate) type Answer = Result<wit::Success, wit::Failure>;
+pub(super) type Answer = Result<wit::Success, wit::Failure>;
 
-pub(crate) fn failed(kind: &str, text: String) -> wit::Failure {
+pub(super) fn failed(kind: &str, text: String) -> wit::Failure {
     wit::Failure::Failed(wit::Failed { kind: kind.to_owned(), text, retry_after: None })
 }
 
-fn invalid(problem: impl std::fmt::Display) -> wit::Failure {
-    failed(kind::SERVICE_RESPONSE, format!("the service's result is invalid: {problem}"))
+fn invalid(problem: impl fmt::Display) -> wit::Failure {
+    let problem = problem.to_string();
+    failed(kind::SERVICE_RESPONSE, format!("the service's result is invalid: {}", excerpt(&problem, MAX_PROBLEM)))
 }
 
-impl ServiceResult {
-    pub(super) fn transient(text: String, retry_after: Option<Duration>) -> Self {
-        let retry_after_ms = retry_after.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
-        Self { result: Kind::Transient, text: Some(text), retry_after_ms, ..Self::default() }
+fn parse<'a, T: Deserialize<'a>>(place: &str, raw: &'a RawValue) -> Result<T, wit::Failure> {
+    serde_json::from_str(raw.get()).map_err(|error| invalid(format_args!("in `{place}`: {error}")))
+}
+
+/// The items of a list of at most `limits.outgoing` messages or timers.
+fn items<'a>(place: &str, list: Option<&'a RawValue>, state: &RunState) -> Result<Vec<&'a RawValue>, wit::Failure> {
+    let Some(list) = list else { return Ok(Vec::new()) };
+    let limit = state.shared.config.limits.outgoing;
+    // A vector of a type without a size only counts.
+    let count = parse::<Vec<IgnoredAny>>(place, list)?.len();
+    if count > limit as usize {
+        let text = format!("{count} items in `{place}`, where a run may have at most {limit} (limits.outgoing)");
+        return Err(failed(kind::OUTPUT_LIMIT, text));
+    }
+    parse(place, list)
+}
+
+impl<'a> ServiceResult<'a> {
+    pub(super) fn parse(json: &'a [u8]) -> Result<Self, wit::Failure> {
+        serde_json::from_slice(json).map_err(invalid)
     }
 
     pub(super) fn is_success(&self) -> bool {
         matches!(self.result, Kind::Done | Kind::Handoff | Kind::Discard)
     }
 
-    pub(crate) fn apply(self, state: &mut RunState) -> Answer {
+    pub(super) fn is_failure(&self) -> bool {
+        matches!(self.result, Kind::Failed | Kind::DeadLetter)
+    }
+
+    pub(super) fn is_wait(&self) -> bool {
+        self.result == Kind::Wait
+    }
+
+    pub(super) fn text(&self) -> &str {
+        self.text.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn record_stack(&self, state: &RunState) {
         if let Some(stack) = &self.stack {
             state.sink.record_backtrace(&shorten(stack));
         }
+    }
+
+    pub(super) fn apply(self, state: &mut RunState) -> Answer {
+        self.record_stack(state);
         if matches!(self.result, Kind::Done | Kind::Handoff) {
-            self.publish.into_iter().flatten().try_for_each(|effect| effect.publish(state))?;
-            self.timers.into_iter().flatten().try_for_each(|effect| effect.change_timer(state))?;
-            self.reply.into_iter().try_for_each(|effect| effect.reply(state))?;
+            for message in items("publish", self.publish, state)? {
+                parse::<Effect>("publish", message)?.publish(state)?;
+            }
+            for timer in items("timers", self.timers, state)? {
+                parse::<Effect>("timers", timer)?.change_timer(state)?;
+            }
+            if let Some(reply) = self.reply {
+                parse::<Effect>("reply", reply)?.reply(state)?;
+            }
         }
         let reason = self.reason.unwrap_or_default();
-        let text = self.text.unwrap_or_default();
-        let retry_after = self.retry_after_ms;
+        let requested_delay = self.retry_after_ms.map(Duration::from_millis);
+        let (text, delay) = limit_requested_delay(&self.text.unwrap_or_default(), requested_delay);
+        let retry_after = delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
         match self.result {
             Kind::Done => Ok(wit::Success::Done),
             Kind::Discard => Ok(wit::Success::Discard(reason)),
@@ -116,7 +194,7 @@ impl ServiceResult {
             Kind::Failed => {
                 Err(wit::Failure::Failed(wit::Failed { kind: self.kind.unwrap_or_default(), text, retry_after }))
             }
-            Kind::Transient => Err(wit::Failure::Transient(wit::Transient { text, retry_after })),
+            Kind::Transient | Kind::Wait => Err(wit::Failure::Transient(wit::Transient { text, retry_after })),
             Kind::DeadLetter => Err(wit::Failure::DeadLetter(wit::DeadLetter { reason, text })),
         }
     }
@@ -191,7 +269,7 @@ impl Effect {
             event_type: required("type", self.r#type)?,
             correlation_id: self.correlation_id,
             content_type: self.content_type.or(default_type.map(str::to_owned)),
-            properties: self.properties.into_iter().flatten().map(to_property).collect::<Result<_, _>>()?,
+            properties: self.properties.into_iter().flat_map(|it| it.0).map(to_property).collect::<Result<_, _>>()?,
             body,
         })
     }
@@ -209,7 +287,10 @@ fn parse_time(name: &str, text: Option<String>) -> Result<Option<u64>, wit::Fail
 
 fn to_property((name, raw): (String, Box<RawValue>)) -> Result<wit::PropertyResult, wit::Failure> {
     use wit::PropertyValueResult as Property;
-    let value = match json::from_member(&name, &raw).map_err(invalid)? {
+    // Parsing a list or an object would build all of it.
+    let is_scalar = !raw.get().starts_with(['[', '{']);
+    let value = if is_scalar { json::from_member(&name, &raw).map_err(invalid)? } else { Value::Array(Vec::new()) };
+    let value = match value {
         Value::Null => Property::Null,
         Value::Bool(value) => Property::Boolean(value),
         Value::String(text) => Property::Text(text),
@@ -236,23 +317,26 @@ fn check<T>(called: wasmtime::Result<Result<T, PublishError>>) -> Result<(), wit
 
 /// Omits the middle of a long stack trace.
 fn shorten(stack: &str) -> String {
-    let lines = Vec::from_iter(stack.lines());
-    let count_fitting = |lines: &mut dyn Iterator<Item = &&str>| {
-        let mut room = STACK_END;
-        let fits = |line: &&&str| {
-            let has_room = room > 0;
-            room = room.saturating_sub(line.len().min(1 << 10) + 8);
-            has_room
-        };
-        lines.take_while(fits).count()
-    };
-    let first = count_fitting(&mut lines.iter());
-    let last = count_fitting(&mut lines[first..].iter().rev());
-    match lines.len() - first - last {
+    let first = take_fitting(stack.lines());
+    let rest = stack.lines().count() - first.len();
+    let mut last = take_fitting(stack.lines().rev().take(rest));
+    last.reverse();
+    match rest - last.len() {
         0 => stack.to_owned(),
         omitted => {
             let notice = format!("… ({omitted} lines omitted)");
-            [&lines[..first], &[notice.as_str()], &lines[lines.len() - last..]].concat().join("\n")
+            [first.as_slice(), &[notice.as_str()], last.as_slice()].concat().join("\n")
         }
     }
+}
+
+/// The lines that fit into one end of a stack trace.
+fn take_fitting<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let mut room = STACK_END;
+    let fits = |line: &&str| {
+        let has_room = room > 0;
+        room = room.saturating_sub(line.len().min(1 << 10) + 8);
+        has_room
+    };
+    lines.take_while(fits).collect()
 }

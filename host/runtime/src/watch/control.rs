@@ -156,12 +156,6 @@ impl Folder {
                 errors.push(format!("[handler.{}]: {error}", handler.name()));
             }
         }
-        for service in self.registry.services() {
-            match self.runtime.load_service((self.config.configs)(service.name())) {
-                Ok(updated) => self.registry.insert_service(updated),
-                Err(error) => errors.push(format!("[handler.{}]: {error}", service.name())),
-            }
-        }
         errors
     }
 }
