@@ -8,3 +8,4 @@ pub mod capacity;
 pub(crate) mod pacer;
 pub(crate) mod slots;
 pub(crate) mod source_status;
+pub(crate) mod workers;

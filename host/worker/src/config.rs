@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::{
     admission::capacity::Growth, intake::Intake, limits::Limiter, nimbus::routing_keys::RoutingKeys, readers::Readers,
-    session_changes::SessionChanges, unreadable::Unreadable,
+    services::Hub, session_changes::SessionChanges, unreadable::Unreadable,
 };
 
 /// A store or an inbox under the name that configuration has for the place. Two of one name are one: endpoints that have it in common share its rows.
@@ -62,6 +62,9 @@ pub fn once<'a, T: ?Sized + 'a>(all: impl IntoIterator<Item = &'a Named<T>>) -> 
     found
 }
 
+/// The `concurrency` of a service's endpoint that only its workers limit.
+pub const UNLIMITED_CONCURRENCY: usize = 1 << 16;
+
 /// One endpoint: its source, its store, and how its decisions are carried out.
 #[derive(Clone)]
 pub struct EndpointConfig {
@@ -85,6 +88,8 @@ pub struct EndpointConfig {
     pub concurrency: usize,
     /// `None` makes `concurrency` a fixed limit.
     pub growth: Option<Growth>,
+    /// Set at a service's endpoint, whose `concurrency` is further limited by the room of this host's workers.
+    pub service: Option<Arc<Hub>>,
     /// `None` for an endpoint without rate or per-key limits.
     pub limiter: Option<Arc<Limiter>>,
     /// The most messages of one session that are fetched and committed together.

@@ -32,6 +32,10 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
     let mut has_served = false;
     loop {
         std::iter::from_fn(|| tasks.try_join_next()).for_each(report);
+        if slots.take_revocation() {
+            endpoint.capacity.load.set_idle(false);
+            config.engine.suspend().await;
+        }
         tokio::select! {
             () = slots.wait_for_any() => {}
             () = stop.wait() => break,
@@ -51,7 +55,7 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
         };
         let Some(pass) = pass.map(Arc::new) else { break };
         has_served = true;
-        let offer = slots.offer();
+        let Some(offer) = slots.offer() else { continue };
         let (claiming, enough) = match offer {
             Offer::Any(_) if pass.is_probe() => (config.engine.claim(1, CLAIM_WAIT), usize::MAX),
             Offer::Any(free) => (config.engine.claim(free, CLAIM_WAIT), free),
@@ -64,7 +68,7 @@ pub(crate) async fn serve(endpoint: Arc<Endpoint>) {
             () = endpoint.gate.closing.notified() => continue,
             claimed = claiming => claimed,
             // The engine can ask for more as soon as another slot is free.
-            () = slots.wait_for_more_than(enough) => continue,
+            () = slots.wait_for_change(enough) => continue,
             () = config.intake.left(&pass) => continue,
             () = stop.wait() => break,
             _ = changes.changed() => continue,

@@ -49,7 +49,7 @@ use crate::{
 
 const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 /// No message waits for an older skip: its control message may be lost.
-const SKIP_WAIT: Duration = Duration::from_secs(60);
+pub(crate) const SKIP_WAIT: Duration = Duration::from_secs(60);
 /// At most one line per endpoint and this time about the same outage (case A52).
 const LOG_EVERY: Duration = Duration::from_secs(1);
 
@@ -82,6 +82,8 @@ pub(crate) struct Endpoint {
     pub(crate) workflow_warnings: LogLimit,
     pub(crate) commit_warnings: LogLimit,
     pub(crate) capacity: Capacity,
+    /// The room of a service's workers has changed. Only the endpoint's dispatcher waits for it.
+    pub(crate) worker_change: Notify,
     /// All slots are in use, so other sessions may be waiting.
     pub(crate) is_saturated: AtomicBool,
     pub(crate) running: Running,

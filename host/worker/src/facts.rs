@@ -192,6 +192,12 @@ async fn query(
         let history = config.store.history(&config.name, &arrival.event_id).await?;
         crashes = evidence.weigh(&endpoint.rules, arrival, history);
     }
+    if config.service.is_some() && arrival.delivery_count > 1 {
+        let history = config.store.history(&config.name, &arrival.event_id).await?;
+        let is_broker_strict = !config.engine.is_atomic();
+        machine::count_service_deliveries(&endpoint.rules, &mut identified.arrival, &history, is_broker_strict);
+    }
+    let Identified { arrival, answer, .. } = &identified;
     // A resubmission with an open action runs as such.
     if arrival.may_be_sent_again(answer) && action.as_ref().is_none_or(|action| action.state != ActionState::Open) {
         let history = config.store.history(&config.name, &arrival.event_id).await?;
@@ -211,6 +217,10 @@ async fn query(
 }
 
 fn evidence(Endpoint { config, recorder, .. }: &Endpoint, provenance: Provenance) -> CrashEvidence {
+    // A service's job cannot crash the host.
+    if config.service.is_some() {
+        return CrashEvidence::default();
+    }
     let recorded = recorder.ended(&config.name, provenance.key);
     let recorded_alone = recorded > 0 && recorder.ended_alone(&config.name, provenance.key);
     let recorded = recorded.max(provenance.crashed_claims);

@@ -11,7 +11,7 @@ use sprag_core::{
     workflow::Definition,
 };
 use sprag_macros::async_trait;
-use sprag_runtime::{RunInput, RunOutput, workflow::WorkflowFunction};
+use sprag_runtime::{RunInput, RunOutput, Service, workflow::WorkflowFunction};
 use tokio::{sync::watch, time::Instant};
 
 /// One version of a handler.
@@ -24,6 +24,10 @@ pub trait Handler: Send + Sync + 'static {
         false
     }
     async fn run(&self, input: RunInput) -> RunOutput;
+    /// Set for a service. At an endpoint with a hub, its messages are not passed to [`Self::run`].
+    fn service(&self) -> Option<&Service> {
+        None
+    }
     /// Receives each result that is about to be committed, including a failure that the host imposed after the run.
     fn note_result(&self, _event: &EventId, _end: &End) {}
     /// The workflows that it declares. Their messages are not passed to [`Self::run`].
@@ -204,6 +208,22 @@ pub fn names(formats: &FormatConfig, arrival: &Arrival) -> Vec<EventType> {
     names
 }
 
+/// The same names in the order in which [`route`] tries them, each once.
+pub(crate) fn aliases(formats: &FormatConfig, arrival: &Arrival) -> Vec<EventType> {
+    let mut names = names(formats, arrival);
+    // The subject or `EventTypeId`, if `names` has added it.
+    if names.len() > arrival.decoded.event_types.len() {
+        names.rotate_right(1);
+    }
+    let mut aliases = Vec::with_capacity(names.len());
+    for name in names {
+        if !name.as_str().is_empty() && !aliases.contains(&name) {
+            aliases.push(name);
+        }
+    }
+    aliases
+}
+
 /// Finds a delivery's handler. Unless the endpoint says where the type is, a handler that claims the `EventTypeId` or
 /// the subject comes first, so that detecting a format never takes a message away from it.
 pub fn route(handlers: &dyn Handlers, endpoint: &EndpointName, formats: &FormatConfig, arrival: &Arrival) -> Resolved {
@@ -270,6 +290,10 @@ impl Handler for sprag_runtime::Handler {
 
     async fn run(&self, input: RunInput) -> RunOutput {
         sprag_runtime::Handler::run(self, input).await
+    }
+
+    fn service(&self) -> Option<&Service> {
+        sprag_runtime::Handler::service(self).map(Arc::as_ref)
     }
 
     fn workflows(&self) -> &[Definition] {

@@ -1,4 +1,5 @@
-//! Admission control for one endpoint: an operator's pause, a disabled source, a hold and the circuit breaker.
+//! Admission control for one endpoint: an operator's pause, a disabled source, a hold, a service without workers and
+//! the circuit breaker.
 //!
 //! A loop gets a [`Pass`] from [`Intake::until_admitted`] before it receives, and checks [`Intake::admits`] before each
 //! further message of a session. When admission ends, running messages finish and settle, and the loop releases its
@@ -45,6 +46,8 @@ pub enum Shown {
     Disabled(String),
     /// A connector holds the messages back, for this reason.
     Held(String),
+    /// No worker of the endpoint's service is connected to this host.
+    NoWorkers,
     /// The circuit is not closed.
     Circuit {
         state: State,
@@ -101,6 +104,7 @@ struct Inner {
     disabled: Option<String>,
     /// The reason for each hold, by the name of the connector's source.
     holds: BTreeMap<String, String>,
+    lacks_workers: bool,
     circuit: Option<Circuit>,
     /// The reason for the circuit's last change.
     reason: String,
@@ -113,7 +117,7 @@ struct Inner {
 
 impl Inner {
     fn is_unpaused(&self) -> bool {
-        matches!(self.pause, Some(None)) && self.disabled.is_none() && self.holds.is_empty()
+        matches!(self.pause, Some(None)) && self.disabled.is_none() && self.holds.is_empty() && !self.lacks_workers
     }
 
     fn current_probe<'a>(&self, pass: &'a Pass) -> Option<&'a Probe> {
@@ -315,6 +319,18 @@ impl Intake {
         self.wake.send_replace(());
     }
 
+    pub(crate) fn set_lacks_workers(&self, endpoint: &EndpointName, lacks_workers: bool) {
+        let mut inner = self.inner.lock();
+        if std::mem::replace(&mut inner.lacks_workers, lacks_workers) == lacks_workers {
+            return;
+        }
+        if lacks_workers {
+            info!(%endpoint, "no worker of the service is connected; this host takes no messages until one is");
+        }
+        inner.epoch += 1;
+        self.wake.send_replace(());
+    }
+
     /// Only the first call has an effect.
     pub fn set_discard_filter(&self, filter: DiscardFilter) {
         self.discard_filter.get_or_init(|| filter);
@@ -365,6 +381,7 @@ impl Intake {
                 let (state, reason) = (circuit.state(), inner.reason.clone());
                 Shown::Circuit { state, reason, wait: circuit.wait(self.origin.elapsed()) }
             }
+            (Some(None), _) if inner.lacks_workers => Shown::NoWorkers,
             (Some(None), _) => Shown::Open,
         }
     }

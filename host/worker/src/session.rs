@@ -55,6 +55,9 @@ const FETCH_BYTES: usize = 512 << 10;
 /// After so many fruitless tries in a row to form a batch, the rest of a fetch is processed singly.
 const BATCH_TRIES: u32 = 2;
 
+/// How many of a service's messages can wait for their next try under their claims, without using a slot.
+const MAX_DELAYED_CLAIMS: usize = 256;
+
 /// An error is the delay before the claim's messages are offered again.
 type Flow<T = ()> = Result<T, Duration>;
 
@@ -90,10 +93,16 @@ pub(crate) async fn hold(
     holder.yield_turn();
     drop(renewed);
     // An immediate release only waits for the broker, so the next claim can start meanwhile.
-    context.slot.lock().take_if(|_| delay.is_zero());
+    context.slot.lock().take_if(|_| delay.is_zero() || can_wait_without_slot(&endpoint));
     if let Err(error) = claim.release(delay).await {
         debug!(endpoint = %endpoint.config.name, session = holder.session(), %error, "cannot release a claim; its lock will expire");
     }
+}
+
+/// A service's slots stand for the room of its workers, which a message that waits for its next try does not use.
+fn can_wait_without_slot(Endpoint { config, capacity, .. }: &Endpoint) -> bool {
+    let (claims, slots) = (&capacity.load.claims, &capacity.load.worker_slots);
+    config.service.is_some() && claims.load(Ordering::Relaxed) <= slots.load(Ordering::Relaxed) + MAX_DELAYED_CLAIMS
 }
 
 /// Lets overlapping tries end before their session is released, and keeps their results for its next claim.
@@ -449,6 +458,7 @@ impl Holder<'_> {
             return delay;
         }
         self.context.permit.lock().take();
+        self.context.slot.lock().take_if(|_| can_wait_without_slot(self.context.endpoint));
         tokio::select! {
             () = self.context.claim.hold(delay) => {}
             () = self.context.endpoint.stop.wait() => {}

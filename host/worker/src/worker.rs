@@ -18,7 +18,7 @@ use sprag_core::{
 use sprag_store::{Store, Try, membership::Membership};
 use sprag_transport::{EntitySettings, Part, Place, Transport};
 use tokio::{
-    sync::{Semaphore, watch},
+    sync::{Notify, Semaphore, watch},
     task::JoinSet,
 };
 use tracing::{debug, warn};
@@ -173,6 +173,7 @@ impl Worker {
                 commit_warnings: Default::default(),
                 last_dispatch: Default::default(),
                 capacity: Capacity::new(config.concurrency, config.growth, load, Arc::clone(&loads)),
+                worker_change: Notify::new(),
                 is_saturated: false.into(),
                 running: running.clone(),
                 fetch_limit: 1.into(),
@@ -243,6 +244,7 @@ impl Worker {
             upkeep.spawn(Arc::clone(&endpoint.renewals).keep(endpoint.lock_duration));
             upkeep.spawn(upkeep::follow_pause(Arc::clone(endpoint), self.stop.clone()));
             upkeep.spawn(crate::admission::source_status::watch(Arc::clone(endpoint)));
+            upkeep.spawn(crate::admission::workers::follow(Arc::clone(endpoint)));
             upkeep.spawn(drain_requests::forward(Arc::clone(endpoint)));
             upkeep.spawn(takeover::find_sessions(Arc::clone(endpoint)));
             upkeep.spawn(dead_letters::watch(Arc::clone(endpoint)));

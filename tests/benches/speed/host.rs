@@ -124,6 +124,7 @@ impl Host {
                     name: endpoint(),
                     source: source(),
                     sql: None,
+                    service: None,
                     limiter: None,
                     resolver: None,
                     nimbus: Default::default(),

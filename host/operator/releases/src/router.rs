@@ -145,6 +145,10 @@ impl Handler for ObservedHandler {
         }
     }
 
+    fn service(&self) -> Option<&sprag_runtime::Service> {
+        self.handler.service()
+    }
+
     fn workflows(&self) -> &[Definition] {
         self.handler.workflows()
     }

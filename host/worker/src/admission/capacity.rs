@@ -81,6 +81,8 @@ impl Constraint {
 pub struct Load {
     pub claims: AtomicUsize,
     pub waiting: WaitCount,
+    /// At a service's endpoint, the claims that this host's workers have room for.
+    pub worker_slots: AtomicUsize,
     /// The steps that run beside another of their workflow.
     additional_steps: AtomicUsize,
     /// Since when it has asked its engine for work in vain.

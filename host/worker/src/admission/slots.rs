@@ -39,8 +39,11 @@ pub(crate) struct Slots<'a> {
     ordinary: Arc<Semaphore>,
     for_callers: Arc<Semaphore>,
     /// Ordinary slots that were found free. A lower limit does not revoke them, because the engine may have requests
-    /// for them in flight, and cancelling those can leave messages locked.
+    /// for them in flight, and cancelling those can leave messages locked. Only a service's endpoint does, because
+    /// its workers may have left.
     offered: usize,
+    /// Offered slots were revoked since the last call of [`Self::take_revocation`].
+    has_revoked: bool,
     /// The current size of [`Endpoint::turns`].
     turns: usize,
     waits: watch::Receiver<Waits>,
@@ -54,6 +57,7 @@ impl<'a> Slots<'a> {
             ordinary: Arc::new(Semaphore::new(PERMITS)),
             for_callers: Arc::new(Semaphore::new(CALLER_SLOTS)),
             offered: 0,
+            has_revoked: false,
             turns: endpoint.config.concurrency,
             waits: endpoint.capacity.load.waiting.subscribe(),
             warned_at: None,
@@ -70,33 +74,44 @@ impl<'a> Slots<'a> {
         };
         tokio::select! {
             biased;
-            () = self.wait_for_more_than(0) => {}
+            () = self.wait_until(|free| free > 0) => {}
             _ = caller_slot, if has_caller_slots => {}
         }
     }
 
-    /// At least one slot after [`Self::wait_for_any`].
-    pub(crate) fn offer(&mut self) -> Offer {
+    /// At least one slot after [`Self::wait_for_any`], unless it has been revoked since.
+    pub(crate) fn offer(&mut self) -> Option<Offer> {
         self.update(self.ordinary.available_permits());
         match self.offered {
-            0 => Offer::Callers(self.for_callers.available_permits()),
-            free => Offer::Any(free),
+            0 => self.endpoint.config.growth.map(|_| Offer::Callers(self.for_callers.available_permits())),
+            free => Some(Offer::Any(free)),
         }
     }
 
-    /// Waits until more than `count` ordinary slots are free.
-    pub(crate) async fn wait_for_more_than(&mut self, count: usize) {
+    /// Whether the engine may have requests in flight for slots that no longer exist.
+    pub(crate) fn take_revocation(&mut self) -> bool {
+        std::mem::take(&mut self.has_revoked)
+    }
+
+    /// Waits until more than `count` ordinary slots are free, or an offered one is revoked.
+    pub(crate) async fn wait_for_change(&mut self, count: usize) {
+        let offered = self.offered;
+        self.wait_until(|free| free > count || free < offered).await;
+    }
+
+    async fn wait_until(&mut self, is_enough: impl Fn(usize) -> bool) {
         loop {
             self.waits.mark_unchanged();
             let available = self.ordinary.available_permits();
             let limit = self.update(available);
-            if self.offered > count {
+            if is_enough(self.offered) {
                 return;
             }
             tokio::select! {
                 biased;
                 _ = self.ordinary.acquire_many(available as u32 + 1) => {}
                 _ = self.waits.changed(), if self.endpoint.config.growth.is_some() => {}
+                () = self.endpoint.worker_change.notified() => {}
                 () = sleep(RECHECK), if limit.constraint.is_some() => {}
             }
         }
@@ -116,7 +131,15 @@ impl<'a> Slots<'a> {
 
     fn update(&mut self, available: usize) -> Limit {
         let held = PERMITS - available;
-        let limit = self.endpoint.capacity.limit(&self.endpoint.config.name, held);
+        let mut limit = self.endpoint.capacity.limit(&self.endpoint.config.name, held);
+        if self.endpoint.config.service.is_some() {
+            let slots = self.endpoint.capacity.load.worker_slots.load(Ordering::Relaxed);
+            if slots <= limit.slots {
+                limit = Limit { slots, constraint: None };
+            }
+            self.has_revoked |= self.offered > slots.saturating_sub(held);
+            self.offered = self.offered.min(slots.saturating_sub(held));
+        }
         self.offered = self.offered.max(limit.slots.saturating_sub(held));
         self.endpoint.is_saturated.store(self.offered == 0, Ordering::Relaxed);
         self.report(limit.constraint.filter(|_| self.offered == 0), held);

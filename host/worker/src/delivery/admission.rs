@@ -18,7 +18,8 @@ use crate::{
 
 /// The right to run a message. A crash counts against the message for as long as this lasts.
 pub(super) struct Admission<'a> {
-    noted: Noted,
+    /// `None` for a service's job, which runs in another process.
+    noted: Option<Noted>,
     _permit: RunPermit,
     _running: Registered<'a, (Left, Instant)>,
 }
@@ -35,7 +36,8 @@ pub(super) async fn admit<'a>(context: ClaimContext<'a>, facts: &Facts) -> Resul
         () = endpoint.stop.wait() => return Err(Step::release(Duration::ZERO)),
     };
     let key = (name.clone(), facts.provenance.key);
-    let noted = endpoint.recorder.begin(key, &arrival.event_id, arrival.message_id.as_ref()).map_err(|error| {
+    let begin = || endpoint.recorder.begin(key, &arrival.event_id, arrival.message_id.as_ref());
+    let noted = endpoint.config.service.is_none().then(begin).transpose().map_err(|error| {
         error!(%error, "the flight recorder cannot be written: the message waits");
         Step::release(machine::backoff_delay(&endpoint.rules, arrival.delivery_count))
     })?;
@@ -44,14 +46,14 @@ pub(super) async fn admit<'a>(context: ClaimContext<'a>, facts: &Facts) -> Resul
 }
 
 /// Ends the admission, if there was one. A decided message also loses its count of crashes.
-pub(super) fn discharge(endpoint: &Endpoint, admission: Option<Admission<'_>>, facts: &Facts, step: &Step) {
+pub(super) fn discharge(endpoint: &Endpoint, mut admission: Option<Admission<'_>>, facts: &Facts, step: &Step) {
     let (recorder, is_decided) = (&endpoint.recorder, matches!(step, Step::Settled | Step::Postponed));
     if is_decided || matches!(step, Step::PutBack { counted: true, .. }) {
         endpoint.store_faults.forget(facts.provenance.key);
     }
-    let written = match (admission, is_decided) {
-        (Some(admission), true) => recorder.decided(admission.noted),
-        (Some(admission), false) => recorder.undecided(admission.noted),
+    let written = match (admission.as_mut().and_then(|admission| admission.noted.take()), is_decided) {
+        (Some(noted), true) => recorder.decided(noted),
+        (Some(noted), false) => recorder.undecided(noted),
         (None, true) => recorder.forget(&endpoint.config.name, facts.provenance.key),
         (None, false) => Ok(()),
     };

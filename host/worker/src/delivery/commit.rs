@@ -5,7 +5,7 @@ use std::time::Duration;
 use sprag_core::{
     circuit::Verdict,
     effect::{Commit, Effect, StoreWrite},
-    machine::Concluded,
+    machine::{self, Concluded},
     message::Origin,
     run::End,
 };
@@ -17,6 +17,7 @@ use super::{
     batch::{Batch, Staged},
     context::DeliveryContext,
     run::Run,
+    service,
     unapplied::Unapplied,
 };
 use crate::{
@@ -52,6 +53,7 @@ pub(super) async fn commit(
             return Ok(Box::pin(put_back(context, delay, *note, postpone, verdict, is_outage)).await);
         }
     };
+    service::cancel_if_skipped(endpoint, arrival, &commit).await.map_err(commit_error)?;
     if let Some(run) = run {
         erasure::guard_recording(config, &mut commit, &run.output.end, run.started_at).await.map_err(commit_error)?;
     }
@@ -155,12 +157,9 @@ async fn put_back(
 ) -> Step {
     let (config, arrival) = (&context.claim.endpoint.config, context.facts.arrival());
     let text = note.history.as_ref().and_then(|line| Some(line.error.as_ref()?.text.clone())).unwrap_or_default();
-    // An outage can last for days, so the history and the log get only a message's first wait.
-    let has_waited = match postpone {
-        Some(_) => context.known.state.backoff.as_ref().is_some_and(|backoff| backoff.event_id == arrival.event_id),
-        None => context.known.answer.owner.as_ref().is_some_and(|owner| owner.source_id.is_some()),
-    };
-    if is_outage && has_waited {
+    // If the history cannot be read, the note reports the store's error.
+    let is_known = |history: Vec<_>| machine::is_known_wait(&history, &text);
+    if is_outage && config.store.history(&config.name, &arrival.event_id).await.is_ok_and(is_known) {
         context.observer.keeps_waiting(&text, delay);
     } else {
         if let Err(step) = context.observer.note(note).await {

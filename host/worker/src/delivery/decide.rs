@@ -23,6 +23,8 @@ pub(super) enum Decision<'m> {
 pub(super) async fn decide<'m>(context: &mut DeliveryContext<'_, 'm>) -> Result<Decision<'m>, CommitError> {
     let (Endpoint { config, rules, .. }, arrival) = (context.claim.endpoint, context.facts.arrival());
     if context.known.claim == Claim::Nobody
+        // A service's types are those of its workers on all hosts.
+        && config.service.is_none()
         && let Some(step) = Box::pin(leave_to_other_host(context)).await
     {
         return Ok(Decision::Stop(step));

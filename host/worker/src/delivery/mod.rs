@@ -1,7 +1,7 @@
 //! The path of one message, in four steps with a file each:
 //!
 //! 1. [`decide`] asks the machine whether the message needs a run.
-//! 2. [`run`] runs its handler, or its workflow's turn.
+//! 2. [`run`] runs its handler, its workflow's turn, or its job in a [`service`].
 //! 3. [`conclude`] asks the machine what the run's result means.
 //! 4. [`commit`] applies the decision, or stages it in a [`Batch`].
 //!
@@ -23,6 +23,7 @@ mod last_try;
 mod recover;
 mod run;
 mod runner;
+mod service;
 mod store_errors;
 mod unapplied;
 
@@ -46,6 +47,7 @@ use self::{
 };
 use crate::{
     context::{ClaimContext, Incoming, Live, Processed, Step},
+    endpoint::Endpoint,
     facts::Facts,
     handlers,
     workflows::{self, WorkflowFacts},
@@ -64,6 +66,10 @@ pub(crate) async fn process<'a>(
     let (endpoint, before) = (claim.endpoint, live.clone());
     let arrival = facts.arrival();
     let handler = handlers::select(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, arrival);
+    let handler = match service::check_type(endpoint, arrival, handler).await {
+        Ok(handler) => handler,
+        Err(error) => return release_for_store(endpoint, facts, &error).await.into(),
+    };
     let mut workflow = None;
     if arrival.reuse.is_none() && workflows::may_concern(&endpoint.workflows, arrival, &before.state, &handler) {
         let step_tries = claim.step_tries.get_or_init(Arc::default);
@@ -74,11 +80,7 @@ pub(crate) async fn process<'a>(
         match Box::pin(routing).await {
             Ok(found) if *passes_block && found.turn.is_none() => return Step::Drain.into(),
             Ok(found) => workflow = Some(found),
-            Err(error) => {
-                endpoint.wait_for_store(&error).await;
-                facts.lease.release().await;
-                return Step::release(Duration::ZERO).into();
-            }
+            Err(error) => return release_for_store(endpoint, facts, &error).await.into(),
         }
     }
     let mut known = facts.known(claim, &before, &handler, too_large);
@@ -105,6 +107,12 @@ pub(crate) async fn process<'a>(
         context.memos.clear();
     }
     context.finish(step).await
+}
+
+async fn release_for_store(endpoint: &Endpoint, facts: &Facts, error: &sprag_store::Error) -> Step {
+    endpoint.wait_for_store(error).await;
+    facts.lease.release().await;
+    Step::release(Duration::ZERO)
 }
 
 async fn attempt_until_done(context: &mut DeliveryContext<'_, '_>) -> Step {
@@ -139,6 +147,12 @@ async fn attempt(context: &mut DeliveryContext<'_, '_>, last_run: &mut Option<Ru
     }
     let strands = handlers::strands(&concluded);
     let step = commit(context, concluded, last_run.as_ref()).await?;
+    // After any other step, the job's result stays for the next delivery.
+    if matches!(step, Step::Settled | Step::Postponed | Step::PutBack { .. })
+        && let Some(receipt) = last_run.as_mut().and_then(|run| run.receipt.take())
+    {
+        receipt.settle();
+    }
     if strands && matches!(step, Step::Settled) {
         let endpoint = context.claim.endpoint;
         endpoint.handlers.note_stranded(&endpoint.config.name, context.facts.arrival());

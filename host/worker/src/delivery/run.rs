@@ -1,4 +1,4 @@
-//! Step 2: runs the handler, or the workflow's turn.
+//! Step 2: runs the handler, the workflow's turn, or the service's job.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use sprag_engine::{CommitError, commit_error};
 use sprag_runtime::{RequestGate, RunInput, RunOutput, RunSql, StateReader, waiting};
 use tracing::warn;
 
-use super::{admission, context::DeliveryContext, interruption, runner::Runner, store_errors};
+use super::{admission, context::DeliveryContext, interruption, runner::Runner, service::ServiceRun, store_errors};
 use crate::{
     config::EndpointConfig,
     contention::LockingReader,
@@ -26,6 +26,7 @@ use crate::{
     limits::Permit,
     outbox::outgoing,
     resource::{Resource, key_id},
+    services::Receipt,
     shared_commit,
     signal::Counters,
     sql::Transaction,
@@ -79,6 +80,7 @@ pub(super) async fn run<'r>(
         match executed {
             Ok(run) => *last_run = Some(run),
             Err(Obstacle::Batch) => return Ok(Ran::Stop(Step::Repeat)),
+            Err(Obstacle::Stop) => return Ok(Ran::Stop(Step::release(Duration::ZERO))),
             Err(Obstacle::Memory(text)) => {
                 context.observer.put_back(text, MEMORY_DELAY);
                 return Ok(Ran::Stop(Step::release(MEMORY_DELAY)));
@@ -101,6 +103,8 @@ enum Obstacle {
     Lock,
     /// The host has ended it to free its memory.
     Memory(String),
+    /// The host stops, and leaves a service's job under its worker's lease.
+    Stop,
 }
 
 async fn execute(
@@ -112,7 +116,7 @@ async fn execute(
     let started_at = context.claim.endpoint.dispatch_time();
     if let Some((end, summary)) = result_without_run(context.claim.endpoint, context.facts, runner).await? {
         let output = timers::not_run(end);
-        return Ok(Ok(Run { output, summary, reply: None, started_at, precedes_skip: false, transaction: None }));
+        return Ok(Ok(Run::new(output, summary, started_at, None)));
     }
     let speculative = context.batch.as_ref().is_some_and(|batch| !batch.is_empty());
     if speculative && !runner.can_run_ahead() {
@@ -129,25 +133,28 @@ async fn execute(
     let request_gate = fence.claim.is_unflushed().then(Arc::<RequestGate>::default);
     context.runs += 1;
     waiting::set_in_workflow(matches!(runner, Runner::Turn(_)));
-    let running = pin!(runner.run(
-        fence,
-        run_resources(context, transaction.clone()),
-        context.runs > 1,
-        RunInput {
-            dispatched_at: started_at,
-            ..run_input(context, runner, attempt, speculative, transaction.as_ref(), request_gate.clone())
-        },
-    ));
-    let (output, summary) = match &request_gate {
-        _ if speculative => match tokio::time::timeout(shared_commit::MAX_WAIT, running).await {
-            Ok((output, summary)) if !output.external => (output, summary),
-            _ => return Ok(Err(Obstacle::Batch)),
-        },
-        Some(gate) => {
-            let output = fence.flush_before_requests(gate, running).await;
-            output.inspect_err(|_| transaction.iter().for_each(|transaction| transaction.end()))?
+    let input = RunInput {
+        dispatched_at: started_at,
+        ..run_input(context, runner, attempt, speculative, transaction.as_ref(), request_gate.clone())
+    };
+    let (mut receipt, mut precedes_skip) = (None, false);
+    let (output, summary) = if let Some(service) = ServiceRun::of(context, runner) {
+        let Some(ended) = Box::pin(service.run(input)).await? else { return Ok(Err(Obstacle::Stop)) };
+        (receipt, precedes_skip) = (ended.receipt, ended.precedes_skip);
+        (ended.output, runner.summary())
+    } else {
+        let running = pin!(runner.run(fence, run_resources(context, transaction.clone()), context.runs > 1, input));
+        match &request_gate {
+            _ if speculative => match tokio::time::timeout(shared_commit::MAX_WAIT, running).await {
+                Ok((output, summary)) if !output.external => (output, summary),
+                _ => return Ok(Err(Obstacle::Batch)),
+            },
+            Some(gate) => {
+                let output = fence.flush_before_requests(gate, running).await;
+                output.inspect_err(|_| transaction.iter().for_each(|transaction| transaction.end()))?
+            }
+            None => running.await,
         }
-        None => running.await,
     };
 
     if !end_run(context, &output, &summary).await || output.lacks_memory {
@@ -162,10 +169,11 @@ async fn execute(
     report_run(context, &output, &summary, attempt);
     rollback.disarm();
     let endpoint = context.claim.endpoint;
-    let run = Run { output, summary, reply: None, started_at, precedes_skip: false, transaction };
+    let mut run = Run::new(output, summary, started_at, transaction);
+    (run.receipt, run.precedes_skip) = (receipt, precedes_skip);
     let mut run = run.prepare_commit(endpoint, context.facts.arrival());
-    if matches!(run.output.end, End::Transient { .. }) && !run.output.store_failed && context.known.answer.is_pending()
-    {
+    let is_transient = matches!(run.output.end, End::Transient { .. }) && !run.output.store_failed;
+    if is_transient && !precedes_skip && context.known.answer.is_pending() {
         run.precedes_skip = Box::pin(endpoint.has_queued_skip(context.claim.claim.session())).await?;
     }
     Ok(Ok(run))
@@ -216,7 +224,6 @@ fn run_input(
     let endpoint = context.claim.endpoint;
     let config = &endpoint.config;
     let arrival = context.facts.arrival();
-    let id_source = arrival.id_source();
     RunInput {
         endpoint: config.name.clone(),
         decoded: Arc::clone(&arrival.decoded),
@@ -230,8 +237,7 @@ fn run_input(
         attempt,
         delivery_count: machine::delivery_count(arrival, &context.known),
         source: arrival.source_text().to_owned(),
-        id_seed: Some(endpoint.rules.seal.id_seed(&id_source)),
-        id_source,
+        id_seed: Some(endpoint.rules.seal.id_seed(&arrival.id_source())),
         dispatched_at: Timestamp::default(),
         source_entity: config.source.clone(),
         destinations: config.destinations_for(&arrival.message),
@@ -309,6 +315,8 @@ pub(super) struct Run {
     pub(super) started_at: Timestamp,
     /// Its result is transient, and an operator's skip is queued behind its message.
     pub(super) precedes_skip: bool,
+    /// Set if a service's job has ended. Its worker keeps the result until this is settled.
+    pub(super) receipt: Option<Receipt>,
     transaction: Option<Arc<Transaction>>,
 }
 
@@ -320,6 +328,15 @@ impl Drop for Run {
 }
 
 impl Run {
+    fn new(
+        output: RunOutput,
+        summary: RunSummary,
+        started_at: Timestamp,
+        transaction: Option<Arc<Transaction>>,
+    ) -> Self {
+        Self { output, summary, reply: None, started_at, precedes_skip: false, receipt: None, transaction }
+    }
+
     /// Separates the reply, addresses the outgoing messages, and ends a transaction that the commit does not need.
     fn prepare_commit(mut self, endpoint: &Endpoint, arrival: &Arrival) -> Self {
         self.reply = Reply::take(&mut self.output.unit);
@@ -346,6 +363,8 @@ impl Run {
         self.transaction.take().iter().for_each(|transaction| transaction.end());
         self.output.unit = UnitOfWork { recording: self.output.unit.recording.take(), ..UnitOfWork::default() };
         (self.output.end, self.reply) = (end, None);
+        // No rollback reaches what a service's job has done.
+        self.output.is_in_doubt = self.receipt.is_some();
         self
     }
 

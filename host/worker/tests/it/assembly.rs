@@ -154,6 +154,7 @@ pub(crate) fn endpoint(
         max_batch: 64,
         concurrency: setup.concurrency,
         growth: setup.growth,
+        service: None,
         inbox: setup.inbox.then(|| InboxConfig { lease: setup.lease, ..setup.remembers.clone() }),
         retry: setup.retry.clone(),
         formats: Default::default(),

@@ -52,6 +52,7 @@ mod retries;
 mod round_proxy;
 mod scale;
 mod script;
+mod service_jobs;
 mod session_expiry;
 mod size;
 mod sql;
