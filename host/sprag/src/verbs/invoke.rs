@@ -195,8 +195,6 @@ fn run_input(args: &InvokeArgs, endpoint: &Endpoint, config: &Config) -> Result<
         endpoint: endpoint.name.clone(),
         source_entity: endpoint.source.clone(),
         source: args.id.clone(),
-        // Each command is a new run, with its own idempotency keys.
-        id_source: format!("invoke {} {}", sprag_clock::since_epoch().as_nanos(), std::process::id()),
         dispatched_at: sprag_clock::now(),
         message_id: message.message_id.clone(),
         event_id: decoded.event_id.clone().unwrap_or_else(|| message.event_id(|| args.id.as_str().into())),
