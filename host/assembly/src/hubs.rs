@@ -12,6 +12,10 @@ use sprag_worker::{
     config::UNLIMITED_CONCURRENCY,
     services::{FrameLimits, Hub, HubConfig, LEASE},
 };
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 use crate::{
     failure::Failure,
@@ -23,6 +27,9 @@ use crate::{
 const DEV_LEASE: Duration = Duration::from_secs(3);
 /// JSON escapes a byte with at most six, and the event's properties are escaped once more.
 const ESCAPING: usize = 8;
+/// How long a stopping host keeps its workers, so that it can acknowledge the results that it is committing. They must
+/// not sit idle for its components' whole grace period.
+const COMMIT_GRACE: Duration = Duration::from_secs(1);
 /// How long workers can delay the exit by not closing their connections.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -65,13 +72,22 @@ pub(crate) fn attach(plan: &Plan, membership: &Membership, endpoints: &mut [Endp
 pub(crate) struct HubsPart(pub WorkerSockets);
 
 impl Part for HubsPart {
-    fn start(self: Box<Self>, _: &Stop) -> Result<Vec<StopStep>, Failure> {
+    fn start(self: Box<Self>, stop: &Stop) -> Result<Vec<StopStep>, Failure> {
         let sockets = self.0;
-        let tasks = tokio::task::JoinSet::from_iter(sockets.hubs().map(|hub| Arc::clone(hub).maintain()));
+        let mut tasks = JoinSet::new();
+        for hub in sockets.hubs() {
+            tasks.spawn(Arc::clone(hub).maintain());
+            let (hub, stop) = (Arc::clone(hub), stop.clone());
+            tasks.spawn(async move {
+                stop.wait().await;
+                sleep(COMMIT_GRACE).await;
+                hub.close().await;
+            });
+        }
         Ok(vec![StopStep::infallible(StopPhase::Hubs, async move {
             join_all(sockets.hubs().map(|hub| hub.close())).await;
             drop(tasks);
-            if tokio::time::timeout(CLOSE_TIMEOUT, sockets.closed()).await.is_err() {
+            if timeout(CLOSE_TIMEOUT, sockets.closed()).await.is_err() {
                 tracing::debug!("some workers have not closed their connections");
             }
         })])

@@ -43,7 +43,7 @@ pub(crate) enum StopPhase {
     Signal,
     /// Running handlers get the grace period.
     Worker,
-    /// Services' workers stay connected for the grace period, so that their results are committed.
+    /// Follows the worker, whose last commits finish services' jobs.
     Hubs,
     /// Publishers outlast the worker's outbox relay.
     Connectors,

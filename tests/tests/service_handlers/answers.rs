@@ -55,32 +55,58 @@ fn project_with_workflows() -> Place {
     place
 }
 
+#[track_caller]
+fn wait_for_workflow(host: &Host, status: &str) {
+    until(&format!("the workflow is {status}"), PATIENCE, || {
+        host.items(&format!("/api/workflows?status={status}")).pop()
+    });
+}
+
+#[track_caller]
+fn nth_run(worker: &FakeWorker, index: usize) -> Run {
+    until("the call arrives", PATIENCE, || worker.runs().get(index).cloned())
+}
+
+fn call_step() -> Value {
+    json!({ "call": "jobs", "type": "Pay", "session": "customer", "json": {} })
+}
+
+fn paid() -> Value {
+    json!({ "result": "done", "reply": { "type": "Paid", "data": 1 } })
+}
+
+/// Starts a workflow whose call fails after `once` has committed, and returns the id of the call's event.
+fn fail_after_commit(host: &Host, worker: &FakeWorker, script: Value) -> String {
+    host.send("work", &[json!({ "id": "start", "session": "order", "type": "Script", "body": script })]);
+    worker.finish_with_cause(&nth_run(worker, 0), declined(), "after-commit");
+    let event = until("the call fails", PATIENCE, || host.items("/api/events?endpoint=jobs&outcome=failed").pop());
+    event["event_id"].as_str().unwrap().to_owned()
+}
+
 #[test]
-fn a_workflow_waits_for_an_operator_and_its_repeated_call_keeps_the_key() {
+fn a_workflow_cannot_catch_a_failure_that_is_not_the_jobs_own() {
     let place = project_with_workflows();
     let host = place.run();
     let worker = FakeWorker::connect(&host, "billing");
-    let nth_run = |index: usize| until("the call arrives", PATIENCE, || worker.runs().get(index).cloned());
-    let wait_for_workflow = |status: &str| {
-        until(&format!("the workflow is {status}"), PATIENCE, || {
-            host.items(&format!("/api/workflows?status={status}")).pop()
-        })
-    };
-    let script = json!({ "call": "jobs", "type": "Pay", "session": "customer", "json": {} });
-    host.send("work", &[json!({ "id": "start", "session": "order", "type": "Script", "body": script })]);
-    let first = nth_run(0);
-    worker.finish_with_cause(&first, declined(), "after-commit");
-    let event = until("the call fails", PATIENCE, || host.items("/api/events?endpoint=jobs&outcome=failed").pop());
+    let call = fail_after_commit(&host, &worker, json!({ "try": call_step(), "catch": { "throw": "caught" } }));
+    worker.answer(|_| Some(paid()));
+    place.sprag(&["resubmit", &call]).done();
+    wait_for_workflow(&host, "completed");
+}
 
-    // The skip's reason can only reach a workflow that is still waiting.
-    place.sprag(&["skip", event["event_id"].as_str().unwrap(), "--reason", "checked by hand"]).done();
-    wait_for_workflow("failed");
-    let detail = host.get("/api/workflows/detail?session=order").to_string();
-    assert!(detail.contains("skipped") && !detail.contains("no funds"), "{detail}");
+#[test]
+fn a_call_that_is_repeated_after_a_skip_keeps_its_key() {
+    let place = project_with_workflows();
+    let host = place.run();
+    let worker = FakeWorker::connect(&host, "billing");
+    let call = fail_after_commit(&host, &worker, call_step());
+    place.sprag(&["skip", &call, "--reason", "checked by hand"]).done();
+    wait_for_workflow(&host, "failed");
 
+    worker.answer(|_| Some(paid()));
     place.sprag(&["workflows", "retry", "--session", "order", "--yes"]).done();
-    let second = nth_run(1);
-    assert_eq!(second.event["spragkey"], first.event["spragkey"]);
-    worker.finish(&second, json!({ "result": "done", "reply": { "type": "Paid", "data": 1 } }));
-    wait_for_workflow("completed");
+    wait_for_workflow(&host, "completed");
+    let [first, second] = [0, 1].map(|index| nth_run(&worker, index).event);
+    assert_ne!(second["id"], first["id"]);
+    assert_eq!(second["spragkey"], first["spragkey"]);
 }

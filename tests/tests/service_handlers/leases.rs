@@ -77,7 +77,7 @@ fn a_job_that_a_new_connection_omits_is_sent_again() {
 
 #[test]
 fn a_job_outlives_the_stops_and_the_crash_of_its_host() {
-    let place = project(&format!("host.shutdown_grace = '100ms'\n{ONE_DELIVERY}"), "");
+    let place = project(&format!("host.shutdown_grace = '1h'\n{ONE_DELIVERY}"), "");
     let mut host = place.run();
     let worker = FakeWorker::connect(&host, "billing");
     host.send("jobs", &[job("m", "s"), job("next", "s")]);

@@ -204,21 +204,3 @@ fn killing_a_stopping_worker_is_no_interruption() {
     let _worker = completing_worker(&host);
     host.outcome("m", "completed");
 }
-
-#[test]
-fn a_stopping_host_commits_the_results_that_arrive_in_its_grace_period() {
-    let place = project(&format!("host.shutdown_grace = '1h'\n{ONE_DELIVERY}"), "");
-    let mut host = place.run();
-    let worker = FakeWorker::connect(&host, "billing");
-    host.send("jobs", &[job("m", "s")]);
-    let run = worker.run_of("m");
-    host.signal(libc::SIGTERM).unwrap();
-    until("the host is stopping", PATIENCE, || host.log().contains("stopping").then_some(()));
-    worker.finish(&run, done());
-    assert_eq!(host.wait(PATIENCE).code(), Some(0), "{}", host.log());
-
-    let host = place.run();
-    worker.reconnect(&host);
-    host.outcome("m", "completed");
-    assert_eq!(worker.event_ids(), ["m"]);
-}
