@@ -6,6 +6,8 @@ import logging
 import sys
 import threading
 import unittest
+from contextlib import suppress
+from datetime import timedelta
 from queue import Queue
 from typing import Any
 
@@ -46,6 +48,19 @@ class Jobs(WorkerTestCase):
         thread.join(LIMIT)
         self.assertEqual((thread.is_alive(), self.service.is_healthy()), (False, False))
         self.assertEqual(self.host.close_codes.get(timeout=LIMIT), 1000)
+
+    def test_only_an_overdue_job_is_a_stall(self) -> None:
+        @self.service.on("Test")
+        def handle(delivery: Delivery) -> None:
+            with suppress(asyncio.CancelledError):
+                delivery.sleep(LIMIT)
+            delivery.reply("State", json=[delivery.cancelled, self.service.is_stalled(), self.service.is_healthy()])
+
+        self.start(unhealthy_after=timedelta(0))
+        self.assertEqual(self.host.run(time_ms=500)["reply"]["data"], [True, True, False])
+        self.host.server.shutdown()
+        self.host.socket.close(1001)
+        self.assertFalse(self.service.is_stalled())
 
     def test_jobs_reuse_a_thread_but_share_no_context(self) -> None:
         variable, seen = contextvars.ContextVar("variable", default="unset"), set()

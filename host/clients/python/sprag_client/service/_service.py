@@ -87,6 +87,10 @@ class Service:
         workers = self._find_workers()
         return bool(workers) and all(worker.is_healthy() for worker in workers)
 
+    def is_stalled(self) -> bool:
+        """Whether `Worker.is_stalled` is true for one of this service's workers. It suits a liveness probe."""
+        return any(worker.is_stalled() for worker in self._find_workers())
+
     def invoke(self, message: Message, *, attempt: int = 1, delivery_count: int = 1) -> dict[str, Any]:
         """Calls a handler from a unit test, and returns the protocol's result, such as `{"result": "done"}`.
 

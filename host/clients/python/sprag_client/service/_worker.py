@@ -39,7 +39,7 @@ class WorkerOptions(TypedDict, total=False):
     stop_grace: timedelta
     """How long a stop lets jobs run before it cancels them. The default is 20 seconds."""
     unhealthy_after: timedelta
-    """How long a job may outlast its time limit before the worker is unhealthy. The default is 30 seconds."""
+    """How long a job may outlast its time limit before the worker is stalled. The default is 30 seconds."""
 
 
 class Worker:
@@ -73,8 +73,12 @@ class Worker:
         self._thread = threading.Thread(target=self._keep_lease, args=[grace], name="sprag-lease", daemon=True)
 
     def is_healthy(self) -> bool:
-        """Whether a host is renewing the lease, and no job has outlasted its time limit by `unhealthy_after`."""
-        return self in running_workers and self._lease.is_connected and not self._runs.is_overdue(self._overdue_seconds)
+        """Whether a host is renewing the lease, and the worker is not stalled."""
+        return self in running_workers and self._lease.is_connected and not self.is_stalled()
+
+    def is_stalled(self) -> bool:
+        """Whether a job has outlasted its time limit by `unhealthy_after`. Only a restart ends such a job."""
+        return self._runs.is_overdue(self._overdue_seconds)
 
     def stop(self) -> None:
         """Begins a graceful stop, and returns at once. Any thread, job or signal handler can call it."""
