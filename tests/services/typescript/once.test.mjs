@@ -261,19 +261,21 @@ test("an effect from a driver's callback fails, and one after awaiting it is sto
   for (const handler of [afterAwait, inCallback]) assert.equal((await run(handler, { id: "m" })).publish.length, 1);
 });
 
-test("an error after a joined transaction is the job's own answer only if that has rolled back", async (context) => {
+test("an error is not the job's own answer while a joined transaction can still commit", async (context) => {
   const { database, transact } = await openWithTables(context, "pg", "postgresql");
+  const events = new EventEmitter();
+  let committed;
   const { host } = await startWorker(context, {
     async Test(message) {
-      await transact(async (tx) => {
+      committed = transact(async (tx) => {
         await message.once(database.join(tx), () => {});
-        if (message.json().rollsBack) throw new Error("before the commit");
+        await Promise.all([once(events, "commit"), events.emit("finished")]);
       });
-      throw new Error("after the commit");
+      await Promise.all([committed, once(events, "finished").then(() => Promise.reject(new Error("other work")))]);
     },
   });
-  const before = await host.run({ data: '{"rollsBack":true}' });
-  assert.deepEqual([before.result.text, before.cause], ["before the commit", undefined]);
-  const after = await host.run();
-  assert.deepEqual([after.result.text, after.cause], ["after the commit", "after-commit"]);
+  const { result, cause } = await host.run();
+  events.emit("commit");
+  await committed;
+  assert.deepEqual([result.text, cause], ["other work", "after-commit"]);
 });

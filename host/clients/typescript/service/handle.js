@@ -5,7 +5,7 @@ import { asTransient } from "./database-errors.js";
 import { Effects } from "./effects.js";
 import { decodeUtf8 } from "./event.js";
 import { hasCommitted, runOnce } from "./once.js";
-import { deadLetter, errorResult, failed, isFailure, messageOf, wait } from "./results.js";
+import { deadLetter, errorResult, isFailure, messageOf, refusedResult, wait } from "./results.js";
 
 /** @import * as api from "./index.js" */
 /** @import { ServiceEvent } from "./event.js" */
@@ -70,12 +70,10 @@ export async function handleEvent(handlers, event, aliases, signal) {
     return running;
   }
 
+  const message = createMessage({ ...event, attributes: { ...event.attributes, type } }, effects, once, signal);
   const handlerErrors = [];
   try {
-    await handler.call(
-      handlers,
-      createMessage({ ...event, attributes: { ...event.attributes, type } }, effects, once, signal),
-    );
+    await handler.call(handlers, message);
   } catch (error) {
     handlerErrors.push(asTransient(error) ?? error);
   }
@@ -85,17 +83,16 @@ export async function handleEvent(handlers, event, aliases, signal) {
   effects.close();
 
   const errors = [...onceErrors, ...handlerErrors];
-  let mayHaveCommitted = progress.hasFinished;
+  const { isRepeat, hasFinished } = progress;
   try {
-    if (progress.hasFinished && !(await hasCommitted(call?.target, event))) {
-      mayHaveCommitted = false;
-      errors.push(failed("once-aborted", "the handler ended without committing the transaction that once joined"));
+    if (errors.length === 0 && call && !(await hasCommitted(call.target, event))) {
+      return refusedResult("once-aborted", "the handler ended without committing the transaction that once joined");
     }
   } catch (error) {
     errors.push(error);
   }
-  const { isRepeat } = progress;
   const result = errors.length > 0 ? errorResult(errors[0]) : effects.toResult();
-  const isAfterCommit = isFailure(result) && (mayHaveCommitted || isRepeat);
+  // A joined transaction counts as committed, because its commit can still be under way when the handler fails.
+  const isAfterCommit = isFailure(result) && (hasFinished || isRepeat);
   return { ...result, isRepeat, cause: isAfterCommit ? "after-commit" : undefined };
 }
