@@ -34,7 +34,7 @@ internal static partial class Log
     public static partial void LogCallbackError(this ILogger logger, Exception error, string job);
 
     [LoggerMessage(10, LogLevel.Warning,
-        "The thread pool's minimum cannot be raised to {Threads}, so jobs that block can make the worker lose its "
-        + "lease; set System.Threading.ThreadPool.MinThreads to at least that, and MaxThreads above it")]
+        "The thread pool's minimum cannot be raised to {Threads}, so jobs that block can keep the worker from "
+        + "reconnecting; remove the application's fixed MinThreads or MaxThreads, or raise them to that")]
     public static partial void LogFixedThreadPool(this ILogger logger, int threads);
 }

@@ -1,6 +1,9 @@
+using System.Diagnostics.CodeAnalysis;
+
 namespace Sprag.Client;
 
 // Keeps the worker connected, and renews its lease.
+[SuppressMessage("Design", "CA1001", Justification = "The worker's thread disposes the connection when it ends.")]
 internal sealed partial class Worker
 {
     private const double MaxHelloInterval = 2, WelcomeTimeout = 5, CloseTimeout = 1, MinBackoff = 0.1, MaxBackoff = 1;
@@ -12,7 +15,7 @@ internal sealed partial class Worker
 
     private Connection? connection;
     private long connectionNumber;
-    private bool isOpen;
+    private bool isOpen, isAwaitingPool;
 
     // The latest on this connection.
     private Welcome? welcome;
@@ -25,15 +28,21 @@ internal sealed partial class Worker
         if (connection is null)
         {
             if (loop.IsDue(connectAt)) Connect();
+            return;
         }
-        else if (loop.IsDue(lastHeard + WelcomeTimeout))
-        {
-            Disconnect($"the host has not answered for {WelcomeTimeout} s");
-        }
-        else if (isOpen && loop.IsDue(lastHello + helloInterval))
-        {
-            SendHello();
-        }
+        if (isOpen && loop.IsDue(lastHello + helloInterval)) SendHello();
+        if (isAwaitingPool || !loop.IsDue(lastHeard + WelcomeTimeout)) return;
+        // A starved thread pool can hold a welcome back, and could not open another connection either. The hellos
+        // still get through, so the decision waits until the pool has done the work that is ahead in its queue.
+        isAwaitingPool = true;
+        ThreadPool.QueueUserWorkItem(_ => loop.Post(DisconnectIfSilent));
+    }
+
+    private void DisconnectIfSilent()
+    {
+        isAwaitingPool = false;
+        if (connection is null || loop.Now < lastHeard + WelcomeTimeout) return;
+        Disconnect($"the host has not answered for {WelcomeTimeout} s");
     }
 
     private void Connect()

@@ -1,4 +1,4 @@
-"""Checks the NuGet package of the .NET library."""
+"""The tests of the .NET library that cannot run inside its own process."""
 
 import subprocess
 import unittest
@@ -7,8 +7,8 @@ from zipfile import ZipFile
 
 from combinations import LANGUAGES
 from databases import SCRATCH
-from fixture import LIMIT
-from services import ROOT
+from fixture import LIMIT, until
+from services import ROOT, Library, LibraryTestCase
 
 
 @unittest.skipUnless("dotnet" in LANGUAGES, "SPRAG_SERVICES does not select dotnet")
@@ -24,3 +24,18 @@ class Package(unittest.TestCase):
             nuspec = ElementTree.fromstring(package.read("Sprag.Hosting.nuspec"))
         self.assertEqual([it.get("name") for it in nuspec.findall(".//{*}frameworkReference")], [])
         self.assertEqual([it.get("id") for it in nuspec.findall(".//{*}dependency")], ["Sprag.Client"])
+
+
+@unittest.skipUnless("dotnet" in LANGUAGES, "SPRAG_SERVICES does not select dotnet")
+class ThreadPool(LibraryTestCase):
+    def test_a_starved_pool_costs_neither_the_lease_nor_the_connection(self) -> None:
+        library = Library("dotnet", "dotnet", {"DOTNET_ThreadPool_ForceMaxWorkerThreads": "2"})
+        worker, blocker = self.start_worker(library, CONCURRENCY=4), self.new_blocker()
+        jobs = [worker.host.start(blocker.step) for _ in range(4)]
+        connection = worker.host.connection
+        until(lambda: len(connection.hellos[-1]["jobs"]) >= 2)
+        # These take longer than the 5 s for which a worker waits for a welcome.
+        connection.await_hello(60)
+        blocker.release()
+        self.assertEqual([job.finish() for job in jobs], [{"result": "done"}] * 4)
+        self.assertIn("minimum cannot be raised", worker.log.read_text())
