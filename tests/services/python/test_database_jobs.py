@@ -1,7 +1,7 @@
 """Jobs of a worker that use the PostgreSQL database in DATABASE_URL: Django's connections, and errors at a commit."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing
 from typing import Any
 from unittest.mock import patch
 
@@ -83,15 +83,19 @@ class Causes(WorkerTestCase, test_once.Fixture):
         self.assert_failure("Constraint", None, 0)
         self.assert_failure("Hook", "after-commit", 1)
 
-    def test_an_error_after_a_joined_once_is_an_answer_only_if_nothing_has_committed(self) -> None:
-        @self.service.on("Rollback", "Commit")
+    def test_no_failure_after_a_joined_once_is_an_answer(self) -> None:
+        connection = self.enterContext(closing(psycopg.connect(self.url)))
+
+        @self.service.on("Return", "Raise")
         def join(delivery: Delivery) -> None:
-            with psycopg.connect(self.url) as connection, suppress(RuntimeError), connection.transaction():
-                delivery.once(Psycopg(connection, join=True), lambda: connection.execute(INSERT))
-                if delivery.type == "Rollback":
-                    crash()
-            crash()
+            connection.execute("SELECT 1")
+            delivery.once(Psycopg(connection, join=True), lambda: connection.execute(INSERT))
+            if delivery.type == "Raise":
+                crash()
 
         self.start()
-        self.assert_failure("Rollback", None, 0)
-        self.assert_failure("Commit", "after-commit", 1)
+        self.assert_failure("Return", "refused", 0)
+        self.assert_failure("Raise", "after-commit", 0)
+        # A commit can follow the handler's end.
+        connection.commit()
+        self.assertEqual(self.count(), 2)

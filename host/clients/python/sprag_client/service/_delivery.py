@@ -15,7 +15,7 @@ from ._arguments import check_name, check_optional, check_text, to_milliseconds,
 from ._database import AsyncDatabase, Database
 from ._effects import Content, Effects, write_message
 from ._event import Event
-from ._failures import Failure, report, report_refused
+from ._failures import report, report_refused
 from ._once import Marker, prepare_commit_check, run_once
 from ._results import Result
 from ._tables import Purger
@@ -194,25 +194,28 @@ class Delivery(Event):
         if self._once_began and not self._once_ended:
             # It may still commit.
             return report_refused(error or RuntimeError("the handler returned before once had ended; await it"))
-        is_committed = self._marker.is_found or self._marker.is_written
+        if error is None:
+            result = self._confirm_success()
+        else:
+            result = report(error, self.cancelled and isinstance(error, asyncio.CancelledError))
+            # For a joined transaction, a missing marker would prove nothing: another task may still be committing.
+            if not result.is_success and (self._marker.is_found or self._marker.is_written):
+                result = replace(result, cause="after-commit")
+        return replace(result, is_repeat=self._marker.is_found)
+
+    def _confirm_success(self) -> Result:
         if self._check_commit:
             try:
                 self._check_commit()
-            except Exception as check_error:
-                # Any other error leaves the commit in doubt.
-                is_aborted = isinstance(check_error, Failure) and check_error.members.get("kind") == "once-aborted"
-                is_committed = not is_aborted
-                error = error or check_error
-        if error is None:
-            result = self._effects.to_result()
-        else:
-            result = report(error, self.cancelled and isinstance(error, asyncio.CancelledError))
-        is_after_commit = is_committed and not result.is_success
-        return replace(result, is_repeat=self._marker.is_found, cause="after-commit" if is_after_commit else None)
+            except Exception as error:
+                return report_refused(error)
+        return self._effects.to_result()
 
     async def _finish_async(self, error: BaseException | None) -> Result:
         """`_finish` for a handler on an event loop, which the commit check must not block."""
-        return await self._call_blocking(lambda: self._finish(error)) if self._check_commit else self._finish(error)
+        if error is None and self._check_commit:
+            return await self._call_blocking(lambda: self._finish(None))
+        return self._finish(error)
 
 
 def find_running_loop() -> asyncio.AbstractEventLoop | None:
