@@ -1,27 +1,25 @@
 """Leaves markers of `once` in the SQLite database of a service that uses the release's Python client.
 
-The event `paid` completes. The event `unconfirmed` fails, because an error page replaces the response of its committed
-job. The host uses the real clock, because the service checks the time of each request.
+The event `paid` completes. The event `unconfirmed` fails after its job has committed.
 
-markers.json has the rows of both tables, and the request and the response of `paid`.
+markers.json has the rows of both tables, and the event and the result of `paid` as `request` and `response`.
 """
 
-import base64
-import io
 import json
-import secrets
 import sqlite3
-from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from threading import Thread
 from typing import Any
-from wsgiref.simple_server import make_server
 
-from release import configured, run, started_host
-from sprag_client.service import Delivery, Service, create_tables
+from release import Host, run, started_host
+from sprag_client.service import Delivery, Service, create_tables, failed
 from sprag_client.service.dbapi import Sqlite
+from websockets.exceptions import ConnectionClosed
+from websockets.sync.client import connect
+from websockets.sync.server import ServerConnection, serve
 from workflows import wait_for_outcome
 
 DATABASE = "application.db"
@@ -36,31 +34,29 @@ def pay(delivery: Delivery) -> None:
 
     with closing(sqlite3.connect(DATABASE)) as connection:
         delivery.once(Sqlite(connection), job)
+    if delivery.id == "unconfirmed":
+        raise failed("unconfirmed", "the handler has failed after its commit")
 
 
 @contextmanager
-def running_service(secret: str, exchanges: list[dict[str, Any]]) -> Iterator[str]:
-    """Yields the service's URL, and appends each answered request and its response to `exchanges`."""
-    service = Service(secret)
-    service.on("Payment")(pay)
+def recording_relay(host: Host, frames: list[dict[str, Any]]) -> Iterator[str]:
+    """Yields an address for a worker, and appends each frame between it and the host to `frames`."""
 
-    def application(environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
-        request = environ["wsgi.input"].read(int(environ["CONTENT_LENGTH"]))
-        heads: list[tuple[Any, ...]] = []
-        response = b"".join(service.wsgi(environ | {"wsgi.input": io.BytesIO(request)}, lambda *it: heads.append(it)))
-        if json.loads(request)["id"] == "unconfirmed":
-            start_response("500 Internal Server Error", [])
-            return [b"the response was lost"]
-        start_response(*heads[0])
-        exchanges.append({"request": json.loads(request), "response": json.loads(response)})
-        return [response]
+    def forward(source: Any, target: Any) -> None:
+        with suppress(ConnectionClosed):
+            for text in source:
+                frames.append(json.loads(text))
+                target.send(text)
 
-    with make_server("127.0.0.1", 0, application) as server:
+    def relay(worker: ServerConnection) -> None:
+        url = f"{host.address.replace('http', 'ws', 1)}/api/services/billing"
+        with connect(url, additional_headers={"Authorization": f"Bearer {host.token}"}, proxy=None) as upstream:
+            Thread(target=forward, args=[upstream, worker]).start()
+            forward(worker, upstream)
+
+    with serve(relay, "127.0.0.1", 0) as server:
         Thread(target=server.serve_forever).start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}/sprag"
-        finally:
-            server.shutdown()
+        yield f"http://127.0.0.1:{server.socket.getsockname()[1]}"
 
 
 def read_rows(table: str) -> list[dict[str, Any]]:
@@ -73,17 +69,16 @@ def leave_markers(sprag: Path) -> None:
     Path("handlers").mkdir()
     with closing(sqlite3.connect(DATABASE)) as connection:
         create_tables(Sqlite(connection))
-    secret = "whsec_" + base64.b64encode(secrets.token_bytes(32)).decode()
-    exchanges: list[dict[str, Any]] = []
-    with (
-        running_service(secret, exchanges) as url,
-        configured("SERVICE", url),
-        started_host(sprag, {"BILLING_SECRET": secret}) as host,
-    ):
+    service = Service()
+    service.on("Payment")(pay)
+    frames: list[dict[str, Any]] = []
+    with started_host(sprag, {}) as host, recording_relay(host, frames) as url, service.start("billing", url=url):
         host.exchange("/api/call/billing?type=Payment&session=paid&id=paid", {})
         wait_for_outcome(host, "paid", "completed")
         run(sprag, "send", "billing", "--type", "Payment", "--session", "unconfirmed", "--id", "unconfirmed")
         wait_for_outcome(host, "unconfirmed", "failed")
-    (paid,) = exchanges
+    request = next(frame["event"] for frame in frames if frame["frame"] == "run")
+    response = next(frame["result"] for frame in frames if frame["frame"] == "result")
+    paid = {"request": request, "response": response}
     recorded = paid | {table: read_rows(table) for table in ("sprag_markers", "sprag_fences")}
     Path("markers.json").write_text(json.dumps(recorded, indent=1) + "\n")
