@@ -89,7 +89,7 @@ impl<'a> ServiceRun<'a> {
         let job = self.job(&input);
         let running = async {
             // The holder's write also flushes a claim that the same database has not flushed yet.
-            let outcome = self.hub.run(job, async { self.fence.confirm().await.is_ok() }).await;
+            let outcome = self.hub.run(job, || async { self.fence.confirm().await.is_ok() }).await;
             // Otherwise the note could be written after the commit.
             drop(note_in_flight.lock().await);
             outcome

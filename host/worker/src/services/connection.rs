@@ -85,7 +85,8 @@ impl Hub {
             frames,
             close: Arc::clone(&close),
         })?;
-        info!(handler = %self.handler(), worker = %id.worker, name = ?hello.name, connection = id.connection, "a worker has connected");
+        let (handler, name) = (self.handler(), hello.name.as_deref());
+        info!(%handler, worker = %id.worker, name, connection = id.connection, "a worker has connected");
         Ok((Connection { hub: Arc::clone(self), id, close: Arc::clone(&close) }, Frames { queue, close }))
     }
 
@@ -230,7 +231,7 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         if self.hub.roster.lock().remove(&self.id, ended()).is_some() {
-            info!(handler = %self.hub.handler(), worker = %self.id.worker, "a worker has disconnected; it keeps its lease");
+            info!(handler = %self.hub.handler(), worker = %self.id.worker, "a worker has disconnected");
         }
     }
 }

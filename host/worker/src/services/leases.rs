@@ -134,7 +134,7 @@ impl Hub {
         records.end_lease(&mut change, &registration, ending);
         if change.commit(self.store()).await? {
             let name = registration.value.and_then(|registration| registration.name);
-            warn!(handler = %self.handler(), %worker, ?name, "a worker's lease has lapsed; its jobs can run elsewhere");
+            warn!(handler = %self.handler(), %worker, name, "a worker's lease has lapsed; its jobs can run elsewhere");
             self.roster
                 .lock()
                 .remove(&PeerId { worker: worker.to_owned(), connection: lease.connection }, superseded());

@@ -47,7 +47,7 @@ impl Hub {
             }
         }
         if !matches!(timeout(CLOSE_WAIT, self.clear_closed_runs(Duration::ZERO)).await, Ok(Ok(_))) {
-            debug!(handler = %self.handler(), "finished jobs are still recorded; their workers' next hello releases them");
+            debug!(handler = %self.handler(), "finished jobs stay recorded until their workers reconnect");
         }
     }
 

@@ -153,7 +153,12 @@ impl Hub {
     /// start, so every later delivery of the message, and every erasure, finds that holder.
     ///
     /// Cancel-safe: a job that has been sent stays under its worker's lease.
-    pub async fn run(self: &Arc<Self>, job: Job, confirm: impl Future<Output = bool> + Send) -> Result<Outcome, Error> {
+    pub async fn run<F: Future<Output = bool>>(
+        self: &Arc<Self>,
+        job: Job,
+        confirm: impl Fn() -> F,
+    ) -> Result<Outcome, Error> {
+        let lost = || Outcome::Wait("the host has lost its lock on the message".to_owned());
         let lane = Lane::new(&job.endpoint, job.session.as_ref().filter(|_| job.is_ordered), &job.event_id);
         let seat = loop {
             let row = self.read_after_handover(&lane, &job).await?;
@@ -163,6 +168,10 @@ impl Hub {
                 return Ok(outcome);
             }
             let own = row.value.as_ref().filter(|record| record.key == job.key);
+            // Otherwise a host that has fallen behind could overwrite the late result of the session's current message.
+            if row.value.is_some() && own.is_none() && !confirm().await {
+                return Ok(lost());
+            }
             let mut seat = match self.take_seat(&lane, &job, own.map_or(0, |record| record.interruptions)).await {
                 Ok(seat) => seat,
                 Err(reason) => return Ok(Outcome::Wait(reason)),
@@ -171,8 +180,8 @@ impl Hub {
                 break seat;
             }
         };
-        if !confirm.await {
-            return Ok(Outcome::Wait("the host has lost its lock on the message".to_owned()));
+        if !confirm().await {
+            return Ok(lost());
         }
         Ok(self.send(seat, job).await)
     }

@@ -53,6 +53,7 @@ mod round_proxy;
 mod scale;
 mod script;
 mod service_jobs;
+mod service_leases;
 mod session_expiry;
 mod size;
 mod sql;

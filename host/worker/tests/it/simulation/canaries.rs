@@ -87,7 +87,7 @@ impl Application for Canaries {
             candidate: Scripts(self.requests.script(parts, Version::Candidate)),
         });
         let background = Box::pin(tasks.run(Arc::clone(&operations.actions), pending::<()>()));
-        Services { handlers, operations, releases: Some(service), background }
+        Services { handlers, operations, releases: Some(service), hub: None, background }
     }
 }
 

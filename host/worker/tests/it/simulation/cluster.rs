@@ -23,7 +23,7 @@ use sprag_servicebus::ServiceBus;
 use sprag_split::SplitEngine;
 use sprag_store::{Store, memory::MemoryStore};
 use sprag_testkit::faulty_store::{FaultyStore, Interceptor};
-use sprag_worker::{EndpointConfig, Stop, Worker, handlers::Handlers, signal::CountersByEndpoint};
+use sprag_worker::{EndpointConfig, Stop, Worker, handlers::Handlers, services::Hub, signal::CountersByEndpoint};
 use tokio::time::sleep;
 
 use super::{
@@ -116,13 +116,21 @@ pub(super) struct Services {
     pub(super) handlers: Arc<dyn Handlers>,
     pub(super) operations: Operations,
     pub(super) releases: Option<ReleaseService>,
+    /// Makes the endpoint a service's.
+    pub(super) hub: Option<Arc<Hub>>,
     /// Runs for as long as the worker does, and never returns.
     pub(super) background: BoxFuture<'static, ()>,
 }
 
 impl Services {
     pub(super) fn new(script: Arc<Script>, operations: Operations) -> Self {
-        Self { handlers: Arc::new(Scripts(script)), operations, releases: None, background: Box::pin(pending()) }
+        Self {
+            handlers: Arc::new(Scripts(script)),
+            operations,
+            releases: None,
+            hub: None,
+            background: Box::pin(pending()),
+        }
     }
 }
 
@@ -131,6 +139,7 @@ pub(super) struct Host {
     pub(super) process: Arc<Process>,
     pub(super) operations: Operations,
     pub(super) releases: Option<ReleaseService>,
+    pub(super) hub: Option<Arc<Hub>>,
     pub(super) calls: CallService,
     pub(super) storage: Storage,
 }
@@ -309,11 +318,14 @@ impl Cluster {
     async fn serve(&self, parts: &HostParts, flight: PathBuf) {
         let process = &parts.process;
         self.trace.log(&process.name, "starts");
-        let Services { handlers, operations, releases, background } = Arc::clone(&self.application).start(parts).await;
-        let config = assembly::worker_config(parts.endpoint.clone(), handlers, flight, Arc::clone(&parts.counters));
+        let Services { handlers, operations, releases, hub, background } =
+            Arc::clone(&self.application).start(parts).await;
+        let endpoint = EndpointConfig { service: hub.clone(), ..parts.endpoint.clone() };
+        let config = assembly::worker_config(endpoint, handlers, flight, Arc::clone(&parts.counters));
         let worker = Worker::build(config, parts.stop.clone()).await.expect("the worker starts");
         let calls = assembly::calls(&parts.endpoint);
-        let host = Host { process: Arc::clone(process), operations, releases, calls, storage: parts.storage.clone() };
+        let storage = parts.storage.clone();
+        let host = Host { process: Arc::clone(process), operations, releases, hub: hub.clone(), calls, storage };
         self.hosts.lock().push(Arc::new(host));
         let connector = async {
             let Some(network) = process.network.clone().filter(|_| parts.endpoint.has_connector) else { return };
@@ -326,6 +338,9 @@ impl Cluster {
             (left, ()) = join(worker.run(GRACE), connector) => left,
             () = background => unreachable!("a host's background work never stops"),
         };
+        if let Some(hub) = hub {
+            hub.close().await;
+        }
         self.trace.log(&process.name, format_args!("exits with {} runs unfinished", left.len()));
     }
 

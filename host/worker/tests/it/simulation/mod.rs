@@ -21,6 +21,7 @@ mod requests;
 mod retention;
 mod runner;
 mod schedules;
+mod services;
 mod storage;
 mod trace;
 mod workflows;
@@ -28,7 +29,7 @@ mod workflows;
 use self::{
     canaries::Canaries, cluster::Topology, conflicts::Conflicts, erasure::Erasure, model::Model, ordering::Ordering,
     repairs::Repairs, requests::Requests, retention::Retention, runner::Suite, schedules::Schedules,
-    workflows::Workflows,
+    services::ServiceJobs, workflows::Workflows,
 };
 
 /// Each row is a test: its family, its topology, and its number of seeds in CI and in the soak.
@@ -66,6 +67,10 @@ suites! {
     repairs_shared: Repairs, Shared, 3, 150;
     ordering_connector: Ordering, Connector, 4, 300;
     workflows_connector: Workflows, Connector, 3, 300;
+    services_embedded: ServiceJobs, Embedded, 4, 300;
+    services_shared: ServiceJobs, Shared, 6, 400;
+    services_service_bus: ServiceJobs, ServiceBus, 3, 300;
+    services_connector: ServiceJobs, Connector, 2, 100;
 }
 
 mod stress {
