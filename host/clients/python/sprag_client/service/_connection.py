@@ -50,7 +50,7 @@ class Connection:
     @property
     def expects_runs(self) -> bool:
         """A `run` can be under way until the host has answered a `hello` with a concurrency of 0."""
-        return self._confirmed > 0
+        return self._confirmed > 0 or any(self._unanswered)
 
     def announce_stop(self) -> None:
         self._hello_changed.set()

@@ -47,7 +47,7 @@ class Signals:
     def _handle(self, number: int, frame: FrameType | None) -> None:
         previous = self._previous[number]
         # A process that a job has forked inherits this handler, but has no worker.
-        has_worker = os.getpid() == self._pid and (self._is_foreground or not self._ended.done())
+        has_worker = os.getpid() == self._pid and not self._ended.done()
         if has_worker and number == signal.SIGINT and self._was_interrupted:
             self._give_up()
         elif has_worker:
