@@ -279,3 +279,28 @@ test("an error is not the job's own answer while a joined transaction can still 
   await committed;
   assert.deepEqual([result.text, cause], ["other work", "after-commit"]);
 });
+
+test("an error of the commit is the job's own answer only if the database has refused it", async (context) => {
+  const pool = new pg.Pool({ connectionString: await createUrl("postgresql"), max: 1 });
+  context.after(() => pool.end());
+  const database = postgresql.pg(pool);
+  await database.createTables();
+  await pool.query("CREATE TABLE seats (seat int UNIQUE DEFERRABLE INITIALLY DEFERRED)");
+  const { host } = await startWorker(context, {
+    Test: (message) => message.once(database, (client) => client.query(message.json())),
+  });
+  const refused = await host.run({ data: '"INSERT INTO seats VALUES (1), (1)"' });
+  assert.deepEqual([refused.result.result, refused.cause], ["failed", undefined]);
+
+  // Fakes pg's query_timeout, which gives up on a statement that the server still completes.
+  pool.once("acquire", (client) => {
+    const query = client.query.bind(client);
+    client.query = async (statement) => {
+      const result = await query(statement);
+      if (statement === "COMMIT") throw new Error("Query read timeout");
+      return result;
+    };
+  });
+  const open = await host.run({ data: '"INSERT INTO seats VALUES (2)"' });
+  assert.deepEqual([open.result.text, open.cause], ["Query read timeout", "after-commit"]);
+});

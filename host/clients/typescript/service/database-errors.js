@@ -67,6 +67,13 @@ export function asTransient(error, isOutsideJob = false) {
   return found && transient(`temporary database error: ${driverMessage(found)}`, { cause: error });
 }
 
+/** Whether the database itself has refused a statement, unlike a driver that has given up. @param {unknown} error */
+export function isFromDatabase(error) {
+  return unwrap(error).some(
+    (each) => each.severity !== undefined || each.originalCode !== undefined || codeOf(each).startsWith("SQLITE_"),
+  );
+}
+
 /** The result for an error of a statement that begins `once`, if it has waited for a lock. @param {unknown} error */
 export function asLocked(error) {
   const isLocked = unwrap(error).some((each) => codeOf(each) === "55P03" || codeOf(each).startsWith("SQLITE_BUSY"));

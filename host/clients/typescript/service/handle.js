@@ -54,7 +54,7 @@ export async function handleEvent(handlers, event, aliases, signal) {
   const effects = new Effects();
   /** @type {{ target: unknown, settled: Promise<unknown> } | undefined} */
   let call;
-  const progress = { isRepeat: false, hasFinished: false };
+  const progress = { isRepeat: false, mayHaveCommitted: false };
   let hasEnded = false;
   /** @type {unknown[]} The errors that left `once`. The first decides the result, even if the handler caught it. */
   const onceErrors = [];
@@ -83,7 +83,7 @@ export async function handleEvent(handlers, event, aliases, signal) {
   effects.close();
 
   const errors = [...onceErrors, ...handlerErrors];
-  const { isRepeat, hasFinished } = progress;
+  const { isRepeat, mayHaveCommitted } = progress;
   try {
     if (errors.length === 0 && call && !(await hasCommitted(call.target, event))) {
       return refusedResult("once-aborted", "the handler ended without committing the transaction that once joined");
@@ -93,6 +93,6 @@ export async function handleEvent(handlers, event, aliases, signal) {
   }
   const result = errors.length > 0 ? errorResult(errors[0]) : effects.toResult();
   // A joined transaction counts as committed, because its commit can still be under way when the handler fails.
-  const isAfterCommit = isFailure(result) && (hasFinished || isRepeat);
+  const isAfterCommit = isFailure(result) && (mayHaveCommitted || isRepeat);
   return { ...result, isRepeat, cause: isAfterCommit ? "after-commit" : undefined };
 }

@@ -1,14 +1,14 @@
 // Runs a job in a transaction with its marker.
 
 import { createHash } from "node:crypto";
-import { asLocked, asMissingTable, asTransient } from "./database-errors.js";
+import { asLocked, asMissingTable, asTransient, isFromDatabase } from "./database-errors.js";
 import { Database, JoinedTransaction, execute } from "./database.js";
-import { failed, messageOf, transient } from "./results.js";
+import { Failure, failed, messageOf, transient } from "./results.js";
 
 /** @import { Claim, Query } from "./database.js" */
 /** @import { Effects } from "./effects.js" */
 /** @import { ServiceEvent } from "./event.js" */
-/** @typedef {{ isRepeat: boolean, hasFinished: boolean }} Progress What a call of `once` has found and done. */
+/** @typedef {{ isRepeat: boolean, mayHaveCommitted: boolean }} Progress What a call of `once` has found and done. */
 
 const STALE = "a later delivery in this session has already committed, so this one must not; check the hosts' clocks";
 const INCOMPLETE =
@@ -81,6 +81,7 @@ export async function runOnce(target, event, effects, progress, job) {
     running.add(transaction);
     try {
       await runWithMarker(database, query, toClaim(event), effects, progress, () => runJob(transaction));
+      progress.mayHaveCommitted = true;
     } catch (error) {
       errors.push(asTransient(error, true) ?? error);
       throw error;
@@ -98,8 +99,9 @@ export async function runOnce(target, event, effects, progress, job) {
     } else {
       await database.driver.transact(body);
     }
-    progress.hasFinished = true;
   } catch (error) {
+    // Any other error of the commit, such as a driver's timeout, leaves its outcome open.
+    if (error instanceof Failure || isFromDatabase(error)) progress.mayHaveCommitted = false;
     throw errors.length > 0 ? errors[0] : (asTransient(error, true) ?? error);
   }
 }
