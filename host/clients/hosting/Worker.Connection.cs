@@ -115,8 +115,13 @@ internal sealed partial class Worker
     private bool CloseConnection()
     {
         if (!isOpen) return true;
-        if (closedAt is null) connection!.Close();
-        closedAt ??= loop.Now;
+        if (closedAt is null)
+        {
+            // The host ends a lease only if the last hello lists no job.
+            SendHello();
+            connection!.Close();
+            closedAt = loop.Now;
+        }
         return loop.IsDue(closedAt.Value + CloseTimeout);
     }
 }
