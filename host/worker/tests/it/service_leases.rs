@@ -50,7 +50,7 @@ fn in_memory() -> (Arc<FaultyStore>, Arc<dyn Store>) {
 
 /// The keys and values with this prefix, as text.
 async fn stored(store: &Arc<dyn Store>, prefix: &str) -> Vec<String> {
-    let rows = store.state_scan(&"\u{1}services".into(), prefix, None, 100).await.unwrap();
+    let rows = store.state_scan(&"\u{1}services".into(), prefix, None, 100).await.expect("the store works");
     rows.iter().map(|(key, row)| format!("{key} {}", String::from_utf8_lossy(&row.value))).collect()
 }
 
@@ -67,14 +67,14 @@ fn bystander() -> Hello {
 }
 
 async fn an_earlier_connection_gets_no_job(bench: Bench) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().expect("a temporary folder");
     let parts = parts(bench, &Setup::default(), dir.path()).await;
     let (a, b) = (Host::start(&parts.store), Host::start(&parts.store));
     let mut earlier = a.connect(hello("w", 1, &[])).await;
     let mut later = b.connect(hello("w", 3, &[])).await;
 
     assert_eq!(a.wait_reason(&job("s", "e1")).await, "no worker on this host can take its type now");
-    assert_eq!(earlier.next_frame().await.unwrap_err().code(), 1008);
+    assert_eq!(earlier.next_frame().await.expect_err("it is closed").code(), 1008);
     for number in [2, 3] {
         let close = a.hub.connect(hello("w", number, &[])).await.err().expect("the hello is refused");
         assert!(close.reason().contains("outdated"), "{close:?}");
@@ -85,14 +85,14 @@ async fn an_earlier_connection_gets_no_job(bench: Bench) {
 }
 
 async fn any_host_takes_a_late_result(bench: Bench) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().expect("a temporary folder");
     let parts = parts(bench, &Setup::default(), dir.path()).await;
     let (a, b) = (Host::start(&parts.store), Host::start(&parts.store));
     let mut worker = a.connect(hello("w", 1, &[])).await;
     let delivery = a.deliver(&job("s", "e1"));
     let run = worker.next_run().await;
     worker.disconnect().await;
-    assert!(matches!(delivery.await.unwrap(), Outcome::Wait(_)));
+    assert!(matches!(delivery.await.expect("it does not panic"), Outcome::Wait(_)));
 
     let mut worker = b.connect(hello("w", 2, &[&run])).await;
     assert_eq!(b.wait_reason(&job("s", "e1")).await, "worker w still holds its job");
@@ -163,7 +163,7 @@ async fn a_worker_that_returns_too_late_has_its_job_cancelled() {
     worker.answer(&repeated, r#"{"result":"failed"}"#);
     worker.expect_done(&repeated).await;
     other.answer(&run, DONE);
-    assert_eq!(result_of(repeat.await.unwrap()).0.body, DONE);
+    assert_eq!(result_of(repeat.await.expect("it does not panic")).0.body, DONE);
 
     worker.answer(&kept, DONE);
     worker.expect_done(&kept).await;
@@ -201,7 +201,7 @@ async fn a_result_that_was_not_committed_is_kept_for_its_attempt() {
     let delivery = host.deliver(&job("s", "e1"));
     let run = worker.next_run().await;
     worker.answer(&run, DONE);
-    let outcome = delivery.await.unwrap();
+    let outcome = delivery.await.expect("it does not panic");
     sleep(LAPSE).await;
     assert!(!worker.has_frame(), "the worker keeps the result until it is safe");
     drop(outcome);
@@ -219,11 +219,11 @@ async fn a_cancelled_job_keeps_its_session_until_it_ends() {
     let (a, b) = (Host::start(&store), Host::start(&store));
     let (mut worker, mut other) = (a.connect(hello("w", 1, &[])).await, b.connect(hello("other", 1, &[])).await);
     let run = a.abandon(&job("s", "e1"), &mut worker).await;
-    b.hub.cancel(&ENDPOINT.into(), Some(&"s".into()), &"e2".into()).await.unwrap();
+    b.hub.cancel(&ENDPOINT.into(), Some(&"s".into()), &"e2".into()).await.expect("the store works");
     sleep(LAPSE).await;
     assert!(!worker.has_frame(), "the skip of another event cancels nothing");
 
-    b.hub.cancel(&ENDPOINT.into(), Some(&"s".into()), &"e1".into()).await.unwrap();
+    b.hub.cancel(&ENDPOINT.into(), Some(&"s".into()), &"e1".into()).await.expect("the store works");
     worker.expect_done(&run).await;
     sleep(LAPSE).await;
     let reason = b.wait_reason(&job("s", "e3")).await;
@@ -251,14 +251,16 @@ async fn a_job_runs_alone_after_two_interruptions_and_fails_at_the_third() {
     assert!(!worker.has_frame(), "the worker is not empty yet");
     assert_eq!(b.wait_reason(&job("u", "e3")).await, "all workers are busy");
     worker.answer(&run, DONE);
-    let (_, receipt) = result_of(healthy.await.unwrap());
+    let (_, receipt) = result_of(healthy.await.expect("it does not panic"));
     let alone = worker.next_run().await;
     receipt.settle();
     worker.expect_done(&run).await;
 
     // A `wait` does not reset the count, and the worker stays reserved on its next connection.
     worker.answer(&alone, r#"{"result":"wait","text":"the marker is locked"}"#);
-    assert!(matches!(delivery.await.unwrap(), Outcome::Wait(reason) if reason == "the marker is locked"));
+    assert!(
+        matches!(delivery.await.expect("it does not panic"), Outcome::Wait(reason) if reason == "the marker is locked")
+    );
     worker.expect_done(&alone).await;
     let alone = b.abandon(&deadly, &mut worker).await;
     let worker = a.connect(hello("third", 2, &[&alone])).await;
@@ -321,7 +323,7 @@ async fn a_lapse_after_the_deadline_is_a_timeout() {
     sleep(LAPSE).await;
     let stalls = host.hub.stalls();
     assert_eq!(Vec::from_iter(stalls.iter().map(|it| (&*it.worker, it.event_id.clone()))), [("w", Some("e1".into()))]);
-    let listed = host.hub.workers().await.unwrap().pop().unwrap();
+    let listed = host.hub.workers().await.expect("the store works").pop().expect("a worker");
     assert_eq!((&*listed.id, listed.running, listed.stalled, listed.is_connected), ("w", 1, 1, true));
 
     worker.disconnect().await;
@@ -336,7 +338,7 @@ async fn a_silent_worker_gets_no_job() {
     sleep(Duration::from_secs(7)).await;
     assert_eq!(host.slots(), 0);
     assert_eq!(host.wait_reason(&job("s", "e1")).await, "no worker on this host can take its type now");
-    assert!(!host.hub.workers().await.unwrap()[0].is_connected);
+    assert!(!host.hub.workers().await.expect("the store works")[0].is_connected);
     drop(connection);
     assert_eq!(host.hub.room().borrow().workers, 0);
 }
@@ -345,20 +347,20 @@ async fn the_types_are_those_of_all_leases() {
     let (_, store) = in_memory();
     let (a, b) = (Host::start(&store), Host::start(&store));
     let refund = ["Shop.Refund".into(), "Refund".into()];
-    assert!(a.hub.handles(&refund).await.unwrap(), "without a lease, the types are unknown");
+    assert!(a.hub.handles(&refund).await.expect("the store works"), "without a lease, the types are unknown");
     let _old = a.connect(hello("old", 1, &[])).await;
-    assert!(!a.hub.handles(&refund).await.unwrap());
+    assert!(!a.hub.handles(&refund).await.expect("the store works"));
 
     let new = b.connect(Hello { types: BTreeSet::from(["Refund".into()]), ..hello("new", 1, &[]) }).await;
-    assert!(a.hub.handles(&refund).await.unwrap());
+    assert!(a.hub.handles(&refund).await.expect("the store works"));
     let reason = a.wait_reason(&Job { types: refund.to_vec(), ..job("s", "e1") }).await;
     assert_eq!(reason, "no worker on this host can take its type now");
 
     new.disconnect().await;
     sleep(LEASE / 2).await;
-    assert!(a.hub.handles(&refund).await.unwrap());
+    assert!(a.hub.handles(&refund).await.expect("the store works"));
     sleep(LAPSE).await;
-    assert!(!a.hub.handles(&refund).await.unwrap());
+    assert!(!a.hub.handles(&refund).await.expect("the store works"));
     assert_eq!(**a.hub.types().borrow(), BTreeSet::from(["Order".into()]));
 }
 
@@ -391,9 +393,9 @@ async fn an_erasure_reaches_late_results() {
     let mentions = async |text: &str| stored(&store, "").await.iter().any(|row| row.contains(text));
 
     let sessions = BTreeSet::from(["ada".into()]);
-    erase_sessions(&*store, &sessions, &["other".into()]).await.unwrap();
+    erase_sessions(&*store, &sessions, &["other".into()]).await.expect("the store works");
     assert!(mentions("ada@").await);
-    erase_sessions(&*store, &sessions, &[]).await.unwrap();
+    erase_sessions(&*store, &sessions, &[]).await.expect("the store works");
     assert!(!mentions("ada@").await && !mentions("\"ada").await);
 
     worker.expect_done(&running).await;
