@@ -20,7 +20,12 @@ pub async fn erase_sessions(
     };
     for mut row in records::scan::<JobRecord>(store, JOBS).await? {
         while let Some(record) = row.value.as_ref().filter(is_selected) {
-            let anonymous = record.cancelled().map(|record| JobRecord { session: None, event_id: None, ..record });
+            let anonymous = record.cancelled().map(|record| JobRecord {
+                key: String::new(),
+                session: None,
+                event_id: None,
+                ..record
+            });
             let mut change = Change::default();
             change.replace_job(&row, anonymous.as_ref());
             if change.commit(store).await? {

@@ -66,7 +66,7 @@ pub(super) struct JobRecord {
     pub(super) run: String,
     pub(super) key: String,
     pub(super) endpoint: EndpointName,
-    /// An erasure clears this and the event's id.
+    /// An erasure clears this, the event's id and the key.
     pub(super) session: Option<SessionId>,
     pub(super) event_id: Option<EventId>,
     pub(super) interruptions: u32,
