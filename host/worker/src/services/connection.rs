@@ -74,6 +74,7 @@ impl Hub {
         let id = PeerId { worker: hello.worker, connection: hello.connection };
         self.admit(Peer {
             id: id.clone(),
+            name: hello.name.clone(),
             registration,
             types: hello.types,
             concurrency: hello.concurrency,

@@ -25,6 +25,7 @@ pub(super) struct PeerId {
 
 pub(super) struct Peer {
     pub(super) id: PeerId,
+    pub(super) name: Option<String>,
     /// The version of this connection's registration. Every write for the connection is conditional on it.
     pub(super) registration: Version,
     pub(super) types: BTreeSet<EventType>,

@@ -33,6 +33,7 @@ pub struct Stall {
     pub session: Option<SessionId>,
     /// `None` after an erasure.
     pub event_id: Option<EventId>,
+    /// Its name, or else its id.
     pub worker: String,
     pub overdue: Duration,
 }
@@ -189,7 +190,7 @@ impl Roster {
                     endpoint: record.endpoint.clone(),
                     session: record.session.clone(),
                     event_id: record.event_id.clone(),
-                    worker: peer.id.worker.clone(),
+                    worker: peer.name.as_ref().unwrap_or(&peer.id.worker).clone(),
                     overdue: now.since(deadline),
                 });
             }
