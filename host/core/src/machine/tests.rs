@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Duration};
 use super::*;
 use crate::{
     action::{Action, ActionState},
-    call::StoredCall,
+    call::{Reply, StoredCall},
     effect::{LeaseEnd, LeaseEnding, OutcomeWrite},
     ids::{Digest, EntityName, EventId, HandlerName, LeaseOwner, MessageId, SequenceNumber},
     message::{Delivery, LockToken, Message, Value, property},
