@@ -98,6 +98,7 @@ class History:
         lines = [f"no progress after {self.finished_faults}", f"running: {running}"]
         if self.injector.is_draining.is_set():
             lines.append(f"unresolved: {self.list_unresolved()[:20]}")
+        lines += [f"{worker}: {worker.lines[-5:]}" for worker in self.cluster.workers]
         return "\n".join([*lines, *(host.read_log() for host in self.cluster.hosts)])
 
     def list_unresolved(self) -> list[str]:
@@ -114,15 +115,21 @@ class History:
 
     def run(self, lanes: list[list[Fault]]) -> list[str]:
         """Injects the lanes concurrently, and each lane's faults in order. Returns the violations."""
-        tasks = [BACKGROUND.submit(self.inject, lane) for lane in lanes]
-        tasks.append(BACKGROUND.submit(self.injector.fill_workers))
-        # `result` raises the error of a fault.
-        self.operate(lambda: len([it.result() for it in tasks if it.done()]) == len(tasks), self.finished_faults.copy)
-        self.injector.is_draining.set()
-        self.operate(
-            lambda: not self.server.list_running() and not self.list_unresolved(), lambda: len(self.server.jobs)
-        )
-        return self.check()
+        try:
+            tasks = [BACKGROUND.submit(self.inject, lane) for lane in lanes]
+            tasks.append(BACKGROUND.submit(self.injector.fill_workers))
+            # `result` raises the error of a fault.
+            self.operate(
+                lambda: len([it.result() for it in tasks if it.done()]) == len(tasks), self.finished_faults.copy
+            )
+            self.injector.is_draining.set()
+            self.operate(
+                lambda: not self.server.list_running() and not self.list_unresolved(), lambda: len(self.server.jobs)
+            )
+            return self.check()
+        finally:
+            # Also after Ctrl-C, which skips the cleanups of a test, but waits for the threads of the faults.
+            self.close()
 
     def check(self) -> list[str]:
         host, jobs, transfers = self.cluster.hosts[0], self.server.jobs, list(self.server.transfers.values())

@@ -29,7 +29,7 @@ http {
         location / {
             proxy_pass http://sprag;
             proxy_http_version 1.1;
-            proxy_set_header Host $http_host;
+            proxy_set_header Host $host;
             proxy_set_header Upgrade $http_upgrade;
             proxy_set_header Connection upgrade;
         }
