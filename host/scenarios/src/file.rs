@@ -19,7 +19,7 @@ pub(crate) use sprag_replay::stub::Json;
 use sprag_replay::stub::{self, Stub};
 use toml::Spanned;
 
-use crate::{Problem, services::ServiceStub};
+use crate::{Problem, service_stub::ServiceStub};
 
 /// 2030-01-01T00:00:00Z.
 const DEFAULT_START: Timestamp = Timestamp(1_893_456_000_000);

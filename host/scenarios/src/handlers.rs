@@ -26,7 +26,7 @@ use crate::{
     file::Scenario,
     journal::{EndedRun, Probe},
     schedule::Schedule,
-    services::ServiceStub,
+    service_stub::ServiceStub,
 };
 
 /// How far the clock of a run that crashes is from that of its repeat. This exposes keys derived from the time.

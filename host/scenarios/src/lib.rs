@@ -23,6 +23,7 @@ mod queries;
 mod recurring;
 mod schedule;
 mod serials;
+mod service_stub;
 mod services;
 mod simulator;
 pub mod test_host;

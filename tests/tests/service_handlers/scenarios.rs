@@ -8,7 +8,10 @@ use super::{assert_contains, output};
 
 const CONFIG: &str = r#"
 queue = [{ name = "out" }]
-endpoint = [{ name = "work", handlers = ["script"] }, { name = "billing", handlers = ["billing"] }]
+endpoint = [
+  { name = "work", handlers = ["script"], inbox = { mode = "transaction" } },
+  { name = "billing", handlers = ["billing"] },
+]
 handler.script.grant = ["state", "sql:embedded", "http:api.invalid"]
 handler.billing.service = true
 "#;
