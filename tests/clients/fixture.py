@@ -82,6 +82,7 @@ class Gate:
         gate.arrivals.put(None)
         gate.opened.wait()
         handler.send_response(204)
+        handler.send_header("connection", "close")
         handler.end_headers()
 
 

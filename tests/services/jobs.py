@@ -63,6 +63,8 @@ class JobServer:
             job.reached_end_at = monotonic()
         handler.send_response_only(204 if is_passed else 500)
         handler.send_header("content-length", "0")
+        # Without this, .NET may send its next request on a connection that this server is closing.
+        handler.send_header("connection", "close")
         handler.end_headers()
 
     def list_running(self) -> list[Job]:
