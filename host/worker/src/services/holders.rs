@@ -81,6 +81,18 @@ impl Hub {
         }
     }
 
+    /// Whether the event has a job that runs, has a late result or was interrupted. A job that has ended with `wait` or
+    /// with its worker's stop leaves no record.
+    pub async fn has_job(
+        &self,
+        endpoint: &EndpointName,
+        session: Option<&SessionId>,
+        event_id: &EventId,
+    ) -> Result<bool, Error> {
+        let row = self.read_job(&Lane::new(endpoint, session, event_id)).await?;
+        Ok(row.value.is_some_and(|record| record.event_id.as_ref() == Some(event_id) && !record.is_cancelled()))
+    }
+
     /// The lane's record. It names a holder only if that worker may still run the job.
     pub(super) async fn read_job(&self, lane: &Lane) -> Result<Row<JobRecord>, Error> {
         loop {
