@@ -19,7 +19,7 @@ import { startFakeHost } from "./fake-host.mjs";
 const HERE = fileURLToPath(new URL(".", import.meta.url));
 const LIBRARY = fileURLToPath(new URL(".", import.meta.resolve("@sprag/client")));
 
-/** A job prints `started`. If its payload asks for it, it then waits for the end of stdin, or blocks until then. */
+/** A job prints `started`. If its payload asks for it, it then never ends, or waits or blocks until stdin ends. */
 const application = (setup = "", options = {}) => `
   import { once } from "node:events";
   import { readFileSync } from "node:fs";
@@ -28,6 +28,7 @@ const application = (setup = "", options = {}) => `
   async function Test(message) {
     console.log("started");
     if (message.json() === "block") readFileSync(0);
+    if (message.json() === "hang") await new Promise(() => {});
     if (message.json() === "wait") await once(process.stdin.resume(), "end");
   }
   const service = createService({ handlers: { Test } });
@@ -88,6 +89,20 @@ describe("a signal lets the running job finish", { concurrency: true }, () => {
       assert.deepEqual(await ended, { end, lines: ["started", "stopped"] });
     });
   }
+
+  test("but one that never ends does not keep the process alive", async (context) => {
+    const host = await startFakeHost(context);
+    const { child, output, ended, connected } = start(
+      context,
+      host,
+      inline('process.on("SIGTERM", () => {});', { stopTimeout: 0 }),
+    );
+    await connected;
+    void host.run({ data: '"hang"' });
+    await once(output, "line");
+    child.kill();
+    assert.deepEqual(await ended, { end: 0, lines: ["started", "stopped"] });
+  });
 });
 
 test("a job that cannot start before its time limit goes back to the host", async (context) => {

@@ -186,7 +186,8 @@ export interface Service {
   run: (options: RunOptions) => Promise<void>;
   /**
    * Takes no more jobs, and resolves when the host has the results of the running ones. After `stopTimeout` it cancels
-   * them, and waits at most 5 more seconds. A message whose job then throws goes to another worker.
+   * them, and waits at most 5 more seconds. A message whose job then throws goes to another worker. A job that
+   * outlasts the stop keeps its lease while the process lives.
    */
   stop: () => Promise<void>;
   /** For the application's health check. */

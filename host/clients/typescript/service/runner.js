@@ -22,6 +22,8 @@ const REASONS = {
   stop: "the worker is stopping",
 };
 
+export const NOT_RUNNING = { healthy: false, stalled: false, reason: "the worker is not running" };
+
 /** @param {ThreadData} workerData */
 function startThread(workerData) {
   // The thread would otherwise run the application's preloaded modules again, such as a metrics server.
@@ -40,6 +42,11 @@ export class Runner {
   #isStopping = false;
   /** @type {NodeJS.Timeout | undefined} */
   #stopTimer;
+  /** @type {(crash: Error | undefined) => void} */
+  #resolveEnded = () => {};
+  /** @type {Promise<Error | undefined>} Resolves when the stop is over, or with an error if the thread crashes. */
+  ended = new Promise((resolve) => (this.#resolveEnded = resolve));
+  hasEnded = false;
 
   /** @param {api.Handlers} handlers @param {string[]} types @param {Settings} settings */
   constructor(handlers, types, settings) {
@@ -48,25 +55,18 @@ export class Runner {
     this.#settings = settings;
     this.#thread = startThread({ target, name, types, concurrency });
     this.#thread.on("message", (message) => this.#receive(message));
-
-    /** @type {Error | undefined} */
-    let crash;
     this.#thread.on("error", (cause) => {
-      crash = new Error(`the thread that keeps the worker's lease has failed: ${messageOf(cause)}`, { cause });
+      const crash = new Error(`the thread that keeps the worker's lease has failed: ${messageOf(cause)}`, { cause });
+      if (this.hasEnded) settings.log(crash.message);
       this.#isStopping = true;
+      this.#end(crash);
       for (const job of this.#jobs.values()) this.#cancel(job, "stop");
     });
-    /** @type {Promise<Error | undefined>} Resolves when the thread has ended, with an error if it has crashed. */
-    this.ended = new Promise((resolve) => {
-      this.#thread.on("exit", () => {
-        clearTimeout(this.#stopTimer);
-        resolve(crash);
-      });
-    });
+    this.#thread.on("exit", () => this.#end(undefined));
   }
 
   stop() {
-    if (this.#isStopping) return;
+    if (this.#isStopping || this.hasEnded) return;
     this.#isStopping = true;
     this.#post({ type: "stop" });
     this.#stopTimer = setTimeout(() => this.#cancelAll(), this.#settings.stopTimeout);
@@ -78,6 +78,7 @@ export class Runner {
     const limit = now() - this.#settings.unhealthyAfter;
     const stalled = [...this.#jobs.values()].find((job) => job.deadline <= limit);
     if (stalled) return { healthy: false, stalled: true, reason: `${stalled.description} ignores its time limit` };
+    if (this.hasEnded) return { ...NOT_RUNNING };
     if (this.#connectionProblem) return { healthy: false, stalled: false, reason: this.#connectionProblem };
     return { healthy: true, stalled: false };
   }
@@ -137,9 +138,17 @@ export class Runner {
     for (const job of this.#jobs.values()) this.#cancel(job, "stop");
   }
 
-  /** Drops the connection without a normal close, which would end the lease of a job that still runs. */
+  /** The thread keeps the remaining jobs' lease and delivers their results, but only while the process lives on. */
   #abandon() {
-    void this.#thread.terminate();
-    this.#settings.log("stopped with jobs that have not ended or whose results no host has taken; they will run again");
+    this.#thread.unref();
+    this.#end(undefined);
+    this.#settings.log("stopped before a host had all results; if the process ends now, those jobs will run again");
+  }
+
+  /** @param {Error | undefined} crash */
+  #end(crash) {
+    clearTimeout(this.#stopTimer);
+    this.hasEnded = true;
+    this.#resolveEnded(crash);
   }
 }

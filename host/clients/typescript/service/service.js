@@ -3,7 +3,7 @@
 import { checkMembers } from "./checks.js";
 import { Database } from "./database.js";
 import { readRunOptions } from "./run-options.js";
-import { Runner } from "./runner.js";
+import { NOT_RUNNING, Runner } from "./runner.js";
 import { listenForSignals } from "./signals.js";
 
 /** @import * as api from "./index.js" */
@@ -20,7 +20,7 @@ export function createService(options) {
   }
 
   /** @type {Runner | undefined} */
-  let running;
+  let latest;
 
   return {
     async run(runOptions) {
@@ -29,10 +29,11 @@ export function createService(options) {
       if (handlers["*"] && !types.includes("*")) types.push("*");
       if (types.length === 0)
         throw new TypeError("handlers has no function of its own, so the worker would get nothing");
-      if (running) throw new Error("the service is running already; for a second worker, call createService again");
+      if (latest && !latest.hasEnded)
+        throw new Error("the service is running already; for a second worker, call createService again");
       if (settings.signal?.aborted) return;
 
-      const runner = (running = new Runner(handlers, types, settings));
+      const runner = (latest = new Runner(handlers, types, settings));
       const stop = () => runner.stop();
       const stopListening = listenForSignals(settings.stopSignals, stop);
       settings.signal?.addEventListener("abort", stop);
@@ -40,17 +41,16 @@ export function createService(options) {
         const crash = await runner.ended;
         if (crash) throw crash;
       } finally {
-        running = undefined;
         settings.signal?.removeEventListener("abort", stop);
         stopListening();
       }
     },
 
     async stop() {
-      running?.stop();
-      await running?.ended;
+      latest?.stop();
+      await latest?.ended;
     },
 
-    health: () => running?.health() ?? { healthy: false, stalled: false, reason: "the worker is not running" },
+    health: () => latest?.health() ?? { ...NOT_RUNNING },
   };
 }

@@ -47,6 +47,7 @@ export class Connection {
   #silenceTimer = setTimeout(() => this.drop(SILENCE), SILENCE_LIMIT);
   #lastAnswer = now();
   #isClosed = false;
+  #hasChunkEndedFrame = false;
 
   /** @param {Target} target @param {Listener} listener */
   constructor({ url, token, proxy }, listener) {
@@ -60,10 +61,15 @@ export class Connection {
     };
     this.#listener = listener;
     this.#socket = new WebSocket(url, options);
+    this.#socket.on("upgrade", ({ socket }) => {
+      // After "open", this listener gets each chunk after ws has parsed it.
+      this.#socket.on("open", () => socket.on("data", () => this.#noteChunk()));
+    });
     this.#socket.on("open", () => {
       this.#noteAnswer();
       listener.opened();
     });
+    for (const name of ["message", "ping", "pong"]) this.#socket.on(name, () => (this.#hasChunkEndedFrame = true));
     this.#socket.on("message", (data) => this.#receive(data.toString()));
     this.#socket.on("unexpected-response", (_, response) => {
       describeRefusal(response).then(
@@ -103,6 +109,17 @@ export class Connection {
     this.#listener.closed(problem.replace(/\p{Cc}+/gu, " "));
   }
 
+  /** A process that was frozen reads old frames before its timers fire. Their jobs may run elsewhere by now. */
+  get #isOverdue() {
+    return now() - this.#lastAnswer > SILENCE_LIMIT;
+  }
+
+  /** No `welcome` can pass a large frame, so the progress of that frame counts as an answer. */
+  #noteChunk() {
+    if (this.isOpen && !this.#hasChunkEndedFrame && !this.#isOverdue) this.#noteAnswer();
+    this.#hasChunkEndedFrame = false;
+  }
+
   #noteAnswer() {
     this.#lastAnswer = now();
     this.#silenceTimer.refresh();
@@ -111,8 +128,7 @@ export class Connection {
   /** @param {string} json */
   #receive(json) {
     if (!this.isOpen) return;
-    // A process that was frozen reads old frames before its timers fire. Their jobs may run elsewhere by now.
-    if (now() - this.#lastAnswer > SILENCE_LIMIT) return this.drop(SILENCE);
+    if (this.#isOverdue) return this.drop(SILENCE);
     const frame = parseOrUndefined(json);
     if (typeof frame?.frame !== "string") return this.drop("the host sent a frame that is not part of the protocol");
     if (frame.frame === "welcome") this.#noteAnswer();
