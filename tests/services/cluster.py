@@ -15,7 +15,7 @@ from services import BACKGROUND, one_per_language
 
 # One worker of each language, unless SPRAG_SERVICES selects fewer.
 WORKERS = (one_per_language() * 3)[:3]
-HOST_SETTINGS = 'engine = "db"\nshutdown_grace = "2s"\nconsole_names = ["127.0.0.1"]'
+HOST_SETTINGS = 'engine = "db"\nconsole_names = ["127.0.0.1"]'
 CONFIG = """
 [store.db]
 kind = "postgres"

@@ -123,7 +123,8 @@ class Injector:
         """Acts as a process supervisor."""
         for worker in list(self.cluster.workers):
             if worker.has_exited.is_set():
-                assert worker.process.returncode in (0, -signal.SIGKILL), worker.log.read_text()
+                code = worker.process.returncode
+                assert code in (0, -signal.SIGKILL), f"{worker} has exited with {code}:\n{worker.log.read_text()}"
                 self.cluster.replace(worker)
 
     # The faults of a worker

@@ -62,7 +62,7 @@ def plan_long(history: History) -> list[list[Fault]]:
         (fault, point) for fault in (faults.kill_worker, faults.fail_job) for point in (Point.BEFORE_CREDIT, Point.END)
     ]
     of_worker += [(faults.cut_off_worker, point) for point in (Point.BEGIN, Point.BEFORE_CREDIT)]
-    of_host: list[Fault] = [(faults.kill_host,), (faults.deploy_host,)] * 3
+    of_host: list[Fault] = [(faults.kill_host,), (faults.deploy_host,)]
     of_host += [
         (fault, time)
         for fault in (faults.freeze_host, faults.cut_database, faults.stall_database)

@@ -37,7 +37,7 @@ class Site:
 
     def __init__(self, combination: Combination, handler_settings: str = "") -> None:
         self.name, self.combination, self.database = str(combination), combination, create_database("postgresql")
-        self.host = Host(EMBEDDED + SERVICE + handler_settings + ENTITIES, 'shutdown_grace = "0s"')
+        self.host = Host(EMBEDDED + SERVICE + handler_settings + ENTITIES)
         self.host.start()
         self.token = self.host.create_service_token()
         self.worker = self.start_worker()
