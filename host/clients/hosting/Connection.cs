@@ -13,6 +13,9 @@ internal sealed class Connection(Action onProgress) : IDisposable
 {
     private const int PieceBytes = 256 << 10;
 
+    // A read returns only when its buffer is full or the frame has ended, so a large buffer would hide progress.
+    private const int ReadBytes = 4 << 10;
+
     private readonly ClientWebSocket socket = new();
 
     // Also the lock of the fields below.
@@ -79,11 +82,11 @@ internal sealed class Connection(Action onProgress) : IDisposable
         var buffer = new ArrayBufferWriter<byte>();
         while (true)
         {
-            var piece = await socket.ReceiveAsync(buffer.GetMemory(4096), CancellationToken.None);
+            var piece = await socket.ReceiveAsync(buffer.GetMemory(ReadBytes)[..ReadBytes], CancellationToken.None);
             if (piece.MessageType == WebSocketMessageType.Close) return null;
             buffer.Advance(piece.Count);
             if (piece.EndOfMessage) return buffer.WrittenMemory;
-            if (buffer.WrittenCount > PieceBytes) onProgress();
+            onProgress();
         }
     }
 

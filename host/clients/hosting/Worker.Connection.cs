@@ -45,12 +45,23 @@ internal sealed partial class Worker
         Disconnect($"the host has not answered for {WelcomeTimeout} s");
     }
 
+    /// <summary>
+    /// The jobs of frames that have waited through a freeze may have run elsewhere. A gap in the hellos shows a freeze,
+    /// so this must precede each hello. A gap in the welcomes would not: a starved thread pool causes one too.
+    /// </summary>
+    private void DisconnectIfFrozen()
+    {
+        if (!isOpen || loop.Now <= lastHello + WelcomeTimeout) return;
+        Disconnect($"the process was frozen, and has not renewed its lease for {WelcomeTimeout} s");
+    }
+
     private void Connect()
     {
         var number = ++connectionNumber;
         // A job from an earlier connection must not start after this connection's first hello has omitted it.
         void Post(Action action) => loop.Post(() =>
         {
+            DisconnectIfFrozen();
             if (number == connectionNumber && connection is not null) action();
         });
 
@@ -95,7 +106,7 @@ internal sealed partial class Worker
         (welcome, lastHeard) = (latest, loop.Now);
         helloInterval = Math.Min(MaxHelloInterval, latest.LeaseSeconds / 3);
         if (!isFirst) return;
-        definition.Health.Disconnection = null;
+        if (!HasStopped) definition.Health.Disconnection = null;
         loggedCauses.Clear();
         logger.LogConnected(definition.Handler, url);
         foreach (var job in jobs.Values) SendResult(job);

@@ -21,11 +21,17 @@ internal sealed partial class Worker(
 
     // When a stop cancels the jobs. It is null before the stop.
     private double? cancelAt;
+    private double lastJobEnd;
 
-    /// <summary>Completes when the worker has stopped, and is complete if it never started.</summary>
+    /// <summary>
+    /// Completes when the worker has stopped, and is complete if it never started. A job that outlasts the stop keeps
+    /// the worker's thread and its lease, so that it is not repeated while it runs.
+    /// </summary>
     public Task Completion => isStarted ? ended.Task : Task.CompletedTask;
 
     private bool IsStopping => cancelAt is not null;
+
+    private bool HasStopped => ended.Task.IsCompleted;
 
     public void Start()
     {
@@ -46,7 +52,6 @@ internal sealed partial class Worker(
         {
             using var threads = new ThreadPoolMinimum(options.Concurrency, logger);
             loop.Run(CheckTimers);
-            if (jobs.Count > 0) logger.LogAbandoned(definition.Handler, jobs.Count);
         }
         // An unhandled exception would end the process, which may be a web server.
         catch (Exception error)
@@ -58,21 +63,32 @@ internal sealed partial class Worker(
         finally
         {
             connection?.Dispose();
-            definition.Health.Disconnection = "the worker has stopped";
-            ended.SetResult();
+            CompleteStop();
         }
     }
 
-    /// <summary>Returns false once the worker has stopped.</summary>
+    private void CompleteStop()
+    {
+        definition.Health.Disconnection = "the worker has stopped";
+        ended.TrySetResult();
+    }
+
+    /// <summary>Returns false once the worker no longer needs its lease.</summary>
     private bool CheckTimers()
     {
+        DisconnectIfFrozen();
         CheckDeadlines();
         if (cancelAt is { } time)
         {
             if (jobs.Count == 0) return !CloseConnection();
             foreach (var job in running) CancelIfDue(job, time, Cancellation.Stop);
-            // The connection is then dropped: a job that still runs must keep its lease for as long as possible.
-            if (loop.IsDue(time + CancelledJobsTimeout)) return false;
+            if (!HasStopped && loop.IsDue(time + CancelledJobsTimeout))
+            {
+                logger.LogAbandoned(definition.Handler, jobs.Count);
+                CompleteStop();
+            }
+            // The last result also gets some time to reach a host.
+            if (HasStopped && running.Count == 0 && loop.IsDue(lastJobEnd + CancelledJobsTimeout)) return false;
         }
         KeepConnection();
         return true;
@@ -101,6 +117,7 @@ internal sealed partial class Worker(
     {
         var wasStopping = IsStopping;
         cancelAt = Math.Min(cancelAt ?? double.PositiveInfinity, loop.Now + timeout);
+        DisconnectIfFrozen();
         if (!wasStopping && isOpen) SendHello();
     }
 
@@ -129,7 +146,7 @@ internal sealed partial class Worker(
 
     private void EndJob(Job job, ResultFrame result)
     {
-        running.Remove(job);
+        if (running.Remove(job)) lastJobEnd = loop.Now;
         job.Result = result;
         SendResult(job);
     }
