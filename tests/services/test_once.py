@@ -173,14 +173,14 @@ class Errors(ServiceTestCase):
             if service.database.is_sqlite:
                 self.assertEqual((result, row.count), ({"result": "done"}, 1))
             else:
-                self.assert_result(result, "failed", kind="once-aborted")
+                self.assert_result(result, "failed", kind="once-aborted", cause="refused")
                 self.assertEqual((row.count, read_outcomes(service, key)), (0, []))
 
     @each_client
     def test_a_job_that_rolls_back_is_aborted(self, service: Service) -> None:
         row, key = Row(service.database), new_key()
         result = service.run(once(row.insert, sql("ROLLBACK")), spragkey=key)
-        self.assert_result(result, "failed", kind="once-aborted")
+        self.assert_result(result, "failed", kind="once-aborted", cause="refused")
         self.assertEqual((row.count, read_outcomes(service, key)), (0, []))
 
     @each_client

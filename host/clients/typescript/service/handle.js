@@ -94,5 +94,5 @@ export async function handleEvent(handlers, event, aliases, signal) {
   const result = errors.length > 0 ? errorResult(errors[0]) : effects.toResult();
   // A joined transaction counts as committed, because its commit can still be under way when the handler fails.
   const isAfterCommit = isFailure(result) && (mayHaveCommitted || isRepeat);
-  return { ...result, isRepeat, cause: isAfterCommit ? "after-commit" : undefined };
+  return { ...result, isRepeat, cause: isAfterCommit ? "after-commit" : result.cause };
 }

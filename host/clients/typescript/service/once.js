@@ -3,7 +3,7 @@
 import { createHash } from "node:crypto";
 import { asLocked, asMissingTable, asTransient, isFromDatabase } from "./database-errors.js";
 import { Database, JoinedTransaction, execute } from "./database.js";
-import { Failure, failed, messageOf, transient } from "./results.js";
+import { Failure, OnceAborted, failed, messageOf, transient } from "./results.js";
 
 /** @import { Claim, Query } from "./database.js" */
 /** @import { Effects } from "./effects.js" */
@@ -46,9 +46,9 @@ async function runWithMarker(database, query, claim, effects, progress, job) {
 
   const outcome = await effects.record(job);
   const finished = await execute(query, statements.finish[0], { ...claim, outcome }).catch((cause) => {
-    throw asTransient(cause, true) ?? failed("once-aborted", `${ABORTED} (${messageOf(cause).trim()})`, { cause });
+    throw asTransient(cause, true) ?? new OnceAborted(`${ABORTED} (${messageOf(cause).trim()})`, cause);
   });
-  if (finished.length === 0) throw failed("once-aborted", ABORTED);
+  if (finished.length === 0) throw new OnceAborted(ABORTED);
   // Last, so that its row locks are held only until the commit.
   await database.purgeIfDue(query, claim.dispatched);
 }

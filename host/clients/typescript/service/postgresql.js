@@ -3,7 +3,7 @@
 import { connectionErrors } from "./database-errors.js";
 import { Database, compile, execute } from "./database.js";
 import { kyselyDriver, prismaDriver } from "./orm-drivers.js";
-import { failed } from "./results.js";
+import { OnceAborted } from "./results.js";
 import { postgresql as sources } from "./statements.js";
 
 /** @import * as api from "./index.js" */
@@ -88,7 +88,7 @@ function poolDriver(pool, prepare, transact, clientOf) {
       try {
         const { command } = await transact(client, (transaction) => body(transaction, queryIn(client)));
         // The COMMIT of an aborted transaction rolls back without an error.
-        if (command !== "COMMIT") throw failed("once-aborted", "a statement failed after the job had ended; await it");
+        if (command !== "COMMIT") throw new OnceAborted("a statement failed after the job had ended; await it");
       } catch (error) {
         await client.query("ROLLBACK").catch((/** @type {unknown} */ cause) => (rollbackError = cause));
         throw error;

@@ -26,6 +26,14 @@ export class Failure extends Error {
   }
 }
 
+/** The library fails a job that has reported no error. Its SQL may have committed, so this is not its answer. */
+export class OnceAborted extends Failure {
+  /** @param {string} text @param {unknown} [cause] */
+  constructor(text, cause) {
+    super({ result: "failed", kind: "once-aborted" }, text, cause);
+  }
+}
+
 /** @param {api.FailureOptions} options */
 function retryDelay(options) {
   checkMembers("options", options, ["retryAfter", "cause"]);
@@ -94,7 +102,8 @@ function describe(error) {
 /** @type {(error: unknown) => JobResult} */
 export function errorResult(error) {
   const members = describe(error);
-  return { result: members.result, json: JSON.stringify(members), messageCount: 0 };
+  const cause = error instanceof OnceAborted ? "refused" : undefined;
+  return { result: members.result, json: JSON.stringify(members), messageCount: 0, cause };
 }
 
 /** A failure that replaces the job's result. @type {(kind: string, text: string) => JobResult} */

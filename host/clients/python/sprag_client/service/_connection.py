@@ -8,11 +8,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
-from websockets.asyncio.client import ClientConnection
-
 from ._results import Result
 from ._runs import Runs
-from ._socket import SILENCE_SECONDS
+from ._socket import SILENCE_SECONDS, Socket
 from ._text import split_object, to_json
 
 _PROTOCOL = 1
@@ -29,9 +27,7 @@ class _Welcome:
 class Connection:
     """`identity` has the members of `hello` that never change. `on_frame` is called after each frame from the host."""
 
-    def __init__(
-        self, socket: ClientConnection, identity: dict[str, object], runs: Runs, on_frame: Callable[[], None]
-    ) -> None:
+    def __init__(self, socket: Socket, identity: dict[str, object], runs: Runs, on_frame: Callable[[], None]) -> None:
         self.socket = socket
         self._identity = identity
         self._runs = runs
@@ -62,6 +58,7 @@ class Connection:
                 tasks.create_task(self._send_hellos())
                 tasks.create_task(self._send_results())
                 tasks.create_task(self._receive())
+                tasks.create_task(self._watch_for_silence())
         finally:
             self._runs.on_result = None
 
@@ -89,17 +86,24 @@ class Connection:
             await self.socket.send(result.to_frame(run, *limits), text=True)
 
     async def _receive(self) -> NoReturn:
-        try:
-            async with asyncio.timeout(SILENCE_SECONDS) as silence:
-                while True:
-                    if self._handle(split_object(await self.socket.recv(decode=True))) == "welcome":
-                        silence.reschedule(asyncio.get_running_loop().time() + SILENCE_SECONDS)
-                    self._on_frame()
-        except TimeoutError:
-            raise TimeoutError(f"the host has not renewed the lease for {SILENCE_SECONDS} s") from None
+        while True:
+            frame = split_object(await self.socket.recv(decode=True))
+            # After a freeze, the job of a frame that has waited may have run elsewhere.
+            self._raise_if_silent()
+            self._handle(frame)
+            self._on_frame()
 
-    def _handle(self, frame: dict[str, str]) -> str:
-        """Takes the text of each member, so that the payload keeps its own. Returns the frame's kind."""
+    async def _watch_for_silence(self) -> NoReturn:
+        while True:
+            await asyncio.sleep(self.socket.seconds_left)
+            self._raise_if_silent()
+
+    def _raise_if_silent(self) -> None:
+        if self.socket.seconds_left <= 0:
+            raise TimeoutError(f"the host has not renewed the lease for {SILENCE_SECONDS} s")
+
+    def _handle(self, frame: dict[str, str]) -> None:
+        """Takes the text of each member, so that the payload keeps its own."""
         kind: str = _read(frame, "frame", str)
         if kind == "welcome":
             self._handle_welcome(frame)
@@ -108,7 +112,6 @@ class Connection:
             self._runs.start(_read(frame, "run", str), _read(frame, "types", list), seconds, frame.get("event", ""))
         elif kind == "done":
             self._runs.release(_read(frame, "run", str))
-        return kind
 
     def _handle_welcome(self, frame: dict[str, str]) -> None:
         if (protocol := _read(frame, "protocol", int)) != _PROTOCOL:

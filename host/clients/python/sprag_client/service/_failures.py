@@ -23,6 +23,10 @@ class Failure(Exception):
         return str(self.args[0])
 
 
+class Refusal(Failure):
+    """The library fails a job that has reported no error. Its SQL may have committed, so this is not its answer."""
+
+
 def failed(kind: str, text: str, retry_after: timedelta | None = None) -> Failure:
     """Fails the event and blocks its session. `kind` is a short, stable name that retry rules can match."""
     return Failure(text, {"result": "failed", "kind": check_name("kind", kind), **_delay(retry_after)})
@@ -48,6 +52,10 @@ def locked(text: str) -> Failure:
     return Failure(text, {"result": "wait"})
 
 
+def once_aborted(text: str) -> Refusal:
+    return Refusal(text, {"result": "failed", "kind": "once-aborted"})
+
+
 def _delay(retry_after: timedelta | None) -> dict[str, str | int]:
     return {} if retry_after is None else {"retry_after_ms": to_milliseconds("retry_after", retry_after)}
 
@@ -66,7 +74,7 @@ def report(error: BaseException, is_cancellation: bool = False) -> Result:
         members["text"] = escape_surrogates(str(error) or type(error).__name__)
     if members["result"] not in ("discard", "wait"):
         members["stack"] = escape_surrogates("".join(traceback.format_exception(error)))
-    return Result.create(**members)
+    return replace(Result.create(**members), cause="refused" if isinstance(error, Refusal) else None)
 
 
 def report_refused(error: BaseException) -> Result:

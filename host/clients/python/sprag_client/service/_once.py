@@ -8,7 +8,7 @@ from ._database import Database, Parameters, Transaction
 from ._driver_errors import has_state, is_lock_timeout, is_transient
 from ._effects import Effects
 from ._event import Event
-from ._failures import Failure, failed, locked, transient
+from ._failures import Failure, failed, locked, once_aborted, transient
 from ._tables import Purger, has_tables
 
 _UNDEFINED_TABLE = "42P01"
@@ -69,8 +69,7 @@ def prepare_commit_check(database: Database, event: Event) -> Callable[[], None]
 
     def check_commit() -> None:
         if not read(f"SELECT 1 FROM {schema}.sprag_markers WHERE marker = :marker", {"marker": event.key}):
-            raise failed(
-                "once-aborted",
+            raise once_aborted(
                 "the transaction that once joined did not commit. Commit it before the handler returns, and put a "
                 "statement whose error you catch in a savepoint",
             )
@@ -138,8 +137,7 @@ def _finish(transaction: Transaction, parameters: Parameters) -> None:
 
 
 def aborted() -> Failure:
-    return failed(
-        "once-aborted",
+    return once_aborted(
         "the job rolled its transaction back, or caught a database error that aborted it. Let the error leave the "
         "job, or put the statement in a savepoint. Anything that the job committed by itself remains",
     )

@@ -3,6 +3,8 @@
 import json
 import os
 import re
+import time
+from typing import Any, cast
 from urllib.parse import quote, urlsplit
 
 from websockets.asyncio.client import ClientConnection, connect
@@ -13,12 +15,31 @@ from .._transport import LOOPBACK, STAGGER
 from ._log import log
 
 DEFAULT_URL = "http://127.0.0.1:8080"
-#: The longest wait for a handshake or a `welcome`.
+#: The longest wait for a handshake, or for the host's next bytes.
 SILENCE_SECONDS = 5
 
 # At DEBUG, websockets would log the token and every message.
 _socket_log = log.getChild("websockets")
 _socket_log.setLevel("INFO")
+
+
+class Socket(ClientConnection):
+    """Counts any bytes as progress, because a `welcome` cannot pass a large `run` on a slow network."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._heard_at = time.monotonic()
+
+    @property
+    def seconds_left(self) -> float:
+        """The time until the host counts as silent, which it then does for good."""
+        return self._heard_at + SILENCE_SECONDS - time.monotonic()
+
+    def data_received(self, data: bytes) -> None:
+        # Later bytes may have waited through a freeze of this process.
+        if self.seconds_left > 0:
+            self._heard_at = time.monotonic()
+        super().data_received(data)
 
 
 class _Connect(connect):
@@ -35,9 +56,9 @@ class Address:
         # `sprag dev` needs no token.
         self._headers = {"Authorization": f"Bearer {check_token(token)}"} if token else {}
 
-    async def connect(self) -> ClientConnection:
+    async def connect(self) -> Socket:
         parts = urlsplit(self.url)
-        return await _Connect(
+        socket = await _Connect(
             re.sub("^http", "ws", self.url),
             additional_headers=self._headers,
             # A proxy could read the token of a plain request, and loopback would be the proxy's machine.
@@ -52,7 +73,9 @@ class Address:
             close_timeout=1,
             happy_eyeballs_delay=STAGGER,
             logger=_socket_log,
+            create_connection=Socket,
         )
+        return cast(Socket, socket)
 
 
 def describe_error(error: BaseException) -> str:
