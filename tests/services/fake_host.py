@@ -3,6 +3,7 @@
 import json
 import socket
 import threading
+import time
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any
@@ -10,6 +11,8 @@ from typing import Any
 from events import Step, encode_script, new_name, read_result
 from fixture import LIMIT, until
 from websockets.exceptions import ConnectionClosed
+from websockets.frames import Frame as WebSocketFrame
+from websockets.frames import Opcode
 from websockets.http11 import Request, Response
 from websockets.sync.server import ServerConnection, serve
 
@@ -22,6 +25,12 @@ WELCOME = {
     "max_result_bytes": 51_380_224,
     "max_messages": 1000,
 }
+
+
+def encode_run(event: bytes, **members: Any) -> str:
+    """The event keeps its exact text."""
+    frame = {"frame": "run", "types": [json.loads(event)["type"]], "time_ms": 300_000} | members
+    return f'{json.dumps(frame)[:-1]},"event":{event.decode()}}}'
 
 
 class Connection:
@@ -44,10 +53,10 @@ class Connection:
         self.websocket.send(json.dumps(frame))
 
     def send_run(self, event: bytes, **members: Any) -> str:
-        """Returns the run's id. The event keeps its exact text."""
-        frame = {"frame": "run", "run": new_name(), "types": [json.loads(event)["type"]], "time_ms": 300_000} | members
-        self.websocket.send(f'{json.dumps(frame)[:-1]},"event":{event.decode()}}}')
-        return str(frame["run"])
+        """Returns the run's id."""
+        members = {"run": new_name()} | members
+        self.websocket.send(encode_run(event, **members))
+        return str(members["run"])
 
     def await_hello(self, count: int = 2) -> Frame:
         """Waits for more `hello` frames. The first may have been under way already, so the default is two."""
@@ -154,6 +163,18 @@ class FakeHost:
 
     def start_event(self, event: bytes, **members: Any) -> Job:
         return Job(self, self.connection.send_run(event, **members))
+
+    def start_slowly(self, event: bytes, seconds: int) -> Job:
+        """Spreads the bytes of one `run` frame over that time, as a slow network does."""
+        run, connection = new_name(), self.connection
+        data = WebSocketFrame(Opcode.TEXT, encode_run(event, run=run).encode()).serialize(mask=False)
+        size = len(data) // (seconds * 10)
+        # The lock holds back each `welcome`, which cannot pass this frame.
+        with self.changed:
+            for start in range(0, len(data), size):
+                connection.websocket.socket.sendall(data[start : start + size])
+                time.sleep(0.1)
+        return Job(self, run)
 
     def start(self, *steps: Step, **members: Any) -> Job:
         """Starts a `Script`. The members are those of the `run` frame."""

@@ -1,6 +1,6 @@
 """How a worker connects and reconnects. The numbered rules are in the files `test_rule_*`."""
 
-from events import encode_script, new_name
+from events import encode_script, new_name, reply
 from fake_host import FakeHost
 from fixture import each_client, until
 from services import FAKE_TOKEN, Library, LibraryTestCase
@@ -50,6 +50,14 @@ class Connections(LibraryTestCase):
         until(lambda: worker.health == "healthy")
         self.assertEqual(worker.log.read_text().count(detail), 1, worker.lines)
         self.assertNotIn(FAKE_TOKEN, worker.log.read_text())
+
+    @each_client
+    def test_a_run_frame_may_arrive_slowly(self, library: Library) -> None:
+        host, text = self.start_worker(library).host, "x" * 200_000
+        # This is longer than the 5 s for which a worker waits for a welcome.
+        job = host.start_slowly(encode_script(reply("Large", json=text)), seconds=7)
+        self.assert_result(job.finish(), "done")
+        self.assertEqual(len(host.connections), 1)
 
     @each_client
     def test_unknown_members_and_an_unknown_done_are_ignored(self, library: Library) -> None:

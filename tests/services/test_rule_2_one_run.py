@@ -1,5 +1,8 @@
 """Rule 2: one run at a time. A worker tells the truth about its jobs, and keeps each result until `done`."""
 
+import os
+import signal
+import time
 from contextlib import suppress
 
 from events import AWAIT_CANCEL, RunCounter, catch, encode_script, reply, throw, wait_at
@@ -78,6 +81,25 @@ class OneRun(LibraryTestCase):
         self.assertEqual(host.connection.await_hello()["jobs"], [job.id])
         gate.open()
         self.assertEqual((job.finish(), runs.count), ({"result": "done"}, 0))
+
+    @each_client
+    def test_a_frozen_worker_starts_no_job_that_has_waited(self, library: Library) -> None:
+        worker, runs = self.start_worker(library, CONCURRENCY=2), RunCounter()
+        host, earlier = worker.host, worker.host.connection
+        self.assertEqual(worker.run(), {"result": "done"})
+        until(lambda: not earlier.await_hello()["jobs"])
+        worker.process.send_signal(signal.SIGSTOP)
+        os.waitpid(worker.process.pid, os.WUNTRACED)
+        # The welcome is as old as the run, so it proves nothing about the lease.
+        earlier.send(host.welcome)
+        earlier.send_run(encode_script(runs.step))
+        # The freeze outlasts the 5 s for which a frame may wait.
+        time.sleep(5.5)
+        worker.process.send_signal(signal.SIGCONT)
+        until(lambda: runs.count or len(host.connections) > 1)
+        self.assertEqual(runs.count, 0)
+        self.assertEqual(host.connections[1].frames[0]["jobs"], [])
+        self.assertEqual((worker.run(), runs.count), ({"result": "done"}, 0))
 
     @each_client
     def test_a_job_that_the_first_hello_omits_never_starts(self, library: Library) -> None:

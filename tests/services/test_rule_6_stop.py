@@ -80,3 +80,19 @@ class Stop(LibraryTestCase):
         # The code 1000 would let the host repeat the job at once, beside this run.
         self.assertNotEqual(self.await_close(worker, connection), 1000)
         self.assertEqual((job.frames, connection.hellos[-1]["jobs"]), ([], [job.id]))
+
+    @each_client
+    def test_a_stuck_job_keeps_its_lease_while_the_process_lives(self, library: Library) -> None:
+        worker, started, gate = self.start_worker(library, STOP_MS=100, LINGER=1), RunCounter(), self.new_gate()
+        job = worker.host.start(catch(started.step, AWAIT_CANCEL), wait_at(gate))
+        until(lambda: started.count)
+        connection = begin_stop(worker)
+        until(lambda: "stopped" in worker.lines)
+        self.assertEqual(connection.await_hello(5)["jobs"], [job.id])
+
+        connection = worker.host.reconnect()
+        self.assertEqual((connection.frames[0]["concurrency"], connection.frames[0]["jobs"]), (0, [job.id]))
+        gate.open()
+        self.assertEqual(job.finish(), {"result": "done"})
+        until(lambda: connection.is_closed)
+        self.assertEqual(connection.close_code, 1000)

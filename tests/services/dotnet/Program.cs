@@ -73,4 +73,5 @@ for (HealthStatus? shown = null; !stopped.IsCompleted; await Task.Delay(20))
 }
 await stopped;
 Console.WriteLine("stopped");
+if (settings["LINGER"] is not null) await Task.Delay(Timeout.Infinite);
 return 0;

@@ -170,3 +170,5 @@ if __name__ == "__main__":
     threading.Thread(target=report_state, daemon=True).start()
     service.run(handler="billing", **read_options())
     say("stopped")
+    if "LINGER" in os.environ:
+        threading.Event().wait()

@@ -115,4 +115,4 @@ setInterval(() => {
 
 await running;
 console.log("stopped");
-process.exit(0);
+if (process.env.LINGER === undefined) process.exit(0);
