@@ -43,6 +43,8 @@ pub mod kind {
     pub const SERVICE_RESPONSE: &str = "service-response";
     /// A service's workers kept ending during the job.
     pub const WORKER_ENDED: &str = "worker-ended";
+    /// In an event's history: a run has had a transient result.
+    pub const TRANSIENT: &str = "transient";
     /// In an event's history: a service could not run the job yet.
     pub const WAIT: &str = "wait";
     pub const NEEDS_COMPONENT: &str = "needs-component";

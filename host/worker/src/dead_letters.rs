@@ -212,6 +212,14 @@ fn is_replaceable(arrival: &Arrival, dead: &Peeked) -> bool {
 const REASONS: [&str; 5] =
     ["MaxDeliveryCountExceeded", EXPIRED, "HeaderSizeExceeded", "MaxTransferHopCountExceeded", "Session ID is null"];
 
+/// Whether a service's worker has been given the message's job. The source may or may not order its session.
+async fn has_job(config: &EndpointConfig, arrival: &Arrival) -> Result<bool, sprag_store::Error> {
+    let Some(hub) = &config.service else { return Ok(false) };
+    let Arrival { session, event_id, .. } = arrival;
+    Ok(hub.has_job(&config.name, session.as_ref(), event_id).await?
+        || session.is_some() && hub.has_job(&config.name, None, event_id).await?)
+}
+
 /// Sets the event of a message to dead-lettered that the transport has given up, unless that is known, or what is known is later. `is_transports`: it is
 /// where only a transport puts anything, whatever the reason.
 pub async fn note(
@@ -228,11 +236,13 @@ pub async fn note(
         return Ok(());
     }
     let failure = Failure::new(reason.clone(), dead.dead_letter_description.unwrap_or_default());
-    let letter = BrokerDeadLetter { message: dead.message, failure: failure.clone(), noticed_at: at };
     loop {
         let call = calls::read_for(config, &arrival, &SessionState::default()).await?;
         let Identified { arrival, answer, .. } = look_up(config, arrival.clone()).await?;
-        let Some(mut write) = machine::record_dead_letter(&arrival, &answer, call.as_ref(), letter.clone()) else {
+        let has_job = has_job(config, &arrival).await?;
+        let letter =
+            BrokerDeadLetter { message: dead.message.clone(), failure: failure.clone(), noticed_at: at, has_job };
+        let Some(mut write) = machine::record_dead_letter(&arrival, &answer, call.as_ref(), letter) else {
             return Ok(());
         };
         let read = &|peeked: &Peeked| read(config, seal, peeked);

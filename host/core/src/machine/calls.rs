@@ -120,7 +120,7 @@ pub(super) struct RunReport {
     pub(super) is_in_doubt: bool,
 }
 
-/// Adds the record's next version to a decision. `run` is empty if the decision follows no run.
+/// Adds the record's next version to a decision. `run` has no reply if the decision follows no run.
 pub(super) fn record_decision(
     write: &mut StoreWrite,
     arrival: &Arrival,
@@ -168,7 +168,7 @@ pub(super) fn record_decision(
     let (reply, is_in_doubt) = match line.kind {
         // Without a ticket, the run's reply is not for this caller.
         HistoryKind::Run => (run.reply.filter(|_| Ticket::of(&arrival.message).is_some()), run.is_in_doubt),
-        _ => (record.reply, record.is_in_doubt),
+        _ => (record.reply, record.is_in_doubt || run.is_in_doubt),
     };
     let record = Record { progress, reply, is_in_doubt, queued_since: None, sequence: None, ..record };
     call.replace(write, &record, is_rerun(arrival));

@@ -1,6 +1,6 @@
 //! What differs for the messages of a service, whose jobs run in another process and outlast their deliveries.
 
-use super::{Arrival, Rules, guards, transient::TRANSIENT};
+use super::{Arrival, Rules, guards};
 use crate::{
     effect::{HistoryKind, HistoryLine, StoreWrite},
     identity,
@@ -38,7 +38,7 @@ impl Arrival {
 /// Lowers a message's delivery count to its transient results. The broker also counts the deliveries that a host has
 /// lost, which say nothing about a job. `is_broker_strict`: it dead-letters a message by its own count.
 pub fn count_service_deliveries(rules: &Rules, arrival: &mut Arrival, history: &[HistoryLine], is_broker_strict: bool) {
-    let is_own_result = |line: &&HistoryLine| line.message_id == arrival.message_id && has_error(line, TRANSIENT);
+    let is_own_result = |line: &&HistoryLine| line.message_id == arrival.message_id && has_error(line, kind::TRANSIENT);
     let results = u32::try_from(history.iter().filter(is_own_result).count()).unwrap_or(u32::MAX);
     arrival.delivery_count = arrival.delivery_count.min(results.saturating_add(1));
     arrival.last_delivery &= is_broker_strict || arrival.delivery_count >= rules.max_deliveries;
@@ -53,7 +53,7 @@ pub fn running_note(arrival: &Arrival, is_first: bool, now: Timestamp) -> StoreW
 /// Whether the history explains the current wait well enough without an entry for this reason.
 pub fn is_known_wait(history: &[HistoryLine], reason: &str) -> bool {
     let wait = Failure::new(kind::WAIT, clip(reason));
-    let is_decision = |line: &&HistoryLine| line.kind != HistoryKind::Transient || has_error(line, TRANSIENT);
+    let is_decision = |line: &&HistoryLine| line.kind != HistoryKind::Transient || has_error(line, kind::TRANSIENT);
     let since_last_result = history.iter().rev().take_while(|line| !is_decision(line));
     let waits = Vec::from_iter(since_last_result.filter(|line| has_error(line, kind::WAIT)));
     waits.len() >= MAX_WAIT_REASONS || waits.iter().any(|line| line.error.as_ref() == Some(&wait))

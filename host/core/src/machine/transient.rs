@@ -22,8 +22,6 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 const OUTAGE_DELAY: Duration = Duration::from_secs(1);
 /// An event cannot be skipped while its resubmission is open, so an operator needs time to cancel the scheduled try.
 const RESUBMISSION_OUTAGE_DELAY: Duration = Duration::from_secs(10);
-/// The kind of a transient result's history entry.
-pub(super) const TRANSIENT: &str = "transient";
 
 /// The delay after so many failures in a row.
 pub fn backoff_delay(rules: &Rules, failures: u32) -> Duration {
@@ -68,7 +66,7 @@ pub(super) fn conclude(
     let ended_by = rules.seal.conceal(&ended_by);
     let backoff = Backoff { event_id: arrival.event_id.clone(), failures, until, ended_by, awaits_replays: false };
     let line = HistoryLine {
-        error: Some(Failure::new(if ended.is_outage { kind::WAIT } else { TRANSIENT }, clip(text))),
+        error: Some(Failure::new(if ended.is_outage { kind::WAIT } else { kind::TRANSIENT }, clip(text))),
         ..build::run_line(arrival, known, ended, None)
     };
     let next_attempt = || {

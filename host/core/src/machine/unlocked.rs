@@ -21,6 +21,8 @@ pub struct BrokerDeadLetter {
     /// The broker's reason and description.
     pub failure: Failure,
     pub noticed_at: Timestamp,
+    /// A service's worker has been given its job, which may take effect all the same.
+    pub has_job: bool,
 }
 
 /// Ends the event of a dead letter. `None` if that is recorded already, or if the event has moved on.
@@ -38,7 +40,7 @@ pub fn record_dead_letter(
     if call.is_some_and(|call| calls::is_repeat(arrival, answer, call)) {
         return None;
     }
-    let BrokerDeadLetter { message, failure, noticed_at } = letter;
+    let BrokerDeadLetter { message, failure, noticed_at, has_job } = letter;
     let attempts = stored.map_or(0, |stored| stored.attempts);
     let finals: BTreeSet<_> = arrival.source_id().into_iter().chain(&arrival.message_id).cloned().collect();
     let mut write = StoreWrite {
@@ -67,7 +69,13 @@ pub fn record_dead_letter(
         ..StoreWrite::default()
     };
     if let Some(call) = call {
-        calls::record_decision(&mut write, arrival, answer, call, Default::default());
+        calls::record_decision(
+            &mut write,
+            arrival,
+            answer,
+            call,
+            calls::RunReport { reply: None, is_in_doubt: has_job },
+        );
     }
     Some(write)
 }

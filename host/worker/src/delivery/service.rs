@@ -212,13 +212,18 @@ fn to_cause(cause: services::Cause) -> Cause {
     }
 }
 
-/// A service claims every type in the registry. This leaves it those that one of its workers handles.
+/// A service claims every type in the registry. This leaves it those that one of its workers handles, and the messages
+/// whose job a worker has been given before their type went away.
 pub(super) async fn check_type(endpoint: &Endpoint, arrival: &Arrival, handler: Resolved) -> Result<Resolved, Error> {
+    let Endpoint { config, rules, .. } = endpoint;
     let may_run = matches!(arrival.kind, MessageType::Event | MessageType::Retry | MessageType::Resubmission);
-    match (&endpoint.config.service, &handler) {
+    match (&config.service, &handler) {
         (Some(hub), Resolved::Handler(_)) if may_run => {
-            let types = handlers::aliases(&endpoint.config.formats, arrival);
-            Ok(if Box::pin(hub.handles(&types)).await? { handler } else { Resolved::Nobody })
+            let types = handlers::aliases(&config.formats, arrival);
+            let session = arrival.session.as_ref().filter(|_| rules.sessions);
+            let is_claimed = Box::pin(hub.handles(&types)).await?
+                || Box::pin(hub.has_job(&config.name, session, &arrival.event_id)).await?;
+            Ok(if is_claimed { handler } else { Resolved::Nobody })
         }
         _ => Ok(handler),
     }

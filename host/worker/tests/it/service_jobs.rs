@@ -6,7 +6,7 @@ pub(crate) mod fixture;
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use serde_json::{Value, json};
-use sprag_api::call::{Answer, CallState};
+use sprag_api::call::{Answer, CallState, OpenCall};
 use sprag_core::{
     action::{ActionKind, ActionState},
     message::{Body, Message},
@@ -21,7 +21,9 @@ use tokio::time::sleep;
 use self::fixture::ServiceWorld;
 use crate::{
     bench::on_bench,
-    world::{Bench, ENDPOINT, SOURCE, Setup, event, event_of, on_every_bench, retries, simulated, until},
+    world::{
+        Bench, ENDPOINT, HOUR, SOURCE, Setup, event, event_of, on_every_bench, retries, simulated, until, until_within,
+    },
 };
 
 on_every_bench! { remote in variants:
@@ -43,6 +45,8 @@ simulated! {
     only_the_jobs_own_result_answers_a_caller
     a_job_that_keeps_ending_its_worker_fails_without_a_retry
     transient_results_use_up_the_deliveries
+    a_late_result_counts_after_its_type_has_gone
+    a_call_that_expires_during_its_job_has_an_unknown_outcome
 }
 
 /// On virtual time, everything that could happen meanwhile has happened afterwards.
@@ -61,6 +65,15 @@ async fn skip(world: &ServiceWorld, event: &str) {
     let action = world.act_now(ActionKind::Skip, event).await;
     assert!(matches!(world.answered(action.id).await, ActionState::Applied { .. }));
     assert_eq!(world.outcome(event).await, Some(Outcome::Skipped));
+}
+
+async fn answer_of(call: &mut dyn OpenCall) -> Answer {
+    loop {
+        match call.state().await.expect("the call is known") {
+            CallState::Answered(answer) => return answer,
+            CallState::Waiting(_) => call.changed().await,
+        }
+    }
 }
 
 /// A repeat of `once` is a result like any other.
@@ -278,12 +291,7 @@ async fn only_the_jobs_own_result_answers_a_caller() {
         worker.answer_because(&job, &result, cause);
         let failure = world.failure(&id).await;
         assert!(events_kind.is_none_or(|kind| kind == failure.kind), "{result}: {failure:?}");
-        let answer = loop {
-            match call.state().await.expect("the call is known") {
-                CallState::Answered(answer) => break answer,
-                CallState::Waiting(_) => call.changed().await,
-            }
-        };
+        let answer = answer_of(&mut *call).await;
         assert!(
             matches!(&answer, Answer::Failed { failure, .. } if failure.kind == callers_kind),
             "{result}: {answer:?}"
@@ -305,5 +313,39 @@ async fn a_job_that_keeps_ending_its_worker_fails_without_a_retry() {
     assert_eq!(world.failure("E1").await.kind, "worker-ended");
     sleep(A_WHILE).await;
     assert!(!survivor.has_frame());
+    world.end().await;
+}
+
+/// As in a rollout that is rolled back.
+async fn a_late_result_counts_after_its_type_has_gone() {
+    let world = ServiceWorld::start(Bench::Embedded, Setup::default()).await;
+    let mut new = world.connect("new", &["Order"], 1).await;
+    let _old = world.connect("old", &["Other"], 1).await;
+    world.send_events("s", &["E1"]).await;
+    let job = new.next_job().await;
+    assert!(world.stop().await.is_empty());
+    new.answer(&job, &done());
+    new.expect_done(&job).await;
+    drop(new);
+    sleep(A_WHILE).await;
+    world.send_events("s", &["E2"]).await;
+    world.restart().await;
+    world.until_outcome("E2", Outcome::Unsupported).await;
+    assert_eq!(world.outcome("E1").await, Some(Outcome::Completed));
+    world.end().await;
+}
+
+async fn a_call_that_expires_during_its_job_has_an_unknown_outcome() {
+    let world = ServiceWorld::start(Bench::Embedded, Setup { ttl: Some(A_WHILE), ..Setup::default() }).await;
+    let mut worker = world.connect("a", &["*"], 1).await;
+    let message = Message { message_id: Some("E1".into()), ..event("s", "E1") };
+    let mut call = world.calls.call(&SOURCE.into(), None, &|_| true, message, None).await.expect("it is sent");
+    worker.next_job().await;
+    assert!(world.stop().await.is_empty());
+    sleep(2 * A_WHILE).await;
+    world.restart().await;
+    until_within(HOUR, "it has expired", async || world.outcome("E1").await == Some(Outcome::DeadLettered)).await;
+    let answer = answer_of(&mut *call).await;
+    assert!(matches!(&answer, Answer::Failed { failure, .. } if failure.kind == "outcome-unknown"), "{answer:?}");
     world.end().await;
 }

@@ -263,7 +263,8 @@ impl Situation {
             reserve_call(&self.case.rules, &arrival, &Known { call: call.as_ref(), ..self.known() })
         } else if self.has("broker-dead-letter") {
             let message = Message::clone(&arrival.message);
-            let letter = BrokerDeadLetter { message, failure: Failure::new("expired", "text"), noticed_at: NOW };
+            let letter =
+                BrokerDeadLetter { message, failure: Failure::new("expired", "text"), noticed_at: NOW, has_job: false };
             record_dead_letter(&arrival, &self.case.answer, call.as_ref(), letter)
         } else if self.has("cancel-retry") {
             cancel_call_retry(&arrival, &call?, &row?, HistoryLine::new("E1".into(), HistoryKind::Action, NOW))

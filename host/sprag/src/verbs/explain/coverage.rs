@@ -172,8 +172,6 @@ fn the_catalogue_has_exactly_the_kinds_of_the_sources() {
     // An event without a recorded error gives its outcome's name to its caller.
     let outcomes = [Outcome::Failed, Outcome::DeadLettered, Outcome::Unsupported].map(Outcome::name);
     produced.extend(outcomes.map(|name| (name.to_owned(), "host/core/src/outcome.rs".into())));
-    // A condition chooses between this kind and `wait`.
-    produced.insert("transient".to_owned(), "host/core/src/machine/transient.rs".into());
     // The reason is a sentence that contains this name.
     produced.insert("RoutingKeyRejectedException".to_owned(), "host/worker/src/nimbus/routing_keys.rs".into());
 
