@@ -3,7 +3,9 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use sprag_tests::{host::Place, orders::version_claiming};
+use sprag_testkit::databases::tds::Fake;
+use sprag_tests::{host::Place, orders::version_claiming, service::FakeWorker};
+use tokio::runtime::Runtime;
 
 use super::{
     fixtures::{Postgres, Release, replace_in},
@@ -107,4 +109,34 @@ fn the_steps_for_a_configuration_are_named_without_stored_data() {
     let findings = assert_findings(&place, "blocked", &["removed-keys", "wrong-endpoints", "shares-endpoint", "moves"]);
     assert_detail(&findings[0], "`url`, `secret`, `types`");
     assert_detail(&findings[2], "send Invite, Remind to mail");
+}
+
+mod variants {
+    use super::*;
+
+    /// No recorded release has this store, so the test removes the completion mark from this release's.
+    #[test]
+    fn the_unresolved_events_of_a_service_are_found_in_a_fake_sql_server() {
+        let runtime = Runtime::new().expect("a runtime");
+        let server = runtime.block_on(Fake::start_migrated());
+        let config = r#"
+            host.console = "127.0.0.1:0"
+            store.db = { kind = "sqlserver", url = "file:database.txt" }
+            endpoint = [{ name = "shop", store = "db", handlers = ["billing"] }]
+            handler.billing.service = true
+        "#;
+        let place = Place::new(config, &[]);
+        fs::write(place.path().join("database.txt"), server.url()).expect("a writable directory");
+        let host = place.run();
+        let worker = FakeWorker::connect(&host, "billing");
+        host.send("shop", &[json!({ "id": "m", "session": "s", "type": "Pay", "body": {} })]);
+        worker.finish(&worker.run_of("m"), json!({ "result": "failed", "kind": "declined" }));
+        host.outcome("m", "failed");
+        assert_eq!(host.stop(), Some(0));
+
+        runtime.block_on(server.batch("DELETE FROM sprag.schema_version WHERE one = 3"));
+        let split = r#"handlers = ["orders"] }, { name = "billing", handlers = ["billing"]"#;
+        replace_in(&place, "sprag.toml", r#"handlers = ["billing"]"#, split);
+        assert_detail(&assert_findings(&place, "blocked", &["has-messages", "moves"])[0], "unresolved: 1");
+    }
 }
