@@ -1,6 +1,6 @@
 //! Workers' frames are charged to the memory budget.
 
-use std::{io::Write as _, sync::Barrier, thread};
+use std::{io::Write as _, net::Shutdown, sync::Barrier, thread};
 
 use serde_json::{Value, json};
 use sprag_tests::{
@@ -64,6 +64,8 @@ fn check_concurrent_results(memory: usize, workers: usize, megabytes: usize) {
             scope.spawn(|| deliver(origin, token, id, &result, &all_running));
         }
     });
+    // A result that has arrived after a reconnection is applied only while a worker is connected.
+    let _worker = FakeWorker::connect(&host, "billing");
     for id in &ids {
         assert_contains(&host.outcome(id, "failed")["error"], "limits.");
     }
@@ -75,6 +77,27 @@ fn check_concurrent_results(memory: usize, workers: usize, megabytes: usize) {
 #[test]
 fn concurrent_results_stay_within_the_memory() {
     check_concurrent_results(256, 32, 10);
+}
+
+#[test]
+fn workers_that_stall_in_a_frame_make_way_for_others() {
+    let place = project_with_memory(128);
+    let host = place.run();
+    // Together they fill the share of large requests, which is 28 MiB, and its margin.
+    let stalled = [(); 2].map(|()| {
+        let mut socket = Socket::to(&host, "billing");
+        let head = [b"\x81\xff", &(24_u64 << 20).to_be_bytes()[..], &[0; 4]].concat();
+        socket.stream().write_all(&[head, vec![b' '; 23 << 20]].concat()).unwrap();
+        socket
+    });
+    assert_contains(fail_with(&host, &large_result(20 << 20)), "limits.");
+    // One of them makes enough room.
+    let endings = stalled.map(|mut socket| {
+        // This fails if the host has already hung up.
+        _ = socket.stream().shutdown(Shutdown::Write);
+        socket.receive()
+    });
+    assert!(endings.iter().any(|ending| matches!(ending, Received::Close(1013, _))), "{endings:?}");
 }
 
 #[track_caller]
