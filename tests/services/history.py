@@ -138,9 +138,9 @@ class History:
         violations = find_violations(transfers, self.ledger, events, published) + check_overlaps(jobs)
         for transfer, failed_at in self.blamed.items():
             violations += check_blame(transfer, failed_at, self.server.instances.values(), jobs)
-        return violations + [
-            f"{it.id} ended {count} processes" for it, count in self.injector.deaths.items() if count > 3
-        ]
+        # The end of a worker that has announced its stop is no interruption.
+        crashes = Counter(job.transfer.id for job in self.injector.deaths if not job.instance.has_announced_stop)
+        return violations + [f"{it} ended {count} processes" for it, count in crashes.items() if count > 3]
 
     def count(self) -> dict[str, int]:
         return {
@@ -149,6 +149,6 @@ class History:
             "jobs": len(self.server.jobs),
             "overlaps": len(find_overlaps(self.server.jobs)),
             "repeats": sum(instance.repeats for instance in self.server.instances.values()),
-            "deaths": self.injector.deaths.total(),
+            "deaths": len(self.injector.deaths),
             "healthy blamed": sum(not transfer.is_deadly for transfer in self.blamed),
         }

@@ -7,7 +7,6 @@ the hosts and of nginx hit all running jobs, which pause at random points.
 import signal
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
@@ -55,7 +54,8 @@ class Injector:
         self.traps: dict[int, Trap] = {}
         # A lease runs down only while another worker is connected.
         self.cut_off = threading.Lock()
-        self.deaths: Counter[Transfer] = Counter()
+        # The jobs that have ended their process.
+        self.deaths: list[Job] = []
         self.failed_on_purpose: set[Transfer] = set()
 
     def intercept(self, job: Job, point: Point) -> bool:
@@ -76,7 +76,8 @@ class Injector:
         """The reservation is never returned, because the process ends."""
         while not job.instance.has_exited.is_set():
             if job.instance.reservation.acquire(timeout=0.1):
-                self.deaths[job.transfer] += job.instance.process.returncode is None
+                if job.instance.process.returncode is None:
+                    self.deaths.append(job)
                 return
 
     def spring_trap(self, job: Job, point: Point) -> Trap | None:

@@ -52,6 +52,7 @@ class Instance(Process):
         # For each `run` frame, its event's id and its time.
         self.runs: list[tuple[str, float]] = []
         self.repeats = 0
+        self.has_announced_stop = False
         self.exited_at = math.inf
         self.has_exited = threading.Event()
         # A fault holds this, so that a deadly job does not end the process under it.
@@ -76,6 +77,7 @@ class Instance(Process):
             match frame["frame"]:
                 case "hello":
                     hellos.append(monotonic())
+                    self.has_announced_stop |= frame["concurrency"] == 0
                 case "welcome" if hellos:
                     self.renewals.append((hellos.popleft(), monotonic()))
                 case "run":
