@@ -21,7 +21,7 @@ test("* gets the types without a handler, including the names of inherited metho
   const handlers = { Known: () => discard("own"), "*": (message) => discard(message.type) };
   assert.equal((await deliver(handlers, { type: "Known" })).reason, "own");
   assert.equal((await deliver(handlers, { type: "toString" })).reason, "toString");
-  assert.equal((await deliver({}, { type: "constructor" })).result, "wait");
+  assert.equal((await deliver({}, { type: "constructor" })).kind, "unknown-type");
 });
 
 test("a stack has every cause, and none of an error's other properties", async () => {

@@ -5,6 +5,7 @@ import { parse } from "../exact-json.js";
 import { checkMembers, checkName } from "./checks.js";
 import { toJson } from "./effects.js";
 import { handleEvent } from "./handle.js";
+import { failed } from "./results.js";
 
 /** @import * as api from "./index.js" */
 
@@ -39,5 +40,11 @@ export async function deliver(handlers, message) {
     dispatched: BigInt(Date.now()),
     payload: json === undefined ? (body ?? "") : toJson("json", json),
   };
-  return parse((await handleEvent(handlers, event, [message.type], new AbortController().signal)).json);
+  // A worker would leave the message to another, which a test does not have.
+  const refuseType = () => {
+    throw failed("unknown-type", `the service has no handler for the type ${message.type}`);
+  };
+  const isHandled = Object.hasOwn(handlers, message.type) || handlers["*"] !== undefined;
+  const chosen = isHandled ? handlers : { "*": refuseType };
+  return parse((await handleEvent(chosen, event, [message.type], new AbortController().signal)).json);
 }
