@@ -26,6 +26,14 @@ def job(delivery):
         threads.submit(int).result()
 """
 
+# Nothing listens on the bound port, so this worker stops at once.
+IDLE_WORKER = """
+import socket
+unused = socket.socket()
+unused.bind(("127.0.0.1", 0))
+idle = service.start("billing", url="http://%s:%d" % unused.getsockname())
+"""
+
 
 class Programs(WorkerTestCase):
     def launch(self, program: str) -> None:
@@ -72,6 +80,16 @@ class Programs(WorkerTestCase):
     def test_sigterm_ends_an_application_without_a_handler_after_the_stop(self) -> None:
         program = "service.start('billing'); time.sleep(3600)"
         self.assert_graceful(self.begin_stop(program, signal.SIGTERM), -signal.SIGTERM, "")
+
+    def test_sigterm_waits_for_the_busy_one_of_two_workers(self) -> None:
+        program = IDLE_WORKER + "service.start('billing'); idle.wait(); print('idle', flush=True); time.sleep(3600)"
+        run = self.begin_stop(program, signal.SIGTERM)
+        self.assertEqual(self.process.stdout.readline(), "idle\n")
+        self.assert_graceful(run, -signal.SIGTERM, "")
+
+    def test_sigterm_lets_run_return_beside_a_worker_in_the_background(self) -> None:
+        program = IDLE_WORKER + "service.run('billing'); print('returned')"
+        self.assert_graceful(self.begin_stop(program, signal.SIGTERM), 0, "returned\n")
 
     def test_the_interpreter_exits_after_the_stop(self) -> None:
         self.assert_graceful(self.begin_stop("service.start('billing'); began.wait()"), 0, "")
