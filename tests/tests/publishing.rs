@@ -163,6 +163,7 @@ fn an_address_in_an_envelope_needs_reply_queues_and_stays_on_the_sources_broker(
             "requestId": "d7750000-e90c-b3a4-9c68-08df697b8dd2",
             "responseAddress": format!("sb://localhost/{queue}?autodelete=300"),
             "messageType": ["urn:message:Shop:List"],
+            "headers": { "reply-type": "Shop.Listed" },
             "message": {},
         });
         sender.send(source, &[json!({ "id": id, "session": id, "body": body })]);

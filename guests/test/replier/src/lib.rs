@@ -23,7 +23,7 @@ impl Handler for Replier {
                 state::set_json(session, &counted)?;
                 Content::new("Counted").json(&entry)?
             }
-            "List" => Content::new("Listed").json(&counted)?,
+            "List" => Content::new(message.text_property("reply-type").unwrap_or("Listed")).json(&counted)?,
             "Echo" => Content::new("Échø 100%").body(message.body, message.content_type.unwrap_or_default()),
             "Silent" => return Ok(Success::Done),
             "HandOff" => return Ok(Success::handoff("requested")),
