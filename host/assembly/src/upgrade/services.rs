@@ -60,7 +60,8 @@ fn removed_keys(config: &Config) -> Vec<ServiceFinding> {
         let keys = Vec::from_iter(posted.keys.iter().map(|key| format!("`{key}`"))).join(", ");
         let detail = format!(
             "replace {keys} in [handler.{name}] with `service = true`; the application now connects to Sprag and \
-             announces its types, with a token from `sprag token create NAME --role service --handler {name}`"
+             announces its types, with a token from `sprag token create NAME --role service --handler {name}`, and \
+             runs one job at a time unless it sets `concurrency`"
         );
         ServiceFinding::new(name, None, ServiceVerdict::RemovedKeys, detail)
     });
@@ -92,7 +93,8 @@ fn backlog(name: &HandlerName, endpoint: &Endpoint, queued: u64, unresolved: u64
 
 fn moved(name: &HandlerName, endpoint: &Endpoint) -> ServiceFinding {
     let mut detail = format!(
-        "the markers that `once` has written at {} will no longer match, so a message that is sent again runs again",
+        "the markers that `once` has written at {} will no longer match, so a message that is sent again runs again; \
+         workflows that have called it there must end on the old release",
         endpoint.name
     );
     if endpoint.remote.is_some()

@@ -67,7 +67,10 @@ pub(crate) fn assign_endpoints(root: &Node<'_>, config: &mut Config) {
 fn check_endpoints(node: &Node<'_>, service: &HandlerName, config: &Config) {
     let mut endpoints = config.endpoints_of(service);
     let Some(first) = endpoints.next() else {
-        let fix = format!("add an [[endpoint]] with name = {service:?} and handlers = [{service:?}]");
+        // Without any endpoint, `sprag dev` stores its messages under the directory's name.
+        let name =
+            if config.endpoints.is_empty() { crate::folder_name(node.document.base) } else { service.to_string() };
+        let fix = format!("add an [[endpoint]] with name = {name:?} and handlers = [{service:?}]");
         return node.report(MISSING, format!("no endpoint runs {service}; {fix}"));
     };
     if let Some(other) = endpoints.find(|other| other.store != first.store) {
@@ -114,7 +117,7 @@ mod tests {
             (format!("{SERVICE}limits.memory = '1GiB'"), "`limits.memory` needs a component"),
             (format!("{SERVICE}types = ['Paid']"), "replace `types` in [handler.billing]"),
             (format!("{SERVICE}[handler.mail]\nservice = true"), "billing needs an endpoint to itself"),
-            ("handler.billing.service = true".to_owned(), "no endpoint runs billing; add an [[endpoint]]"),
+            ("handler.billing.service = true".to_owned(), "runs billing; add an [[endpoint]] with name = \"config\""),
             (SERVICE.replace("{ name = 'jobs' }", TWO_STORES), "have different stores"),
             (format!("{SERVICE}[handler.orders]"), "set handlers = [\"orders\"] here"),
             (SERVICE.replace("'jobs'", "'jobs', handlers = ['orders', 'billing']"), "with handlers = [\"billing\"]"),

@@ -38,6 +38,11 @@ pub(super) const SERVICES: Group = Group {
             advice: "Use a call instead of the query, or handle this type in a component.",
         },
         Kind {
+            name: "unknown-type",
+            meaning: "A unit test has given a service a message whose type it has no handler for.",
+            advice: "Add a handler for the type.",
+        },
+        Kind {
             name: "once-setup",
             meaning: "The application's database lacks the tables of `once`.",
             advice: "Create them with the library's function or SQL, and resubmit the event.",
