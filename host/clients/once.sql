@@ -6,12 +6,15 @@
 --                Null without a session.
 --   :session     `spragsession` without NUL characters, or null. Only an erasure reads it.
 --   :dispatched  The request's `spragdispatched`, as a 64-bit integer.
---   :outcome     What the job has added to the response, as JSON with any of `reply`, `publish`, `timers` and `handoff`.
---   :cutoff      `:dispatched` less the retention.
+--   :outcome     A JSON object that begins with exactly `{"digest":"` and the request's `spragdigest`. Any of `reply`,
+--                `publish`, `timers` and `handoff` follow, as the job has added them. Release 0.6.0 wrote no digest.
+--   :cutoff      `:dispatched` less the retention, or the run's `keep_since_ms` if that is earlier.
+--   :scope       An erasure's `scope`: the first 16 digits of every digest of its endpoint.
 --
 -- `begin` returns `new`, `repeat` or `stale`. SQLite has `mark` and `fence` in its place: no row from the first means
 -- `repeat`, and no row from the second `stale`. `finish` returns no row if the job has ended its transaction. `purge`
--- returns a row for each that it has deleted, and deletes at most 1,000.
+-- returns a row for each that it has deleted, and deletes at most 1,000. `erase` returns a row for each marker that it
+-- has emptied. Such a marker keeps its digest, so that it still recognises a repeat.
 
 -- [postgresql create]
 CREATE TABLE IF NOT EXISTS sprag_markers (
@@ -58,9 +61,10 @@ SELECT state, set_config('lock_timeout', timeout, true) AS restored FROM decided
 -- [postgresql read]
 SELECT outcome FROM sprag_markers WHERE marker = :marker;
 
+-- `+ 0` keeps the planner from the index on `dispatched`, where unrelated jobs would conflict at SERIALIZABLE.
 -- [postgresql finish]
 UPDATE sprag_markers SET outcome = :outcome
-WHERE marker = :marker AND dispatched = CAST(:dispatched AS bigint) AND outcome IS NULL RETURNING 1 AS found;
+WHERE marker = :marker AND dispatched + 0 = CAST(:dispatched AS bigint) AND outcome IS NULL RETURNING 1 AS found;
 
 -- [postgresql purge]
 DELETE FROM sprag_markers WHERE marker = ANY (ARRAY(
@@ -73,6 +77,13 @@ DELETE FROM sprag_fences WHERE fence = ANY (ARRAY(
   SELECT fence FROM sprag_fences WHERE dispatched < CAST(:cutoff AS bigint)
   ORDER BY dispatched LIMIT 1000 FOR UPDATE SKIP LOCKED
 )) RETURNING 1 AS found;
+
+-- [postgresql erase]
+UPDATE sprag_markers SET session = NULL, outcome = CASE
+  WHEN substr(outcome, 3, 6) = 'digest' THEN substr(outcome, 1, 76) || '}' WHEN outcome IS NOT NULL THEN '{}' END
+WHERE session = :session
+  AND (outcome IS NULL OR substr(outcome, 3, 6) <> 'digest' OR substr(outcome, 12, 16) = :scope)
+RETURNING 1 AS found;
 
 -- [sqlite create]
 CREATE TABLE IF NOT EXISTS sprag_markers (
@@ -113,6 +124,13 @@ RETURNING 1 AS found;
 
 -- [sqlite purge]
 DELETE FROM sprag_fences WHERE fence IN (SELECT fence FROM sprag_fences WHERE dispatched < :cutoff LIMIT 1000)
+RETURNING 1 AS found;
+
+-- [sqlite erase]
+UPDATE sprag_markers SET session = NULL, outcome = CASE
+  WHEN substr(outcome, 3, 6) = 'digest' THEN substr(outcome, 1, 76) || '}' WHEN outcome IS NOT NULL THEN '{}' END
+WHERE session = :session
+  AND (outcome IS NULL OR substr(outcome, 3, 6) <> 'digest' OR substr(outcome, 12, 16) = :scope)
 RETURNING 1 AS found;
 
 -- [sqlserver create]
@@ -171,3 +189,10 @@ DELETE TOP (1000) FROM sprag_markers WITH (READCOMMITTEDLOCK, READPAST) OUTPUT 1
 
 -- [sqlserver purge]
 DELETE TOP (1000) FROM sprag_fences WITH (READCOMMITTEDLOCK, READPAST) OUTPUT 1 AS found WHERE dispatched < :cutoff;
+
+-- [sqlserver erase]
+UPDATE sprag_markers SET session = NULL, outcome = CASE
+  WHEN SUBSTRING(outcome, 3, 6) = 'digest' THEN SUBSTRING(outcome, 1, 76) + '}' WHEN outcome IS NOT NULL THEN '{}' END
+OUTPUT 1 AS found
+WHERE session = :session
+  AND (outcome IS NULL OR SUBSTRING(outcome, 3, 6) <> 'digest' OR SUBSTRING(outcome, 12, 16) = :scope);
