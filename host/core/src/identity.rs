@@ -74,6 +74,11 @@ pub fn work_key(endpoint: &EndpointName, source: &str) -> MessageId {
     derived(&["work", endpoint.as_str(), source])
 }
 
+/// The first 16 digits of every digest that the endpoint sends to its service. An erasure finds its markers by them.
+pub fn marker_scope(endpoint: &EndpointName) -> String {
+    derived(&["markers", endpoint.as_str()]).as_str()[..16].to_owned()
+}
+
 /// The key of the decision on an event's first message, where several events may have one message id.
 pub fn decision_id(event_id: &EventId) -> MessageId {
     derived(&["decision", event_id.as_str()])
