@@ -3,7 +3,6 @@
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from urllib.parse import urlsplit
 
 from databases import Database
 from fixture import until
@@ -43,11 +42,9 @@ class Cluster:
         """Each worker's process is entered into `instances`, under its process id."""
         self.ledger, self.engine, self.instances = ledger, Database(), instances
         self.hosts = [Host(SERVICE + CONFIG, HOST_SETTINGS) for _ in range(2)]
-        port = urlsplit(self.engine.url).port
-        assert port
-        self.database_relays = {host: Relay(port) for host in self.hosts}
+        self.database_relays = {host: Relay(self.engine.server.port) for host in self.hosts}
         for host, relay in self.database_relays.items():
-            (host.directory / "engine-url").write_text(self.engine.url.replace(f":{port}/", f":{relay.port}/"))
+            (host.directory / "engine-url").write_text(self.engine.url_through(relay.port))
         self.nginx = Nginx([host.address for host in self.hosts])
         # The current process of each worker. The lock guards its replacement.
         self.workers: list[Instance] = []

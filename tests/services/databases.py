@@ -1,35 +1,28 @@
-"""Empty databases for the tests, and the cleanup of everything that lasts for the whole run."""
+"""Empty databases for the tests."""
 
-import atexit
 import sqlite3
-import tempfile
 import threading
 import uuid
-from contextlib import ExitStack, closing
+from contextlib import closing
 from functools import cache
-from pathlib import Path
 from typing import Any
 
 import psycopg
 from fixture import LIMIT
-from postgres import start_postgres_server
+from postgres_server import PostgresServer
+from resources import SCRATCH
 
-AT_EXIT = ExitStack()
-SCRATCH = Path(AT_EXIT.enter_context(tempfile.TemporaryDirectory(prefix="sprag-services-")))
-atexit.register(AT_EXIT.close)
 _STARTING = threading.Lock()
 
 
 @cache
-def _start_server() -> str:
-    # No test kills the server, so it needs no durability.
-    settings = ["shared_buffers=128MB", "max_connections=600", "fsync=off"]
-    _, url = AT_EXIT.enter_context(start_postgres_server(*settings))
-    return url
+def _start_shared_server() -> PostgresServer:
+    return PostgresServer()
 
 
 class Database:
-    def __init__(self, kind: str = "postgresql") -> None:
+    def __init__(self, kind: str = "postgresql", server: PostgresServer | None = None) -> None:
+        """A test that restarts the server brings its own."""
         self.is_sqlite = kind == "sqlite"
         name = f"test_{uuid.uuid4().hex}"
         if self.is_sqlite:
@@ -37,10 +30,13 @@ class Database:
             self.query("PRAGMA journal_mode = WAL")
             return
         with _STARTING:
-            server = _start_server()
-        with psycopg.connect(server, autocommit=True) as connection:
-            connection.execute(f"CREATE DATABASE {name}")
-        self.url = server.replace("/postgres?", f"/{name}?")
+            self.server = server or _start_shared_server()
+        self.server.execute(f"CREATE DATABASE {name}")
+        self.url = self.server.url.replace("/postgres?", f"/{name}?")
+
+    def url_through(self, port: int) -> str:
+        """The URL for a relay or a pooler on that port."""
+        return self.url.replace(f":{self.server.port}/", f":{port}/")
 
     def connect(self) -> Any:
         if self.is_sqlite:

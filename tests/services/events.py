@@ -1,13 +1,14 @@
 """The contents of frames: CloudEvents, the steps of a `Script`, and results."""
 
+import hashlib
 import json
 import secrets
 import time
 import uuid
 from typing import Any
 
-from databases import SCRATCH
 from fixture import Gate
+from resources import SCRATCH
 
 Step = dict[str, Any]
 AWAIT_CANCEL = {"op": "await_cancel"}
@@ -26,6 +27,15 @@ def new_key() -> str:
     return secrets.token_hex(32)
 
 
+def compute_scope(endpoint: str = "billing") -> str:
+    return hashlib.sha256(endpoint.encode()).hexdigest()[:16]
+
+
+def compute_digest(key: str, endpoint: str = "billing") -> str:
+    """Unlike a real host's digest, it follows the key, so that a test can repeat a message with another script."""
+    return compute_scope(endpoint) + hashlib.sha256(key.encode()).hexdigest()[16:]
+
+
 def encode_event(event_type: str, data: str | None = None, **attributes: Any) -> bytes:
     """`data` is the exact text of that member. An attribute that is None is left out."""
     event = {
@@ -42,12 +52,18 @@ def encode_event(event_type: str, data: str | None = None, **attributes: Any) ->
         "spragdispatched": str(now_ms()),
         "datacontenttype": None if data is None else "application/json",
     } | attributes
+    event.setdefault("spragdigest", compute_digest(event["spragkey"], event["spragendpoint"]))
     text = json.dumps({name: value for name, value in event.items() if value is not None}, ensure_ascii=False)
     return (text if data is None else f'{text[:-1]},"data":{data}}}').encode()
 
 
 def encode_script(*steps: Step, **attributes: Any) -> bytes:
     return encode_event("Script", json.dumps({"steps": steps}), **attributes)
+
+
+def encode_erasure(*sessions: str, endpoint: str = "billing") -> bytes:
+    data = json.dumps({"sessions": sessions, "scope": compute_scope(endpoint)})
+    return encode_event("sprag.forget", data, spragendpoint=endpoint, spragsession=None)
 
 
 def once(*steps: Step, join: bool = False) -> Step:
@@ -72,6 +88,14 @@ def publish(event_type: str, entity: str = "out", **members: Any) -> Step:
 
 def reply(event_type: str, **members: Any) -> Step:
     return {"op": "reply", "type": event_type} | members
+
+
+def set_timer(name: str, event_type: str = "Remind", **members: Any) -> Step:
+    return {"op": "set_timer", "name": name, "delay_ms": 1000, "type": event_type} | members
+
+
+def cancel_timer(name: str) -> Step:
+    return {"op": "cancel_timer", "name": name}
 
 
 def wait_at(gate: Gate) -> Step:

@@ -25,6 +25,8 @@ WELCOME = {
     "max_result_bytes": 51_380_224,
     "max_messages": 1000,
 }
+LIMITS = {"max_message_bytes": 16_777_216, "max_total_bytes": 16_777_216}
+DESTINATIONS = {"billing": {"entities": {"out": 1_044_480, "billing": 1_044_480}, "unchecked": ["bus:"]} | LIMITS}
 
 
 def encode_run(event: bytes, **members: Any) -> str:
@@ -38,6 +40,8 @@ class Connection:
         self.websocket = websocket
         self.frames: list[Frame] = []
         self.is_welcomed = False
+        # The latest that a `welcome` has listed.
+        self.destinations: Frame | None = None
         self.is_closed = False
         # The code that the worker closed with, if it sent one.
         self.close_code: int | None = None
@@ -95,8 +99,8 @@ class Job:
 
 
 class FakeHost:
-    def __init__(self, **welcome: Any) -> None:
-        self.welcome = WELCOME | welcome
+    def __init__(self, destinations: Frame = DESTINATIONS, **welcome: Any) -> None:
+        self.welcome, self.destinations = WELCOME | welcome, destinations
         self.answers_hellos = True
         # While this is set, each upgrade is refused with this status and detail.
         self.refusal: tuple[int, str] | None = None
@@ -135,10 +139,11 @@ class FakeHost:
     def receive(self, connection: Connection, frame: Frame) -> None:
         with self.changed:
             if frame["frame"] == "hello" and self.answers_hellos:
+                changes = {} if connection.destinations == self.destinations else {"destinations": self.destinations}
                 # Frames that the worker sent before it closed are still to be read.
                 with suppress(ConnectionClosed):
-                    connection.send(self.welcome)
-                connection.is_welcomed = True
+                    connection.send(self.welcome | changes)
+                connection.is_welcomed, connection.destinations = True, self.destinations
             connection.frames.append(frame)
             if len(connection.frames) == 1:
                 self.connections.append(connection)
@@ -149,6 +154,12 @@ class FakeHost:
         """Waits until the latest connection is open and has had a `welcome`."""
         until(lambda: any(it.is_welcomed and not it.is_closed for it in self.connections[-1:]))
         return self.connections[-1]
+
+    def change_destinations(self, destinations: Frame) -> None:
+        """Waits until a `welcome` has listed them."""
+        with self.changed:
+            self.destinations = destinations
+        until(lambda: self.connection.destinations == destinations)
 
     def await_connection_after(self, earlier: Connection) -> Connection:
         index = self.connections.index(earlier) + 1

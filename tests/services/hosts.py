@@ -9,10 +9,9 @@ from typing import Any
 from urllib.parse import quote
 
 import fixture
-from databases import AT_EXIT, SCRATCH
 from events import new_name
 from fixture import LIMIT, SPRAG, until
-from services import reserve_port
+from resources import AT_EXIT, SCRATCH, reserve_port
 
 EMBEDDED = '[embedded]\nlisten = "off"\nadministration = "off"\n'
 SERVICE = "[handler.billing]\nservice = true\n"

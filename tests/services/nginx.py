@@ -3,13 +3,11 @@
 import os
 import shutil
 import signal
-import socket
 import subprocess
 
-from databases import AT_EXIT, SCRATCH
 from events import new_name
 from fixture import LIMIT, until
-from services import reserve_port
+from resources import AT_EXIT, SCRATCH, is_listening, reserve_port
 
 CONFIG = """
 daemon off;
@@ -52,12 +50,8 @@ class Nginx:
         command = [shutil.which("nginx") or "/usr/sbin/nginx", "-p", self.directory, "-c", "nginx.conf", "-e", "log"]
         self.process = subprocess.Popen(command, process_group=0)
         AT_EXIT.callback(self.kill)
-        until(lambda: self.is_listening() or self.process.poll() is not None)
+        until(lambda: is_listening(self.port) or self.process.poll() is not None)
         assert self.process.poll() is None, (self.directory / "log").read_text()
-
-    def is_listening(self) -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", self.port)) == 0
 
     def send_signal(self, number: int) -> None:
         """Signals the master process and its children."""
@@ -67,7 +61,7 @@ class Nginx:
         if self.process.returncode is None:
             self.send_signal(signal.SIGKILL)
             self.process.wait()
-            until(lambda: not self.is_listening())
+            until(lambda: not is_listening(self.port))
 
     def stop(self) -> None:
         self.process.send_signal(signal.SIGQUIT)

@@ -1,7 +1,6 @@
 """The processes of the test services, and base classes for tests that run them against a fake host."""
 
 import os
-import socket
 import subprocess
 import unittest
 from collections.abc import Iterable
@@ -11,10 +10,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from combinations import LANGUAGES, SELECTED, Combination
-from databases import AT_EXIT, SCRATCH, Database
-from events import Blocker, Step, encode_script, new_name, sql
+from databases import Database
+from events import Blocker, Step, encode_script, new_key, new_name, now_ms, sql
 from fake_host import FakeHost, Job
 from fixture import LIMIT, Gate, until
+from postgres_server import PostgresServer
+from resources import AT_EXIT, SCRATCH
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -27,14 +28,7 @@ COMMANDS: dict[str, list[str | Path]] = {
 ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT / "host/clients/python")}
 FAKE_TOKEN = new_name()
 BACKGROUND = ThreadPoolExecutor(512)
-
-
-def reserve_port() -> int:
-    """Keeps a port from other users. A server can still bind it, because this socket never listens."""
-    reservation = AT_EXIT.enter_context(socket.socket())
-    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    reservation.bind(("127.0.0.1", 0))
-    return int(reservation.getsockname()[1])
+ON_POSTGRESQL = [it for it in SELECTED if it.database == "postgresql"]
 
 
 class Process:
@@ -102,10 +96,20 @@ class Worker(Process):
 class Service(Worker):
     """A worker with a database."""
 
-    def __init__(self, combination: Combination, database: Database) -> None:
-        variables = {"DRIVER": combination.driver, "DATABASE_URL": database.url, "CONCURRENCY": 32}
-        super().__init__(str(combination), combination.language, FakeHost(), **variables)
+    def __init__(self, combination: Combination, database: Database, host: FakeHost, **variables: object) -> None:
+        variables = {"DRIVER": combination.driver, "DATABASE_URL": database.url, "CONCURRENCY": 32} | variables
+        super().__init__(str(combination), combination.language, host, **variables)
         self.combination, self.database = combination, database
+
+    def read_outcomes(self, key: str) -> list[str | None]:
+        return self.database.column("SELECT outcome FROM sprag_markers WHERE marker = ?", key)
+
+    def insert_marker(self, outcome: str | None, session: str | None = None) -> str:
+        """Returns its key."""
+        key = new_key()
+        statement = "INSERT INTO sprag_markers (marker, session, dispatched, outcome) VALUES (?, ?, ?, ?)"
+        self.database.query(statement, key, session, now_ms(), outcome)
+        return key
 
 
 class Row:
@@ -120,8 +124,8 @@ class Row:
         return len(self.database.query("SELECT 1 FROM writes WHERE name = ?", self.name))
 
 
-def create_database(kind: str) -> Database:
-    database = Database(kind)
+def create_database(kind: str, server: PostgresServer | None = None) -> Database:
+    database = Database(kind, server)
     database.query("CREATE TABLE writes (name text NOT NULL, value text)")
     database.query("CREATE TABLE uniques (name text PRIMARY KEY)")
     if not database.is_sqlite:
@@ -131,9 +135,11 @@ def create_database(kind: str) -> Database:
     return database
 
 
-def start_service(combination: Combination) -> Service:
-    """Starts a service on a new database."""
-    service = Service(combination, create_database(combination.database))
+def start_service(
+    combination: Combination, database: Database | None = None, host: FakeHost | None = None, **variables: object
+) -> Service:
+    """By default, the service gets a new database."""
+    service = Service(combination, database or create_database(combination.database), host or FakeHost(), **variables)
     service.start()
     return service
 
@@ -149,7 +155,7 @@ def shared_services(combinations: Iterable[Combination]) -> list[Service]:
 
 def one_per_language() -> list[Combination]:
     """The first selected combination of each language on PostgreSQL."""
-    return list({it.language: it for it in reversed(SELECTED) if it.database == "postgresql"}.values())[::-1]
+    return list({it.language: it for it in reversed(ON_POSTGRESQL)}.values())[::-1]
 
 
 class ResultTestCase(unittest.TestCase):
@@ -168,6 +174,18 @@ class ResultTestCase(unittest.TestCase):
         blocker = Blocker()
         self.addCleanup(blocker.release)
         return blocker
+
+    def new_service(
+        self,
+        combination: Combination,
+        database: Database | None = None,
+        host: FakeHost | None = None,
+        **variables: object,
+    ) -> Service:
+        """Starts a service that no other test shares."""
+        service = start_service(combination, database, host, **variables)
+        self.addCleanup(service.kill)
+        return service
 
 
 class ServiceTestCase(ResultTestCase):

@@ -6,8 +6,8 @@ from xml.etree import ElementTree
 from zipfile import ZipFile
 
 from combinations import LANGUAGES
-from databases import SCRATCH
 from fixture import LIMIT, until
+from resources import SCRATCH
 from services import ROOT, Library, LibraryTestCase
 
 

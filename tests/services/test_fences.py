@@ -3,10 +3,9 @@
 import hashlib
 from typing import Any
 
-from combinations import SELECTED
 from events import RunCounter, catch, new_key, new_name, now_ms, once, reply, sql, throw, wait_at
 from fixture import ODD, each_client
-from services import Row, Service, ServiceTestCase
+from services import ON_POSTGRESQL, Row, Service, ServiceTestCase
 
 
 def dispatch(session: str | None, milliseconds: int, **attributes: str) -> dict[str, Any]:
@@ -77,7 +76,7 @@ class Fences(ServiceTestCase):
 
 
 class PostgresLocks(ServiceTestCase):
-    combinations = [it for it in SELECTED if it.database == "postgresql"]
+    combinations = ON_POSTGRESQL
 
     @each_client
     def test_other_sessions_do_not_wait(self, service: Service) -> None:

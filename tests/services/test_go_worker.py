@@ -8,10 +8,10 @@ import subprocess
 import unittest
 
 from combinations import IS_SOAK
-from databases import SCRATCH
 from events import new_name
 from fixture import until
 from hosts import EMBEDDED, Host, needs_host
+from resources import SCRATCH
 from services import HERE, ROOT
 
 PAGE = (ROOT / "docs/reference/service-protocol.md").read_text()

@@ -84,7 +84,7 @@ class ThroughHost(HostTestCase):
     def test_published_messages_arrive_in_order(self, site: Site) -> None:
         host, session = site.host, new_name()
         first = publish("A", json=[820982911946154508], id=session, correlation_id="c-1", properties={"count": 7})
-        steps = [once(first, publish("B", text=ODD)), publish("C", base64="AP8="), reply("Dropped")]
+        steps = [first, once(publish("B", text=ODD), publish("C", base64="AP8=")), reply("Dropped")]
         self.assertEqual(host.await_event(send_script(host, session, *steps))["outcome"], "completed")
         a, b, c = await_published(host, session, 3)
         self.assertEqual([it["event_type"] for it in (a, b, c)], ["A", "B", "C"])

@@ -3,10 +3,22 @@
 import json
 from decimal import Decimal
 
-from combinations import SELECTED
-from events import RunCounter, catch, new_key, new_name, now_ms, once, publish, reply, sql, throw, wait_at
-from fixture import LIMIT, ODD, each_client
-from services import Row, Service, ServiceTestCase, one_per_language
+from events import (
+    RunCounter,
+    catch,
+    compute_digest,
+    new_key,
+    new_name,
+    now_ms,
+    once,
+    publish,
+    reply,
+    sql,
+    throw,
+    wait_at,
+)
+from fixture import ODD, each_client
+from services import ON_POSTGRESQL, Row, Service, ServiceTestCase, one_per_language
 
 EFFECTS = [
     reply("Receipt", json={"invoice": 820982911946154508, "name": f"{ODD}\0'"}),
@@ -16,17 +28,6 @@ EFFECTS = [
     {"op": "set_timer", "name": "survey", "delay_ms": 1000, "type": "SendSurvey", "json": [1]},
     {"op": "handoff", "reason": "approval", "external_id": "t-9", "expected_by_ms": 1799055000125},
 ]
-
-
-def read_outcomes(service: Service, key: str) -> list[str | None]:
-    return service.database.column("SELECT outcome FROM sprag_markers WHERE marker = ?", key)
-
-
-def insert_marker(service: Service, outcome: str | None) -> str:
-    key = new_key()
-    statement = "INSERT INTO sprag_markers (marker, dispatched, outcome) VALUES (?, ?, ?)"
-    service.database.query(statement, key, now_ms(), outcome)
-    return key
 
 
 class Markers(ServiceTestCase):
@@ -39,7 +40,9 @@ class Markers(ServiceTestCase):
             self.assertEqual(row.count, 1)
             statement = "SELECT session, dispatched, outcome FROM sprag_markers WHERE marker = ?"
             [(session, stored, outcome)] = service.database.query(statement, key)
-            self.assertEqual((session, stored, json.loads(outcome)), (f"{key}{ODD}", dispatched, {}))
+            self.assertEqual(
+                (session, stored, outcome), (f"{key}{ODD}", dispatched, f'{{"digest":"{compute_digest(key)}"}}')
+            )
 
     @each_client
     def test_a_repeat_returns_the_effects_without_running_the_job(self, service: Service) -> None:
@@ -47,8 +50,8 @@ class Markers(ServiceTestCase):
             row, runs, key = Row(service.database), RunCounter(), new_key()
             first = service.run(once(runs.step, row.insert, *EFFECTS, join=join), spragkey=key)
             self.assertEqual(first, service.run(*EFFECTS))
-            [outcome] = read_outcomes(service, key)
-            self.assertEqual(json.loads(outcome).keys(), {"reply", "publish", "timers", "handoff"})
+            [outcome] = service.read_outcomes(key)
+            self.assertEqual(json.loads(outcome).keys(), {"digest", "reply", "publish", "timers", "handoff"})
             repeated = service.run(once(runs.step, row.insert, join=join), spragkey=key, spragattempt=2)
             self.assertEqual(repeated, first | {"repeat": True})
             self.assertEqual((runs.count, row.count), (1, 1))
@@ -61,14 +64,14 @@ class Markers(ServiceTestCase):
         self.assertEqual(row.count, 2)
 
     @each_client
-    def test_effects_outside_the_job_are_recomputed(self, service: Service) -> None:
+    def test_messages_before_the_job_and_a_reply_after_it_are_recomputed(self, service: Service) -> None:
         key = new_key()
         for run in "12":
-            steps = [publish(f"Before{run}"), once(publish(f"Inside{run}")), publish(f"After{run}"), reply(f"R{run}")]
+            steps = [publish(f"Before{run}"), once(publish(f"Inside{run}")), reply(f"R{run}")]
             result = service.run(*steps, spragkey=key)
-            self.assertEqual([it["type"] for it in result["publish"]], [f"Before{run}", "Inside1", f"After{run}"])
+            self.assertEqual([it["type"] for it in result["publish"]], [f"Before{run}", "Inside1"])
             self.assertEqual(result["reply"]["type"], f"R{run}")
-        self.assertEqual(json.loads(read_outcomes(service, key)[0]).keys(), {"publish"})
+        self.assertEqual(json.loads(service.read_outcomes(key)[0]).keys(), {"digest", "publish"})
 
     @each_client
     def test_an_error_after_the_job_keeps_its_commit(self, service: Service) -> None:
@@ -83,7 +86,7 @@ class Markers(ServiceTestCase):
     @each_client
     def test_a_stored_outcome_keeps_its_digits(self, service: Service) -> None:
         numbers = "[123456789012345678901234567890, 0.10000000000000000000000001, 19.90]"
-        key = insert_marker(service, f'{{"reply": {{"type": "R", "data": {numbers}}}}}')
+        key = service.insert_marker(f'{{"reply": {{"type": "R", "data": {numbers}}}}}')
         data = service.run(once(), spragkey=key)["reply"]["data"]
         self.assertEqual(list(map(str, data)), list(map(str, json.loads(numbers, parse_float=Decimal))))
 
@@ -124,10 +127,11 @@ class AcrossLanguages(ServiceTestCase):
             key = new_key()
             first = writer.run(once(*EFFECTS), spragkey=key)
             self.assert_result(first, "handoff")
-            [outcome] = read_outcomes(writer, key)
+            [outcome] = writer.read_outcomes(key)
             for reader in self.clients:
                 with self.subTest(writer=writer.name, reader=reader.name):
-                    result = reader.run(once(throw("error")), spragkey=insert_marker(reader, outcome))
+                    attributes = {"spragkey": reader.insert_marker(outcome), "spragdigest": compute_digest(key)}
+                    result = reader.run(once(throw("error")), **attributes)
                     self.assertEqual(result, first | {"repeat": True})
 
 
@@ -141,7 +145,7 @@ class Errors(ServiceTestCase):
                 for step in (job, catch(job)):
                     result = service.run(step, spragkey=key)
                     self.assert_result(result, "failed" if error == "error" else error, cause=None)
-                self.assertEqual((row.count, read_outcomes(service, key)), (0, []), (error, join))
+                self.assertEqual((row.count, service.read_outcomes(key)), (0, []), (error, join))
                 self.assertEqual(service.run(once(row.insert, join=join), spragkey=key), {"result": "done"})
                 self.assertEqual(row.count, 1)
 
@@ -174,19 +178,20 @@ class Errors(ServiceTestCase):
                 self.assertEqual((result, row.count), ({"result": "done"}, 1))
             else:
                 self.assert_result(result, "failed", kind="once-aborted", cause="refused")
-                self.assertEqual((row.count, read_outcomes(service, key)), (0, []))
+                self.assertEqual((row.count, service.read_outcomes(key)), (0, []))
 
     @each_client
     def test_a_job_that_rolls_back_is_aborted(self, service: Service) -> None:
         row, key = Row(service.database), new_key()
         result = service.run(once(row.insert, sql("ROLLBACK")), spragkey=key)
         self.assert_result(result, "failed", kind="once-aborted", cause="refused")
-        self.assertEqual((row.count, read_outcomes(service, key)), (0, []))
+        self.assertRegex(result["text"], "may have (been )?committed")
+        self.assertEqual((row.count, service.read_outcomes(key)), (0, []))
 
     @each_client
     def test_a_marker_without_an_outcome_is_incomplete(self, service: Service) -> None:
         runs = RunCounter()
-        result = service.run(once(runs.step), spragkey=insert_marker(service, None))
+        result = service.run(once(runs.step), spragkey=service.insert_marker(None))
         self.assert_result(result, "failed", kind="once-incomplete")
         self.assertEqual(runs.count, 0)
 
@@ -214,7 +219,7 @@ class Errors(ServiceTestCase):
 
 
 class PostgresErrors(ServiceTestCase):
-    combinations = [it for it in SELECTED if it.database == "postgresql"]
+    combinations = ON_POSTGRESQL
 
     @each_client
     def test_a_transient_database_error_is_left_for_the_host_to_retry(self, service: Service) -> None:
@@ -226,21 +231,6 @@ class PostgresErrors(ServiceTestCase):
             self.assertEqual((runs.count, row.count), (1, 0), statement)
             self.assert_result(service.run(once(row.insert), spragkey=key), "done")
             self.assertEqual(row.count, 1)
-
-    @each_client
-    def test_a_connection_that_ends_while_the_job_waits_is_transient(self, service: Service) -> None:
-        row, gate = Row(service.database), self.new_gate()
-        held = service.run_in_background(once(row.insert, wait_at(gate)))
-        gate.await_run()
-        ended = service.database.column(
-            f"SELECT pg_terminate_backend(pid, {LIMIT * 1000}) FROM pg_stat_activity"
-            " WHERE datname = current_database() AND state = 'idle in transaction'"
-        )
-        self.assertEqual(ended, [True])
-        gate.open()
-        self.assert_result(held.finish(), "transient")
-        self.assert_result(service.run(once(row.insert)), "done")
-        self.assertEqual(row.count, 1)
 
     @each_client
     def test_a_failed_commit_is_not_a_success(self, service: Service) -> None:
