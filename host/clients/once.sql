@@ -36,7 +36,10 @@ CREATE INDEX IF NOT EXISTS sprag_fences_dispatched ON sprag_fences (dispatched);
 -- Each part reads the one before it, which fixes their order. The last restores the application's lock timeout.
 -- [postgresql begin]
 WITH saved AS MATERIALIZED (SELECT current_setting('lock_timeout') AS timeout),
-limited AS MATERIALIZED (SELECT set_config('lock_timeout', '1s', true) FROM saved),
+limited AS MATERIALIZED (
+  SELECT set_config('lock_timeout', '1s', true), set_config('sprag.marker', CAST(:marker AS text), true) AS claimed
+  FROM saved
+),
 marked AS (
   INSERT INTO sprag_markers (marker, session, dispatched)
   SELECT CAST(:marker AS text), CAST(:session AS text), CAST(:dispatched AS bigint) FROM limited
@@ -61,10 +64,16 @@ SELECT state, set_config('lock_timeout', timeout, true) AS restored FROM decided
 -- [postgresql read]
 SELECT outcome FROM sprag_markers WHERE marker = :marker;
 
--- `+ 0` keeps the planner from the index on `dispatched`, where unrelated jobs would conflict at SERIALIZABLE.
+-- At SERIALIZABLE, an UPDATE would lock an index page, or all of a small table, and so conflict with unrelated jobs.
+-- ON CONFLICT finds the marker without such a lock. The setting lasts as long as the transaction of `begin`, so the
+-- table is read only if the job has ended that.
 -- [postgresql finish]
-UPDATE sprag_markers SET outcome = :outcome
-WHERE marker = :marker AND dispatched + 0 = CAST(:dispatched AS bigint) AND outcome IS NULL RETURNING 1 AS found;
+INSERT INTO sprag_markers AS old (marker, dispatched, outcome)
+SELECT CAST(:marker AS text), CAST(:dispatched AS bigint), CAST(:outcome AS text)
+WHERE CASE WHEN current_setting('sprag.marker', true) = CAST(:marker AS text) THEN true
+  ELSE EXISTS (SELECT FROM sprag_markers WHERE marker = CAST(:marker AS text)) END
+ON CONFLICT (marker) DO UPDATE SET outcome = excluded.outcome
+WHERE old.dispatched = excluded.dispatched AND old.outcome IS NULL RETURNING 1 AS found;
 
 -- [postgresql purge]
 DELETE FROM sprag_markers WHERE marker = ANY (ARRAY(

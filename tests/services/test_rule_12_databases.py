@@ -36,8 +36,13 @@ class Deployments(ServiceTestCase):
     @each_client
     def test_unrelated_jobs_do_not_conflict_at_serializable(self, shared: Service) -> None:
         service = self.new_service(shared.combination, ISOLATION="serializable")
-        levels = self.run_unrelated_jobs(service, 300, "current_setting('transaction_isolation')")
-        self.assertEqual(levels, {"serializable": 300})
+        level = "current_setting('transaction_isolation')"
+        # A process's first job also purges, and so reads the markers of other jobs.
+        self.assert_result(service.run(once()), "done")
+        self.assertEqual(self.run_unrelated_jobs(service, 100, level), {"serializable": 100})
+        # With statistics, the planner prefers to scan a table as small as this.
+        service.database.query("ANALYZE")
+        self.assertEqual(self.run_unrelated_jobs(service, 100, level), {"serializable": 100})
 
     @each_client
     def test_no_job_fails_behind_pgbouncer_in_transaction_mode(self, shared: Service) -> None:
