@@ -266,14 +266,8 @@ fn each_trouble_is_counted_where_it_belongs() {
     assert_eq!(value(&found, &of_work("sprag_locks_lost_total")), 0.0);
 
     host.send("work", &[message("recorded", "a", "ok")]);
-    // Without an id: run, and not recorded.
-    host.send(
-        "work",
-        &[
-            json!({ "session": "b", "type": "Work", "body": "ok" }),
-            json!({ "session": "b", "type": "Work", "body": "ok" }),
-        ],
-    );
+    // With a blank id: run, and not recorded.
+    host.send("work", &[message(" ", "b", "ok"), message(" ", "b", "ok")]);
     let found = wait_for("both are counted", "sprag_inbox_bypasses_total", 2.0);
     assert_eq!(value(&found, &of_work("sprag_inbox_bypasses_total")), 2.0);
 

@@ -10,7 +10,10 @@ use sprag_core::{
     run::StateWrite,
     time::Skew,
 };
-use sprag_endpoints::{EndpointDirectory, messages::refuse_reserved};
+use sprag_endpoints::{
+    EndpointDirectory,
+    messages::{fresh_id, refuse_reserved},
+};
 use sprag_macros::async_trait;
 use sprag_server::idempotency::PendingKey;
 use sprag_store::shared::SharedState;
@@ -79,6 +82,8 @@ impl SendService {
         let Some((engine, record)) = self.engine_of(&**transport).zip(record_of_send(caller, request)) else {
             return self.send(entity, messages, parent, caller).await.map(Some);
         };
+        // A repeat does not know the random ids that the first attempt has stored.
+        let given_ids = message_ids(&messages);
         admit(&mut messages)?;
         let audit = PendingAudit::new(&self.directory, entity, &messages, caller);
         let ids = message_ids(&messages);
@@ -97,7 +102,7 @@ impl SendService {
         if recorded.ok_or(refusal)? != request.to_string() {
             return Ok(None);
         }
-        Ok(Some(without_receipts(ids)))
+        Ok(Some(without_receipts(given_ids)))
     }
 
     /// Like [`Self::send_once`] for a key that the server has not reserved, and whose response is saved in the same
@@ -162,6 +167,10 @@ fn admit(messages: &mut [Message]) -> Result<()> {
     for message in messages {
         refuse_reserved(message)?;
         mark_unverified(message);
+        // An engine would give it one too, but the response could not report that.
+        if message.message_id.is_none() {
+            message.message_id = Some(fresh_id()?);
+        }
     }
     Ok(())
 }

@@ -343,7 +343,7 @@ async fn bad_messages_are_refused_by_name() {
         engine.send(&name("q"), vec![Message::default()]).await.unwrap();
         take(&engine, "q").await
     };
-    assert!(assigned.id_assigned && assigned.message.message_id.is_some(), "P29");
+    assert!(!assigned.id_assigned && assigned.message.message_id.is_some(), "P29");
 }
 
 /// Declarations are idempotent; what would lose messages is refused.

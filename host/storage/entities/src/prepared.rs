@@ -29,6 +29,7 @@ pub struct Prepared {
     /// A data body shares the message's memory.
     body: Bytes,
     pub id_hash: i64,
+    /// Releases up to 0.6.0 marked the ids that they gave. Such a message keeps its position as its identity.
     pub id_assigned: bool,
     /// The number under which it was accepted, where it had one before this.
     pub enqueue_seq: Option<i64>,
@@ -36,14 +37,13 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// Gives the message an id if it has none.
+    /// Gives the message a random id if it has none. Its sequence number would be reused after a restore.
     pub fn new(message: impl Into<Arc<Message>>) -> Result<Self, Error> {
         let mut message = message.into();
-        let id_assigned = message.message_id.is_none();
-        if id_assigned {
+        if message.message_id.is_none() {
             Arc::make_mut(&mut message).message_id = Some(fresh_id()?);
         }
-        Ok(Self { id_assigned, ..Self::exact(message)? })
+        Self::exact(message)
     }
 
     /// The message as it is, to be kept.

@@ -100,16 +100,15 @@ pub async fn a_session_entity_refuses_a_message_without_session(bench: &Bench) {
     assert_eq!(id_of(&next(&*bench.offered("sessions").await).await), "after");
 }
 
-/// P29: an id that the transport gave itself is marked.
+/// P29: an id that the transport gives is unique.
 pub async fn a_message_without_an_id_is_delivered(bench: &Bench) {
     let sent = Message { message_id: None, ..message(None, "") };
     bench.transport.send(&entity("plain"), vec![sent.clone(), sent.clone()]).await.expect("it is taken");
     let got = bench.take_many("plain", 10, 2).await;
     assert_eq!(got.len(), 2);
-    for delivery in got {
-        assert_eq!(delivery.message.body, sent.body);
-        assert!(delivery.message.message_id.is_none() || delivery.id_assigned);
-    }
+    assert!(got.iter().all(|delivery| delivery.message.body == sent.body && !delivery.id_assigned));
+    let [first, second] = [0, 1].map(|index| &got[index].message.message_id);
+    assert!(first.is_none() || first != second);
 }
 
 /// Protocol P1: a step that is carried out again adds nothing. A remote broker keeps every copy, under the same id.
