@@ -254,6 +254,11 @@ impl FakeWorker {
         self.state.lock().finish(run, &format!(r#""result":{result},"cause":"{cause}""#));
     }
 
+    /// Ends a job with the result that `once` has stored for an earlier run.
+    pub fn finish_as_repeat(&self, run: &Run, result: Value) {
+        self.state.lock().finish(run, &format!(r#""result":{result},"repeat":true"#));
+    }
+
     /// Drops a job, as if its `run` had been lost.
     pub fn forget(&self, run: &Run) {
         self.state.lock().jobs.remove(&run.id);

@@ -7,7 +7,7 @@ use sprag_core::retry::RetryPolicy;
 use crate::{
     config::Config,
     sections::ingress,
-    settings::{endpoint::Endpoint, webhook::WebhookTo},
+    settings::{endpoint::Endpoint, source::Topology, webhook::WebhookTo},
     units::show_duration,
 };
 
@@ -17,6 +17,7 @@ impl Config {
         for endpoint in &self.endpoints {
             warnings.extend(volatile_store(endpoint));
             warnings.extend(self.short_retention(endpoint));
+            warnings.extend(self.service_without_inbox(endpoint));
             warnings.extend(remote_backlog(endpoint, self.keep.history));
         }
         warnings.extend(self.servicebus.iter().filter_map(|(name, namespace)| namespace.warning(name)));
@@ -32,6 +33,19 @@ impl Config {
             }
         }
         warnings
+    }
+
+    /// On NimBus's topology, an inbox would drop distinct events that have the same payload.
+    fn service_without_inbox(&self, endpoint: &Endpoint) -> Option<String> {
+        let service = self.services().find(|name| endpoint.handlers.is_empty() || endpoint.handlers.contains(name))?;
+        let is_nimbus = endpoint.remote.as_ref().is_some_and(|remote| remote.topology == Topology::Nimbus);
+        (endpoint.inbox.is_none() && !is_nimbus).then(|| {
+            format!(
+                "endpoint {:?} has no inbox, so a duplicate reaches the service {service}, and publishes its messages \
+                 and sets its timers again even with `once`; set `inbox = true`",
+                endpoint.name
+            )
+        })
     }
 
     fn short_retention(&self, endpoint: &Endpoint) -> Option<String> {

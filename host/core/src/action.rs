@@ -20,6 +20,8 @@ pub const NEXT_TRY: &str = "the event's next try is due now";
 pub const RESOLVED_AS: &str = "the event is now ";
 /// The result of an action whose run has handed its event off.
 pub const HANDED_OFF: &str = "the event was handed off";
+/// Ends the result of an action whose run was a repeat of a service's job.
+pub const AS_REPEAT: &str = " (repeat: `once` had already committed this job, so an edit since then had no effect)";
 /// The result of a resubmission whose message a copy has already processed.
 pub const ALREADY_HANDLED: &str = "already handled";
 
@@ -74,9 +76,10 @@ impl Action {
     /// own outcome cannot tell: it may have changed since, and a final one is never replaced.
     pub fn has_failed(&self) -> bool {
         let (ActionKind::Resubmit, ActionState::Applied { text, .. }) = (self.kind, &self.state) else { return false };
+        let text = text.strip_suffix(AS_REPEAT).unwrap_or(text);
         let is_resolved_as = |outcome: Outcome| text.strip_prefix(RESOLVED_AS) == Some(outcome.name());
         let is_success = is_resolved_as(Outcome::Completed) || is_resolved_as(Outcome::Skipped);
-        !(is_success || [HANDED_OFF, ALREADY_HANDLED, NEXT_TRY].contains(&text.as_str()))
+        !(is_success || [HANDED_OFF, ALREADY_HANDLED, NEXT_TRY].contains(&text))
     }
 }
 

@@ -41,6 +41,8 @@ pub mod property {
     pub const TIMER: &str = "SpragTimer";
     /// The name of the recurring schedule that sent the message.
     pub const SCHEDULE: &str = "SpragSchedule";
+    /// On a schedule's message: a random value that tells it from the same time of another installation.
+    pub const SCHEDULE_INSTANCE: &str = "SpragScheduleInstance";
     /// The name of the ingress that received the message as a webhook.
     pub const INGRESS: &str = "SpragIngress";
     /// Why a connector could not read or store the message. It then fails as `bad-body` without a run.
@@ -492,7 +494,7 @@ pub struct Delivery {
     /// The parking number, where the transport itself knows it: parked is a place there. None where it stands in the message, whose word needs the
     /// hosts' seal (P31).
     pub parked_as: Option<u32>,
-    /// Set by the embedded broker on a message whose sender gave no id: the id it carries does not count (P29).
+    /// An engine of release 0.6.0 or earlier has given the message its id, which then does not count (P29).
     pub id_assigned: bool,
     pub message: Arc<Message>,
 }

@@ -187,6 +187,8 @@ pub struct RunOutput {
     pub is_outage: bool,
     /// The end is not the own answer of a service's job, which may have taken effect.
     pub is_in_doubt: bool,
+    /// A service's `once` has returned the result of an earlier run.
+    pub is_repeat: bool,
     /// Log lines that were over the limit.
     pub log_dropped: u64,
     /// The run used HTTP or SQL, or had access to files. If it was speculative, it was aborted first and must be repeated.
@@ -204,6 +206,7 @@ impl RunOutput {
             lacks_memory: false,
             is_outage: false,
             is_in_doubt: false,
+            is_repeat: false,
             log_dropped: 0,
             external,
         }

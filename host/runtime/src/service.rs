@@ -94,8 +94,8 @@ impl Service {
     }
 
     /// The CloudEvent of a run. Its type is the first of the message's names that is among `types`.
-    pub fn event(input: &RunInput, types: &[EventType], work_key: &MessageId) -> Bytes {
-        event::encode(input, types, work_key.as_str()).into()
+    pub fn event(input: &RunInput, types: &[EventType], work_key: &MessageId, work_digest: &str) -> Bytes {
+        event::encode(input, types, work_key.as_str(), work_digest).into()
     }
 
     /// Turns the JSON of a job's result into the output of its run.

@@ -109,4 +109,5 @@ fn a_call_that_is_repeated_after_a_skip_keeps_its_key() {
     let [first, second] = [0, 1].map(|index| nth_run(&worker, index).event);
     assert_ne!(second["id"], first["id"]);
     assert_eq!(second["spragkey"], first["spragkey"]);
+    assert_eq!(second["spragdigest"], first["spragdigest"]);
 }

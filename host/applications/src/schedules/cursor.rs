@@ -45,6 +45,8 @@ pub(super) struct Cursor {
     /// The one that took over most recently is last. Release 0.3.0 stored none: see [`Self::converted`].
     #[serde(default)]
     timetables: Vec<Progress>,
+    /// Random, and sent with each time. Other installations have the same message ids, and may share a service.
+    pub instance: Option<String>,
 }
 
 /// The timetable's times after `since`, up to and including `through`, have been sent or reported as skipped.

@@ -15,10 +15,11 @@ use sprag_api::{Error, Result, schedules::SchedulePause, shared::SharedState, ti
 use sprag_clock::Backoff;
 use sprag_core::{
     ids::{EndpointName, EntityName, MessageId},
-    message::Message,
+    message::{Message, Value, property},
     run::{StateRead, StateWrite, UnitOfWork, Version},
     time::Timestamp,
 };
+use sprag_endpoints::messages::fresh_id;
 use sprag_macros::async_trait;
 use sprag_schedules::{MISSED_AFTER, Schedule};
 use sprag_transport::Transport;
@@ -199,7 +200,12 @@ impl Scheduler {
 
     /// Returns false, and changes nothing, if another host has changed the cursor.
     async fn commit_step(&self, schedule: &Schedule, step: &CursorChange, version: Version) -> Result<bool> {
-        let messages = step.times.iter().map(|time| schedule.message(*time)).collect();
+        let mut messages = Vec::from_iter(step.times.iter().map(|time| schedule.message(*time)));
+        if let Some(instance) = &step.cursor.instance {
+            for message in &mut messages {
+                message.set_property(property::SCHEDULE_INSTANCE, Value::string(instance.as_str()));
+            }
+        }
         let is_committed = self.commit(schedule, messages, (&cursor_key(schedule), version), &step.cursor).await?;
         for (timetable, (first, last)) in step.skipped.iter().filter(|_| is_committed) {
             let rule = schedule.missed.name();
@@ -267,7 +273,17 @@ impl Scheduler {
     async fn advance(&self, schedule: &Schedule, batch: usize, hold: &mut Hold) -> Result<NextCheck> {
         let (stored, version) = self.cursor(schedule).await?;
         let now = self.state_of(schedule).store().now().await?;
-        let stored = stored.unwrap_or_default();
+        let is_new = stored.is_none();
+        let mut stored = stored.unwrap_or_default();
+        if stored.instance.is_none() {
+            stored.instance = Some(fresh_id()?.to_string());
+            // Stored before a time is due, so that a time which is sent again after a restore has the same value. A new
+            // cursor's first step does that.
+            if !is_new {
+                self.state_of(schedule).compare_and_set(&cursor_key(schedule), version, &stored, None).await?;
+                return Ok(NextCheck::After(Duration::ZERO));
+            }
+        }
         let is_started = self.status(schedule).is_started;
         let step =
             if is_started { stored.advance(schedule, now, hold.until, batch) } else { stored.start(schedule, now) };

@@ -232,6 +232,7 @@ fn write_envelope(output: &mut Output<'_>, metadata: Metadata) -> Result<(), Str
         property::PARENT_MESSAGE_ID,
         property::TRACEPARENT,
         property::SCHEDULE,
+        property::SCHEDULE_INSTANCE,
         property::INGRESS,
     ];
     let is_header = |name: &str| !per_message.contains(&name) && !property::RESERVED.contains(&name);

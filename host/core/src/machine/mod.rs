@@ -53,7 +53,7 @@ pub use recount::{
     needs_recount, requests_recount,
 };
 pub use reuse::reuse_id;
-pub use service::{count_service_deliveries, is_known_wait, running_note};
+pub use service::{count_service_deliveries, is_known_wait, note_repeat, running_note};
 pub(crate) use suffix::with_suffix;
 pub use suffix::without_suffix;
 pub use transient::{backoff_delay, delivery_count, pause_drain};

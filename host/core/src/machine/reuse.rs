@@ -84,17 +84,22 @@ fn digest(message: &Message, decoded: &Decoded) -> i64 {
     let event_type = decoded.event_types.first().cloned().unwrap_or_else(|| message.event_type());
     let mut hash = Context::new(&SHA256);
     add_part(&mut hash, event_type.as_str().as_bytes());
+    add_payload(&mut hash, message, decoded);
+    i64::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+}
+
+/// Adds the body without its envelope. It has no length, so it must come last.
+pub(super) fn add_payload(hash: &mut Context, message: &Message, decoded: &Decoded) {
     match (&decoded.payload, &message.body) {
         (Some(bytes), _) | (None, Body::Data(bytes)) => hash.update(bytes),
         (None, Body::None) => {}
         (None, Body::Sections(sections)) => sections.iter().for_each(|section| hash.update(section)),
-        (None, Body::Value(value)) => add_value(&mut hash, value),
-        (None, Body::Lists(lists)) => lists.iter().for_each(|list| add_values(&mut hash, list)),
+        (None, Body::Value(value)) => add_value(hash, value),
+        (None, Body::Lists(lists)) => lists.iter().for_each(|list| add_values(hash, list)),
     }
-    i64::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
-fn add_part(hash: &mut Context, bytes: &[u8]) {
+pub(super) fn add_part(hash: &mut Context, bytes: &[u8]) {
     hash.update(&(bytes.len() as u64).to_be_bytes());
     hash.update(bytes);
 }

@@ -1,12 +1,18 @@
 //! What differs for the messages of a service, whose jobs run in another process and outlast their deliveries.
 
-use super::{Arrival, Rules, guards};
+use data_encoding::HEXLOWER;
+use ring::digest::{Context, SHA256};
+
+use super::{Arrival, Rules, guards, reuse};
 use crate::{
-    effect::{HistoryKind, HistoryLine, StoreWrite},
+    action,
+    effect::{ActionResult, Commit, Effect, HistoryKind, HistoryLine, StoreWrite},
+    format::{self, FormatConfig},
     identity,
     ids::{EndpointName, MessageId},
-    message::MessageType,
+    message::{MessageType, property},
     outcome::{Failure, clip, kind},
+    reserved_ids::schedule_prefix,
     time::Timestamp,
 };
 
@@ -18,10 +24,36 @@ impl Arrival {
     pub fn work_key(&self, endpoint: &EndpointName) -> MessageId {
         // `resubmit --again` runs the same message as new work, under another source id.
         let address = self.return_address.as_ref().filter(|address| self.source_id() == Some(&address.call()));
-        match address.and_then(|address| address.first_call()) {
-            Some(first) => identity::work_key(endpoint, first.as_str()),
-            None => identity::work_key(endpoint, &self.id_source()),
+        if let Some(first) = address.and_then(|address| address.first_call()) {
+            return identity::work_key(endpoint, first.as_str());
         }
+        let key = identity::work_key(endpoint, &self.id_source());
+        match self.schedule_instance() {
+            Some(instance) => identity::derived(&["scheduled work", key.as_str(), instance]),
+            None => key,
+        }
+    }
+
+    /// `None` for a message to which a handler has only copied a schedule's properties.
+    fn schedule_instance(&self) -> Option<&str> {
+        let prefix = schedule_prefix(self.message.text_property(property::SCHEDULE)?);
+        self.message.text_property(property::SCHEDULE_INSTANCE).filter(|_| self.source_text().starts_with(&prefix))
+    }
+
+    /// Tells apart different messages with one [work key](Self::work_key). Applications store it in their markers, so
+    /// its input must never change.
+    pub fn work_digest(&self, endpoint: &EndpointName, formats: &FormatConfig) -> String {
+        // Without a usable id, the key has only a sequence number, which a broker can reuse. This adds the time.
+        let arrival = self.source_id().filter(|_| self.unusable.is_some()).map_or("", |source| source.as_str());
+        let session = self.session.as_ref().map_or("", |session| session.as_str());
+        let mut hash = Context::new(&SHA256);
+        for part in [arrival, session, self.event_type.as_str()] {
+            reuse::add_part(&mut hash, part.as_bytes());
+        }
+        if format::has_stable_payload(&self.message, formats) {
+            reuse::add_payload(&mut hash, &self.message, &self.decoded);
+        }
+        identity::marker_scope(endpoint) + &HEXLOWER.encode(&hash.finish().as_ref()[..24])
     }
 
     /// Equal for all deliveries that may take the result of one job, wherever the message has waited meanwhile.
@@ -48,6 +80,23 @@ pub fn count_service_deliveries(rules: &Rules, arrival: &mut Arrival, history: &
 /// Makes the event of a job's first run pending, so that an operator can find and skip it.
 pub fn running_note(arrival: &Arrival, is_first: bool, now: Timestamp) -> StoreWrite {
     guards::note(arrival, is_first, now, Some("its job has not ended yet".to_owned()), None)
+}
+
+/// Says in the history, and in the answer to an operator's resubmission, that `once` has found the job's marker.
+pub fn note_repeat(arrival: &Arrival, commit: &mut Commit) {
+    let mut note = "repeat: `once` had already committed this job".to_owned();
+    if arrival.kind != MessageType::Event {
+        note += ", so an edit since then had no effect";
+    }
+    for effect in &mut commit.effects {
+        let Effect::Store(write) = effect else { continue };
+        if let Some(line) = &mut write.history {
+            line.reason = Some(line.reason.take().map_or_else(|| note.clone(), |own| clip(&format!("{note}; {own}"))));
+        }
+        if let Some(ActionResult::Applied { text }) = write.action.as_mut().map(|action| &mut action.result) {
+            *text += action::AS_REPEAT;
+        }
+    }
 }
 
 /// Whether the history explains the current wait well enough without an entry for this reason.

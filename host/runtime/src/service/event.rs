@@ -42,6 +42,7 @@ struct Event<'a> {
     spragattempt: u32,
     spragdelivery: u32,
     spragkey: &'a str,
+    spragdigest: &'a str,
     /// An integer attribute has only 32 bits.
     spragdispatched: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,7 +57,7 @@ struct Event<'a> {
     data_base64: Option<String>,
 }
 
-pub(super) fn encode(input: &RunInput, claims: &[EventType], key: &str) -> Vec<u8> {
+pub(super) fn encode(input: &RunInput, claims: &[EventType], key: &str, digest: &str) -> Vec<u8> {
     let parts = Parts::of(input, claims);
     let message = to_guest(input, &parts, &[]);
     let trace = input.trace.clone().or_else(|| input.message.trace());
@@ -77,6 +78,7 @@ pub(super) fn encode(input: &RunInput, claims: &[EventType], key: &str) -> Vec<u
         spragattempt: input.attempt,
         spragdelivery: input.delivery_count,
         spragkey: key,
+        spragdigest: digest,
         spragdispatched: input.dispatched_at.0.to_string(),
         spragproperties: properties_json(&parts).map(|json| escape_json(&json)),
         spragcontenttype: None,

@@ -35,5 +35,11 @@ pub(super) fn conclude(context: &DeliveryContext<'_, '_>, run: &mut Run, attempt
     if known.call.is_none() && ended.reply.is_some() {
         warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "the reply to $caller is dropped, because the message was not sent as a call");
     }
-    machine::conclude(&endpoint.rules, arrival, &known, ended)
+    let mut concluded = machine::conclude(&endpoint.rules, arrival, &known, ended);
+    if let Concluded::Commit(commit) = &mut concluded
+        && run.output.is_repeat
+    {
+        machine::note_repeat(arrival, commit);
+    }
+    concluded
 }

@@ -103,8 +103,8 @@ impl<'a> ServiceRun<'a> {
         };
         let took = began.elapsed();
         let (output, receipt) = match outcome {
-            services::Outcome::Result(JobResult { body, cause, .. }, receipt) => {
-                (self.service.apply(input, body, cause.map(to_cause), took), Some(receipt))
+            services::Outcome::Result(JobResult { body, cause, is_repeat }, receipt) => {
+                (RunOutput { is_repeat, ..self.service.apply(input, body, cause.map(to_cause), took) }, Some(receipt))
             }
             services::Outcome::TimedOut(receipt) => (self.service.timed_out(took), Some(receipt)),
             services::Outcome::Crashed(receipt) => (Service::crashed(took), Some(receipt)),
@@ -118,6 +118,7 @@ impl<'a> ServiceRun<'a> {
         let types = handlers::aliases(&config.formats, arrival);
         let of_workers = self.hub.types().borrow().clone();
         let handled: Vec<EventType> = types.iter().filter(|name| of_workers.contains(*name)).cloned().collect();
+        let digest = arrival.work_digest(&config.name, &config.formats);
         Job {
             endpoint: config.name.clone(),
             session: arrival.session.clone(),
@@ -125,7 +126,7 @@ impl<'a> ServiceRun<'a> {
             event_id: arrival.event_id.clone(),
             key: arrival.job_key(&config.name, input.attempt).to_string(),
             time: self.service.limits().time,
-            event: Service::event(input, &handled, &arrival.work_key(&config.name)),
+            event: Service::event(input, &handled, &arrival.work_key(&config.name), &digest),
             types,
         }
     }

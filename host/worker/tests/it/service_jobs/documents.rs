@@ -36,7 +36,8 @@ fn no_attribute_has_a_forbidden_character() {
         Message { subject: Some("two\nlines".into()), correlation_id: Some("c\u{fdd0}".into()), ..Message::default() };
     message.set_property("note", message::Value::string(value));
     let input = RunInput { message: Arc::new(message), session: Some("s\u{85}".into()), ..RunInput::default() };
-    let event: Value = serde_json::from_slice(&Service::event(&input, &[], &"key".into())).expect("it is JSON");
+    let event: Value =
+        serde_json::from_slice(&Service::event(&input, &[], &"key".into(), "digest")).expect("it is JSON");
     assert_eq!(event["subject"], "two%0Alines");
     assert_eq!(event["correlationid"], "c%EF%B7%90");
     assert_eq!(event["spragsession"], "s%C2%85");
