@@ -99,6 +99,17 @@ fn a_service_leaves_a_shared_endpoint_of_a_postgresql_engine_once_it_has_no_mess
 }
 
 #[test]
+fn an_endpoint_whose_routing_keys_can_change_is_named() {
+    let place = Release::V0_6.unpack_engine("markers", "embedded");
+    replace_in(&place, "sprag.toml", OLD_KEYS, "service = true");
+    assert_findings(&place, "ready", &[]);
+    replace_in(&place, "sprag.toml", "[[endpoint]]\n", "[[endpoint]]\npublish_format = \"wolverine\"\n");
+    assert_detail(&assert_findings(&place, "ready", &["full-types"])[0], "its messages from billing");
+    apply(&place, &[]);
+    assert_findings(&place, "up-to-date", &[]);
+}
+
+#[test]
 fn the_steps_for_a_configuration_are_named_without_stored_data() {
     let config = r#"
         endpoint = [{ name = "shop", handlers = ["orders", "mail"] }]

@@ -101,7 +101,7 @@ impl fmt::Display for ChangedDefault {
 #[derive(Debug, Serialize)]
 pub struct ServiceFinding {
     pub name: HandlerName,
-    /// The endpoint that the service leaves.
+    /// The endpoint that the finding is about.
     pub endpoint: Option<EndpointName>,
     pub status: ServiceVerdict,
     pub detail: String,
@@ -125,6 +125,8 @@ pub enum ServiceVerdict {
     HasMessages,
     /// Its markers will no longer match. This does not stop the upgrade.
     Moves,
+    /// The types that it publishes can gain their namespace. This does not stop the upgrade.
+    FullTypes,
 }
 
 #[derive(Debug, Serialize)]

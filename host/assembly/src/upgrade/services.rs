@@ -31,6 +31,11 @@ pub(super) async fn review(
     findings.extend(config.services().filter_map(|name| wrong_endpoints(config, name)));
     for endpoint in &config.endpoints {
         let handlers = EndpointHandlers::of(config, endpoint, registry);
+        if !outdated.is_empty() {
+            findings.extend(
+                config.services().filter(|name| handlers.takes(name)).filter_map(|name| full_types(name, endpoint)),
+            );
+        }
         let events = stores::outdated_events(config, outdated, endpoint).await?;
         let has_left = |name: &&HandlerName| !handlers.takes(name) && events.iter().any(|it| has_run(name, it));
         let moving = Vec::from_iter(handlers.leaving.iter().chain(config.services().filter(has_left)));
@@ -105,6 +110,19 @@ fn moved(name: &HandlerName, endpoint: &Endpoint) -> ServiceFinding {
         detail += "; the upgrade cannot see the messages in its broker, so check that none is left for the service";
     }
     ServiceFinding::new(name, Some(endpoint), ServiceVerdict::Moves, detail)
+}
+
+/// Release 0.6.0's .NET library published a class under its name without the namespace.
+fn full_types(name: &HandlerName, endpoint: &Endpoint) -> Option<ServiceFinding> {
+    let format = Some(endpoint.formats.publish_format).filter(|format| format.uses_full_type())?;
+    let detail = format!(
+        "if it is written in C#, its messages from {} (publish_format = \"{}\") now have their class's full name as \
+         type, subject and routing key, such as Shop.Events.OrderPaid instead of OrderPaid; add the full names to \
+         bindings and filters that use the short ones",
+        endpoint.name,
+        format.name()
+    );
+    Some(ServiceFinding::new(name, Some(endpoint), ServiceVerdict::FullTypes, detail))
 }
 
 /// The handlers that the configuration gives an endpoint.

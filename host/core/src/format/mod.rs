@@ -153,18 +153,22 @@ pub fn check_published_type(event_type: &str, format: PublishFormat) -> Result<(
 
 /// Like [`encode`] for a reply. A framework that recognises replies by their headers gets its own format.
 pub fn encode_reply(message: &mut Message, format: PublishFormat, context: &PublishContext<'_>) -> Result<(), String> {
-    let request = context.decoded_cause;
-    let has_type = !message.event_type().as_str().trim().is_empty();
-    let format = match request.format {
+    let format = reply_format(message.event_type().as_str(), format, context.cause, context.decoded_cause);
+    write(message, format, context, true)
+        .map_err(|reason| format!("cannot reply in the format {}: {reason}", format.name()))
+}
+
+/// The format of a reply to `cause`, whose decoded form is `request`. `format` is the endpoint's.
+pub fn reply_format(event_type: &str, format: PublishFormat, cause: &Message, request: &Decoded) -> PublishFormat {
+    let has_type = !event_type.trim().is_empty();
+    match request.format {
         // `format = "barewire"` reads MassTransit's envelope too.
         Format::MassTransit | Format::BareWire if request.reply_to.is_some() => PublishFormat::MassTransit,
         Format::Wolverine if request.reply_to.is_some() => PublishFormat::Wolverine,
         // That format needs a type. The reply-to field also reaches a requester that reads raw messages.
-        Format::NServiceBus if has_type && !is_from_handler(context.cause) => PublishFormat::NServiceBus,
+        Format::NServiceBus if has_type && !is_from_handler(cause) => PublishFormat::NServiceBus,
         _ => format,
-    };
-    write(message, format, context, true)
-        .map_err(|reason| format!("cannot reply in the format {}: {reason}", format.name()))
+    }
 }
 
 fn write(

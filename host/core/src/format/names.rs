@@ -57,6 +57,13 @@ named_enum! {
     }
 }
 
+impl PublishFormat {
+    /// Whether its framework knows a class by its name with the namespace.
+    pub fn uses_full_type(self) -> bool {
+        matches!(self, Self::BareWire | Self::MassTransit | Self::NServiceBus | Self::Wolverine)
+    }
+}
+
 impl FromStr for Format {
     type Err = String;
 

@@ -11,7 +11,14 @@ use serde::{
     de::{Error as _, IgnoredAny, MapAccess, Visitor},
 };
 use serde_json::{Value, value::RawValue};
-use sprag_core::{excerpt::excerpt, input::json, outcome::kind, retry::limit_requested_delay};
+use sprag_core::{
+    call,
+    excerpt::excerpt,
+    format::{self, PublishFormat},
+    input::json,
+    outcome::kind,
+    retry::limit_requested_delay,
+};
 
 use super::event::{BYTES, JSON};
 use crate::{
@@ -65,6 +72,7 @@ enum Kind {
 #[serde(deny_unknown_fields)]
 struct Effect {
     r#type: Option<String>,
+    full_type: Option<String>,
     correlation_id: Option<String>,
     content_type: Option<String>,
     properties: Option<Properties>,
@@ -207,6 +215,9 @@ impl Effect {
         let session_id = self.session.take();
         let at = parse_time("at", self.at.take())?;
         let reply_to = self.reply_to.take();
+        if !call::is_address(&entity) {
+            self.choose_type(state.input.destinations.publish_format());
+        }
         let Content { event_type, correlation_id, content_type, properties, body } = self.into_content("publish")?;
         let message = OutgoingMessage {
             entity,
@@ -235,9 +246,22 @@ impl Effect {
     }
 
     /// The job has committed by now, and may serve both sends and calls. So a reply that nobody expects is no error.
-    fn reply(self, state: &mut RunState) -> Result<(), wit::Failure> {
+    fn reply(mut self, state: &mut RunState) -> Result<(), wit::Failure> {
+        let input = &state.input;
+        if !call::expects_reply(&input.message) {
+            let event_type = self.r#type.as_deref().unwrap_or_default();
+            let format = input.destinations.publish_format();
+            self.choose_type(format::reply_format(event_type, format, &input.message, &input.decoded));
+        }
         let content = self.into_content("reply")?;
         if reply::has_address(&state.input) { check(state.reply(content)) } else { Ok(()) }
+    }
+
+    /// Timers and replies to Sprag's own callers have no format, and so keep `type`.
+    fn choose_type(&mut self, format: PublishFormat) {
+        if format.uses_full_type() && self.r#type.is_some() && self.full_type.is_some() {
+            self.r#type = self.full_type.take();
+        }
     }
 
     /// The members that belong to `place` have been taken.

@@ -114,6 +114,7 @@ fn print_findings(report: &Report) -> Result<(), Failure> {
             ServiceVerdict::SharesEndpoint => (BAD, "needs split"),
             ServiceVerdict::HasMessages => (BAD, "has messages"),
             ServiceVerdict::Moves => (WAITING, "moves"),
+            ServiceVerdict::FullTypes => (WAITING, "routing keys"),
         };
         line(style, label, format!("service {}: {}", service.name, service.detail))?;
         if let Some(split) = &service.split {
