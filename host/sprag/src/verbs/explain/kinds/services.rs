@@ -44,14 +44,39 @@ pub(super) const SERVICES: Group = Group {
         },
         Kind {
             name: "once-setup",
-            meaning: "The application's database lacks the tables of `once`.",
-            advice: "Create them with the library's function or SQL, and resubmit the event.",
+            meaning: "The application's database lacks the tables of `once`. An erasure also fails with this kind if \
+                      the application has not stated its `databases`.",
+            advice: "Create the tables with the library's function or SQL, and resubmit the event. For an erasure, \
+                     list the databases, or give an empty list if the application does not use `once`.",
+        },
+        Kind {
+            name: "once-conflict",
+            meaning: "The marker for this message's id belongs to a message with another session, type or payload. The \
+                      job has not run. An edit of a message whose job has committed also fails with this kind.",
+            advice: "Send the message with a new id, or skip the event and run `sprag resubmit --again`. To get the \
+                     committed job's result, resubmit the message without the edit.",
+        },
+        Kind {
+            name: "once-refused",
+            meaning: "`once` has rolled the job back, because Sprag would refuse one of its messages for its entity or \
+                      size, or because the job has deferred work until after the commit.",
+            advice: "Correct the entity or limit that the error names, or publish a message for the deferred work. \
+                     Then resubmit the event.",
+        },
+        Kind {
+            name: "after-once",
+            meaning: "The handler has published a message, changed a timer or discarded the event after `once`. The \
+                      job's SQL has committed, and the refused messages were not sent.",
+            advice: "Move these calls into the job, and resubmit the event. That sends only the job's own messages, so \
+                     send the ones in the error yourself.",
         },
         Kind {
             name: "once-aborted",
             meaning: "The job's transaction had ended when it returned. It has rolled back, or has caught an error \
-                      that aborts the transaction, or has not committed a transaction that `once` joined.",
-            advice: "Let the error reach `once`, or run the statement that may fail inside a savepoint.",
+                      that aborts the transaction, or has not committed a transaction that `once` joined. Statements \
+                      that ran after that end may have committed without a marker.",
+            advice: "Let the error reach `once`, or run the statement that may fail inside a savepoint. Check the \
+                     job's data before you resubmit the event.",
         },
         Kind {
             name: "once-incomplete",
