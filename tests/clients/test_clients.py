@@ -127,6 +127,14 @@ class Clients(ClientTestCase):
         self.assertGreater(len(results), 5)
         self.assertEqual([actual for _, actual in results], [expected for expected, _ in results])
 
+    def test_a_dotnet_payload_keeps_its_data_or_is_refused(self) -> None:
+        """The cases are in dotnet/Payloads."""
+        for client in self.clients:
+            if client.name == "dotnet":
+                outcomes = client.run("payloads", "orders")
+                self.assertGreater(len(outcomes), 150)
+                self.assertEqual([outcome for outcome in outcomes if not outcome["passed"]], [])
+
     @each_client
     def test_a_misplaced_or_unknown_option_is_an_error(self, client: Client) -> None:
         proxy = Proxy(self.host)

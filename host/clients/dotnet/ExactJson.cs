@@ -1,7 +1,7 @@
 using System.Buffers;
 using System.Globalization;
 using System.Numerics;
-using System.Reflection;
+using System.Runtime.CompilerServices;
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
@@ -9,24 +9,42 @@ using System.Text.Json.Serialization.Metadata;
 
 namespace Sprag.Client;
 
-/// <summary>Serializer options that keep or refuse the values that System.Text.Json would silently lose.</summary>
+/// <summary>Writes and reads payloads. Keeps or refuses the data that System.Text.Json would silently lose.</summary>
 internal static class ExactJson
 {
     public static readonly UTF8Encoding StrictUtf8 = new(false, throwOnInvalidBytes: true);
 
+    private static readonly ConditionalWeakTable<JsonSerializerOptions, Guards> GuardsByOptions = [];
+
     /// <summary>The web defaults with fields, without which a tuple is written as an empty object.</summary>
     public static JsonSerializerOptions WebDefaults() => new(JsonSerializerDefaults.Web) { IncludeFields = true };
 
-    /// <summary>Returns a copy. The application's own converters take precedence.</summary>
+    /// <summary>Returns a copy for Encode and Decode. The application's own converters take precedence.</summary>
     public static JsonSerializerOptions Guard(JsonSerializerOptions options)
     {
-        var resolver = options.TypeInfoResolver
-            ?? (JsonSerializer.IsReflectionEnabledByDefault ? new DefaultJsonTypeInfoResolver() : null);
-        return new(options)
+        var plain = new JsonSerializerOptions(options)
         {
             Converters = { new StringConverter(), new BigIntegerConverter() },
-            TypeInfoResolver = resolver?.WithAddedModifier(RefuseHiddenData),
+            TypeInfoResolver = options.TypeInfoResolver ?? (JsonSerializer.IsReflectionEnabledByDefault
+                ? new DefaultJsonTypeInfoResolver()
+                : JsonTypeInfoResolver.Combine()),
         };
+        plain.MakeReadOnly();
+        var collections = new CollectionGuard(plain);
+        var writing = new JsonSerializerOptions(plain)
+        {
+            Converters = { collections },
+            TypeInfoResolver = plain.TypeInfoResolver
+                .WithAddedModifier(new ObjectGuard(plain).Modify)
+                .WithAddedModifier(collections.Modify),
+        };
+        var reading = new JsonSerializerOptions(plain)
+        {
+            TypeInfoResolver = plain.TypeInfoResolver.WithAddedModifier(ReadOnlyMembers.Modify),
+        };
+        reading.MakeReadOnly();
+        GuardsByOptions.Add(writing, new(collections, new(reading)));
+        return writing;
     }
 
     /// <summary>Encodes a message's body. Copies bytes, so that every attempt sends the same ones.</summary>
@@ -41,8 +59,29 @@ internal static class ExactJson
             ArraySegment<byte> bytes => (null, bytes.ToArray(), Binary),
             Memory<byte> bytes => (null, bytes.ToArray(), Binary),
             ReadOnlyMemory<byte> bytes => (null, bytes.ToArray(), Binary),
-            var value => (JsonSerializer.Serialize(value, options), null, "application/json"),
+            var value => (Serialize(value, options), null, "application/json"),
         };
+    }
+
+    /// <summary>Reads a payload. One that does not fit the type throws <see cref="JsonException"/>.</summary>
+    public static object? Decode(ReadOnlySpan<byte> json, Type type, JsonSerializerOptions options)
+    {
+        var shapes = GuardsOf(options).Shapes;
+        try
+        {
+            return ReadOnlyMembers.Deserialize(PayloadChecker.Check(json, shapes[type]), type, shapes.Options);
+        }
+        catch (NotSupportedException cause)
+        {
+            throw new JsonException(
+                $"{cause.Message} Give the type a public constructor, a converter or [JsonDerivedType].", cause);
+        }
+        // Constructors, setters and converters reject a value with these.
+        catch (Exception cause)
+            when (cause is ArgumentException or FormatException or OverflowException or InvalidOperationException)
+        {
+            throw new JsonException(cause.Message, cause);
+        }
     }
 
     /// <summary>UTF-8 cannot hold half of a character, and .NET would replace it with U+FFFD.</summary>
@@ -59,21 +98,16 @@ internal static class ExactJson
         }
     }
 
-    private static void RefuseHiddenData(JsonTypeInfo info)
+    private static string Serialize(object value, JsonSerializerOptions options)
     {
-        if (info.Kind != JsonTypeInfoKind.Object) return;
-        var type = info.Type;
-        const BindingFlags Instance = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic;
-        if (type.IsAssignableTo(typeof(Task)) || type == typeof(StringBuilder))
-        {
-            info.OnSerializing = _ => throw new ArgumentException($"the body contains a {type.Name}; pass its value");
-        }
-        else if (info.Properties.Count == 0 && type.GetFields(Instance).Length > 0)
-        {
-            info.OnSerializing = _ =>
-                throw new ArgumentException($"{type.Name} would be written as {{}}; give it public properties");
-        }
+        GuardsOf(options).Collections.Check(value, typeof(object), "the body");
+        return JsonSerializer.Serialize(value, options);
     }
+
+    private static Guards GuardsOf(JsonSerializerOptions options) =>
+        GuardsByOptions.GetValue(options, _ => throw new InvalidOperationException("the options are not from Guard"));
+
+    private sealed record Guards(CollectionGuard Collections, Shapes Shapes);
 
     private sealed class StringConverter : JsonConverter<string>
     {

@@ -281,11 +281,13 @@ public sealed class SpragClient
         {
             // A JsonElement would replace invalid bytes with U+FFFD.
             if (!Utf8.IsValid(reply.Body.Span)) throw new JsonException("the reply is not UTF-8");
-            return JsonSerializer.Deserialize<TReply>(reply.Body.Span, BodyOptions);
+            return (TReply?)ExactJson.Decode(reply.Body.Span, typeof(TReply), BodyOptions);
         }
         catch (JsonException cause)
         {
-            throw new SpragException($"the reply ({reply.ContentType}) is not JSON for {typeof(TReply).Name}", cause)
+            throw new SpragException(
+                $"the reply ({reply.ContentType}) is not JSON for {typeof(TReply).Display()}: {cause.Message}",
+                cause)
             { MessageIds = ids, HttpStatus = 200 };
         }
     }

@@ -142,7 +142,7 @@ public sealed partial class Delivery
     {
         try
         {
-            return JsonSerializer.Deserialize(Utf8Body(), type, json) ?? throw new JsonException("it is null");
+            return ExactJson.Decode(Utf8Body(), type, json) ?? throw new JsonException("it is null");
         }
         // Constructors, setters and converters reject a value with the latter three.
         catch (Exception cause)

@@ -25,7 +25,8 @@ public sealed class Effect
     internal string Kind { get; }
 
     /// <summary>Deserialises a JSON body.</summary>
-    public T? Json<T>() => Members.GetProperty("data").Deserialize<T>(options);
+    public T? Json<T>() =>
+        (T?)ExactJson.Decode(Encoding.UTF8.GetBytes(Members.GetProperty("data").GetRawText()), typeof(T), options);
 
     public override string ToString() => json;
 

@@ -51,6 +51,7 @@ async Task<object?> RunAsync(Command command, CancellationToken cancellation)
     var client = Connect(command);
     if (command.Method == "writeValues") return await WriteValuesAsync(client, command.Entity);
     if (command.Method == "misuse") return await MisuseAsync(client, command.Entity);
+    if (command.Method == "payloads") return Payloads.PayloadTests.Run();
     if (command.Method == "race")
     {
         var addresses = Array.ConvertAll(command.Addresses!, IPAddress.Parse);

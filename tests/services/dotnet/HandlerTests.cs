@@ -30,8 +30,8 @@ internal static class HandlerTests
         var json = new JsonSerializerOptions { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
         var handlers = new SpragHandlers(new() { JsonOptions = json })
             .On<Payment>("payment.v1", (Payment payment, Delivery delivery) => delivery.Reply(payment));
-        var result = await handlers.InvokeAsync(new("payment.v1", """{"invoice_id":3}"""));
-        Contains($"{result.Reply}", """{"invoice_id":3,"amount":0}""");
+        var result = await handlers.InvokeAsync(new("payment.v1", """{"invoice_id":3,"amount":1}"""));
+        Contains($"{result.Reply}", """{"invoice_id":3,"amount":1}""");
         Ends(await handlers.InvokeAsync(Paid), "failed unknown-type", "no handler for Payment");
         handlers.On("*", (Delivery delivery) => delivery.Handoff(delivery.Type));
         Equal($"{await handlers.InvokeAsync(Paid)}", """{"result":"handoff","reason":"Payment"}""");
@@ -40,7 +40,9 @@ internal static class HandlerTests
     public static async Task APayloadThatDoesNotFitIsADeadLetter()
     {
         var handlers = new SpragHandlers().On<Payment>((_, _) => throw new JsonException("the handler's own"));
-        object?[] bodies = [null, "null", "{", "[]", """{"invoiceId":1.5}""", new byte[] { 0xFF }];
+        const string Misspelled = """{"invoiceId":41,"ammount":19.90}""";
+        object?[] bodies =
+            [null, "null", "{", "[]", """{"invoiceId":1.5,"amount":1}""", Misspelled, new byte[] { 0xFF }];
         foreach (var body in bodies) Ends(await handlers.InvokeAsync(new("Payment", body)), "dead-letter bad-body");
         Ends(await handlers.InvokeAsync(Paid), "failed exception", "the handler's own");
     }
