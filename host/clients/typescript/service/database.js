@@ -3,8 +3,8 @@
 import { checkDuration, checkMembers } from "./checks.js";
 
 /** @import * as api from "./index.js" */
-/** @typedef {{ name: string, text: string, parameters: string[] }} Statement */
-/** @typedef {(text: string, values: unknown[], name?: string) => Promise<any[]>} Query Returns the rows. */
+/** @typedef {{ text: string, parameters: string[] }} Statement */
+/** @typedef {(text: string, values: unknown[]) => Promise<any[]>} Query Returns the rows. */
 /** @typedef {{ marker: string, fence: string | null, session: string | null, dispatched: bigint }} Claim */
 /**
  * @typedef {object} Dialect
@@ -17,6 +17,8 @@ import { checkDuration, checkMembers } from "./checks.js";
  * @property {(body: (transaction: any, query: Query) => Promise<void>) => Promise<void>} transact Commits unless the
  *   body throws.
  * @property {(transaction: any) => Promise<Query | undefined>} join Undefined if the argument is not in a transaction.
+ * @property {boolean} [canOnlyJoin] Whether `transact` has no transaction, so that no job may run in it.
+ * @property {(transaction: any) => number} [countCommitHooks]
  */
 
 const DEFAULT_RETENTION = 30 * 86_400_000;
@@ -29,26 +31,24 @@ const PURGE_BATCH = 1000;
  * @type {(statements: Record<string, string[]>, placeholder: (position: number) => string) => Dialect["statements"]}
  */
 export function compile(statements, placeholder) {
-  /** @type {(name: string, source: string) => Statement} */
-  function compileOne(name, source) {
+  /** @type {(source: string) => Statement} */
+  function compileOne(source) {
     /** @type {string[]} */
     const parameters = [];
     const text = source.replace(/:(\w+)/g, (_, parameter) => placeholder(parameters.push(parameter)));
-    return { name, text, parameters };
+    return { text, parameters };
   }
-  return Object.fromEntries(
-    Object.entries(statements).map(([name, sources]) => [
-      name,
-      sources.map((source, index) => compileOne(`sprag_${name}_${index}`, source)),
-    ]),
-  );
+  return Object.fromEntries(Object.entries(statements).map(([name, sources]) => [name, sources.map(compileOne)]));
 }
 
 /** @type {(query: Query, statement: Statement, values: Record<string, unknown>) => Promise<any[]>} */
-export function execute(query, { name, text, parameters }, values) {
+export function execute(query, { text, parameters }, values) {
   const bound = parameters.map((parameter) => values[parameter]);
-  return query(text, bound, name);
+  return query(text, bound);
 }
+
+/** PostgreSQL cannot store NUL in text. @param {string} session */
+export const toStoredSession = (session) => session.replaceAll("\0", "");
 
 export class Database {
   #retention;
@@ -72,12 +72,12 @@ export class Database {
   }
 
   async purge() {
-    const now = BigInt(Date.now());
+    const cutoff = BigInt(Date.now()) - this.#retention;
     let deleted = 0;
     let isFull = true;
     while (isFull) {
       await this.driver.transact(async (_, query) => {
-        const counts = await this.#purgeBatch(query, now);
+        const counts = await this.#purgeBatch(query, cutoff);
         deleted += counts[0];
         isFull = counts.includes(PURGE_BATCH);
       });
@@ -85,18 +85,34 @@ export class Database {
     return deleted;
   }
 
-  /** Purges one batch in a job's transaction, if that is due. @param {Query} query @param {bigint} dispatched */
-  async purgeIfDue(query, dispatched) {
-    if (performance.now() < this.#nextPurge) return;
-    this.#nextPurge = performance.now() + PURGE_INTERVAL;
-    if ((await this.#purgeBatch(query, dispatched)).includes(PURGE_BATCH)) this.#nextPurge = 0;
+  /** Empties the sessions' markers, and returns their number. @param {string[]} sessions @param {string} scope */
+  async erase(sessions, scope) {
+    let erased = 0;
+    await this.driver.transact(async (_, query) => {
+      for (const session of sessions.map(toStoredSession)) {
+        erased += (await execute(query, this.dialect.statements.erase[0], { session, scope })).length;
+      }
+    });
+    return erased;
   }
 
-  /** Returns how many markers and fences it has deleted. @param {Query} query @param {bigint} now */
-  async #purgeBatch(query, now) {
+  /**
+   * Purges one batch in a job's transaction, if that is due.
+   * @param {Query} query @param {bigint} dispatched @param {number | undefined} keepSince
+   */
+  async purgeIfDue(query, dispatched, keepSince) {
+    if (performance.now() < this.#nextPurge) return;
+    this.#nextPurge = performance.now() + PURGE_INTERVAL;
+    const expiry = dispatched - this.#retention;
+    const cutoff = keepSince !== undefined && keepSince < expiry ? BigInt(keepSince) : expiry;
+    if ((await this.#purgeBatch(query, cutoff)).includes(PURGE_BATCH)) this.#nextPurge = 0;
+  }
+
+  /** Returns how many markers and fences it has deleted. @param {Query} query @param {bigint} cutoff */
+  async #purgeBatch(query, cutoff) {
     const counts = [];
     for (const statement of this.dialect.statements.purge) {
-      counts.push((await execute(query, statement, { cutoff: now - this.#retention })).length);
+      counts.push((await execute(query, statement, { cutoff })).length);
     }
     return counts;
   }

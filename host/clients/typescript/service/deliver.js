@@ -20,10 +20,12 @@ export async function deliver(handlers, message) {
   if (json !== undefined) contentType = "application/json";
   else if (body !== undefined) contentType = typeof body === "string" ? "text/plain" : "application/octet-stream";
 
+  const type = checkName("type", message.type);
+  const payload = json === undefined ? (body ?? "") : toJson("json", json);
   const event = {
     attributes: {
       id,
-      type: checkName("type", message.type),
+      type,
       endpoint,
       session,
       attempt: message.attempt ?? 1,
@@ -37,8 +39,12 @@ export async function deliver(handlers, message) {
       enqueuedAt: new Date(),
       properties: message.properties ?? {},
     },
+    digest: createHash("sha256")
+      .update(JSON.stringify([endpoint, session, type]))
+      .update(payload)
+      .digest("hex"),
     dispatched: BigInt(Date.now()),
-    payload: json === undefined ? (body ?? "") : toJson("json", json),
+    payload,
   };
   // A worker would leave the message to another, which a test does not have.
   const refuseType = () => {
@@ -46,5 +52,6 @@ export async function deliver(handlers, message) {
   };
   const isHandled = Object.hasOwn(handlers, message.type) || handlers["*"] !== undefined;
   const chosen = isHandled ? handlers : { "*": refuseType };
-  return parse((await handleEvent(chosen, event, [message.type], new AbortController().signal)).json);
+  const run = { id, event, aliases: [type], signal: new AbortController().signal, getLimits: () => undefined };
+  return parse((await handleEvent(chosen, run)).json);
 }

@@ -4,12 +4,16 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { JsonNumber, stringify } from "../exact-json.js";
 import { checkDuration, checkMembers, checkName, checkText, checkTime, optional } from "./checks.js";
+import { afterOnce, describeEffect } from "./late-effects.js";
+import { findDestinationProblem, findResultProblem, writeResultFrame } from "./limits.js";
 import { rawItems, rawMember } from "./raw-json.js";
 
 /** @import * as api from "./index.js" */
+/** @import { Run } from "./handle.js" */
 /** @import { JobResult } from "./results.js" */
 /** @typedef {"reply" | "publish" | "timers" | "handoff"} Member */
-/** @typedef {{ member: Member, json: string }} Effect */
+/** @typedef {{ body: number, properties: number }} Size In bytes. */
+/** @typedef {{ member: Member, json: string, entity?: string, size?: Size }} Effect */
 
 /** @type {Member[]} */
 const MEMBERS = ["reply", "publish", "timers", "handoff"];
@@ -46,7 +50,7 @@ function checkProperties(name, properties) {
   return properties;
 }
 
-/** @type {(content: api.Content, address: object) => string} */
+/** @type {(content: api.Content, address: object) => { json: string, size: Size }} */
 function writeMessage({ type, json, body, contentType, correlationId, properties }, address) {
   if (json !== undefined && body !== undefined) throw new TypeError("a message has either json or body, not both");
   if (body !== undefined && typeof body !== "string" && !(body instanceof Uint8Array)) {
@@ -61,7 +65,15 @@ function writeMessage({ type, json, body, contentType, correlationId, properties
     text: typeof body === "string" ? checkText("body", body) : undefined,
     data_base64: body instanceof Uint8Array ? Buffer.from(body).toString("base64") : undefined,
   });
-  return json === undefined ? head : `${head.slice(0, -1)},"data":${toJson("json", json)}}`;
+  const data = json === undefined ? undefined : toJson("json", json);
+  const hasProperties = properties !== undefined && Object.keys(properties).length > 0;
+  return {
+    json: data === undefined ? head : `${head.slice(0, -1)},"data":${data}}`,
+    size: {
+      body: Buffer.byteLength(data ?? body ?? ""),
+      properties: hasProperties ? Buffer.byteLength(toJson("properties", properties)) : 0,
+    },
+  };
 }
 
 /** @type {(effects: Effect[]) => string[]} */
@@ -80,23 +92,33 @@ export class Effects {
   #isRecording = false;
   /** @type {Error | undefined} */
   #refusal;
+  /** Whether the outcome of `once` is fixed. */
+  #isSealed = false;
+  /** Describes each effect that was refused for that reason. @type {string[]} */
+  #late = [];
 
-  /** @param {Member} member @param {string} json */
-  #add(member, json) {
+  /** @param {Effect} effect */
+  #add(effect) {
+    const { member } = effect;
     if (this.#isClosed) throw new Error("the handler has already ended; await the code that adds this effect");
+    if (this.#isSealed && isList(member)) {
+      const description = describeEffect(effect);
+      this.#late.push(description);
+      throw afterOnce([description]);
+    }
     // This is either concurrent code, whose effect must not be stored, or a callback of the job, whose effect must be.
     // `record` throws the error, because in a callback it would end the process.
     if (this.#isRecording && currentJob.getStore() !== this) this.#refusal ??= new Error(OUTSIDE_JOB);
-    if (!isList(member) && this.#effects.some((effect) => effect.member === member)) {
+    if (!isList(member) && this.#effects.some((other) => other.member === member)) {
       throw new Error(`a message can have only one ${member}`);
     }
-    this.#effects.push({ member, json });
+    this.#effects.push(effect);
   }
 
   /** @param {api.Content} content */
   reply(content) {
     checkMembers("the reply", content, CONTENT);
-    this.#add("reply", writeMessage(content, {}));
+    this.#add({ member: "reply", ...writeMessage(content, {}) });
   }
 
   /** @param {api.OutgoingMessage} message */
@@ -109,7 +131,7 @@ export class Effects {
       at: optional(checkTime, "at", message.at),
       reply_to: optional(checkName, "replyTo", message.replyTo),
     };
-    this.#add("publish", writeMessage(message, address));
+    this.#add({ member: "publish", entity: address.entity, ...writeMessage(message, address) });
   }
 
   /** @param {string} name @param {number} delay @param {api.Content} content */
@@ -117,12 +139,12 @@ export class Effects {
     checkMembers("the timer's message", content, CONTENT);
     const timer = { name: checkName("name", name), delay_ms: checkDuration("delay", delay) };
     if (timer.delay_ms > MAX_TIMER_DELAY) throw new TypeError("delay must be at most 3,650 days");
-    this.#add("timers", writeMessage(content, timer));
+    this.#add({ member: "timers", ...writeMessage(content, timer) });
   }
 
   /** @param {string} name */
   cancelTimer(name) {
-    this.#add("timers", JSON.stringify({ name: checkName("name", name), cancel: true }));
+    this.#add({ member: "timers", json: JSON.stringify({ name: checkName("name", name), cancel: true }) });
   }
 
   /** @param {string} reason @param {api.HandoffOptions} options */
@@ -133,14 +155,15 @@ export class Effects {
       external_id: optional(checkName, "externalId", options.externalId),
       expected_by: optional(checkTime, "expectedBy", options.expectedBy),
     };
-    this.#add("handoff", JSON.stringify(handoff));
+    this.#add({ member: "handoff", json: JSON.stringify(handoff) });
   }
 
   /**
    * Runs a job, and returns its effects as a marker's outcome. Throws if other code added one meanwhile.
+   * @param {string} digest
    * @param {() => unknown} job
    */
-  async record(job) {
+  async record(digest, job) {
     const start = this.#effects.length;
     this.#isRecording = true;
     try {
@@ -149,7 +172,8 @@ export class Effects {
       this.#isRecording = false;
     }
     if (this.#refusal) throw this.#refusal;
-    return this.#effects.length === start ? "{}" : `{${writeMembers(this.#effects.slice(start)).join(",")}}`;
+    this.#isSealed = true;
+    return `{${[`"digest":"${digest}"`, ...writeMembers(this.#effects.slice(start))].join(",")}}`;
   }
 
   /** Adds the effects of a marker's outcome, with their exact text. @param {string} outcome */
@@ -157,8 +181,39 @@ export class Effects {
     const stored = JSON.parse(outcome);
     for (const member of MEMBERS.filter((each) => stored[each])) {
       const json = /** @type {string} */ (rawMember(outcome, member));
-      for (const item of isList(member) ? rawItems(json) : [json]) this.#add(member, item);
+      for (const item of isList(member) ? rawItems(json) : [json]) this.#add({ member, json: item });
     }
+    this.#isSealed = true;
+  }
+
+  /** Allows all effects again, after `once` has failed. */
+  unseal() {
+    this.#isSealed = false;
+  }
+
+  /** A discard after `once` would drop the messages of a job that has committed. @param {string} reason */
+  noteDiscard(reason) {
+    if (this.#isSealed) this.#late.push(`a discard with the reason ${JSON.stringify(reason)}`);
+  }
+
+  /** The failure for the effects that came after `once`, if there were any. */
+  lateErrors() {
+    return this.#late.length > 0 ? [afterOnce(this.#late)] : [];
+  }
+
+  /** Why the host would refuse the effects so far, if it would. @param {Run} run */
+  findProblem({ id, event, getLimits }) {
+    const limits = getLimits();
+    if (!limits || this.#effects.length === 0) return undefined;
+    const { destinations = {} } = limits;
+    const { endpoint } = event.attributes;
+    if (Object.hasOwn(destinations, endpoint)) {
+      const problem = findDestinationProblem(this.#effects, destinations[endpoint]);
+      if (problem) return problem;
+    }
+    // A repeat has the longer frame, and must fit as well.
+    const result = { ...this.toResult(), isRepeat: true };
+    return findResultProblem(writeResultFrame(id, result), result.messageCount, limits);
   }
 
   close() {

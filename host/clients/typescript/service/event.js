@@ -67,6 +67,7 @@ export function readEvent(source) {
       enqueuedAt,
       properties,
     },
+    digest: text("spragdigest", /^[0-9a-f]{64}$/),
     dispatched: BigInt(text("spragdispatched", /^\d{1,18}$/)),
     payload: readPayload(),
   };

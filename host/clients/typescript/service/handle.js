@@ -5,11 +5,21 @@ import { asTransient } from "./database-errors.js";
 import { Effects } from "./effects.js";
 import { decodeUtf8 } from "./event.js";
 import { hasCommitted, runOnce } from "./once.js";
-import { deadLetter, errorResult, isFailure, messageOf, refusedResult, wait } from "./results.js";
+import { Failure, deadLetter, errorResult, isFailure, messageOf, refusedResult, wait } from "./results.js";
 
 /** @import * as api from "./index.js" */
 /** @import { ServiceEvent } from "./event.js" */
+/** @import { Limits } from "./limits.js" */
 /** @import { JobResult } from "./results.js" */
+/**
+ * @typedef {object} Run One run of an event.
+ * @property {string} id
+ * @property {ServiceEvent} event
+ * @property {string[]} aliases The names of the message's type, in order of priority.
+ * @property {AbortSignal} signal
+ * @property {number} [keepSince] The time from which markers must not be purged.
+ * @property {() => Limits | undefined} getLimits The host's latest. A unit test has none.
+ */
 
 /** @type {<T>(format: string, read: () => T) => T} */
 function readOrDeadLetter(format, read) {
@@ -38,14 +48,9 @@ function createMessage({ attributes, payload }, effects, once, signal) {
   };
 }
 
-/**
- * @param {api.Handlers} handlers
- * @param {ServiceEvent} event
- * @param {string[]} aliases The names of the message's type, in order of priority.
- * @param {AbortSignal} signal
- * @returns {Promise<JobResult>}
- */
-export async function handleEvent(handlers, event, aliases, signal) {
+/** @type {(handlers: api.Handlers, run: Run) => Promise<JobResult>} */
+export async function handleEvent(handlers, run) {
+  const { event, aliases, signal } = run;
   const alias = aliases.find((each) => Object.hasOwn(handlers, each));
   const type = alias ?? event.attributes.type;
   const handler = handlers[alias ?? "*"];
@@ -64,7 +69,7 @@ export async function handleEvent(handlers, event, aliases, signal) {
     if (hasEnded) return Promise.reject(new Error("the handler has already ended; await the code that calls once"));
     const running = call
       ? Promise.reject(new Error("once was called twice for one message; do all of its work in one job"))
-      : runOnce(target, event, effects, progress, job);
+      : runOnce(target, { run, effects, progress }, job);
     const settled = running.catch((error) => onceErrors.push(error));
     call ??= { target, settled };
     return running;
@@ -75,6 +80,7 @@ export async function handleEvent(handlers, event, aliases, signal) {
   try {
     await handler.call(handlers, message);
   } catch (error) {
+    if (error instanceof Failure && error.members.result === "discard") effects.noteDiscard(error.message);
     handlerErrors.push(asTransient(error) ?? error);
   }
   hasEnded = true;
@@ -82,7 +88,7 @@ export async function handleEvent(handlers, event, aliases, signal) {
   await call?.settled;
   effects.close();
 
-  const errors = [...onceErrors, ...handlerErrors];
+  const errors = [...onceErrors, ...effects.lateErrors(), ...handlerErrors];
   const { isRepeat, mayHaveCommitted } = progress;
   try {
     if (errors.length === 0 && call && !(await hasCommitted(call.target, event))) {

@@ -1,6 +1,7 @@
 // What the application's thread, which runs the jobs, and the lease's thread share.
 
 /** @import { Proxy } from "../proxy.js" */
+/** @import { Limits } from "./limits.js" */
 /** @import { JobResult } from "./results.js" */
 /** @typedef {{ url: string, token: string | undefined, proxy: Proxy | undefined }} Target */
 /** @typedef {{ target: Target, name: string, types: string[], concurrency: number }} ThreadData */
@@ -11,11 +12,13 @@
  * @property {string[]} aliases
  * @property {string} event The CloudEvent's JSON.
  * @property {number} deadline By the clock of `now`.
+ * @property {number} [keepSince] The time from which markers must not be purged.
  * @property {Int32Array} ticket
  */
 /**
  * @typedef {{ type: "offer", job: JobOffer }
  *   | { type: "cancel", run: string, why: Cancellation }
+ *   | { type: "limits", limits: Limits }
  *   | { type: "connection", problem: string | undefined }
  *   | { type: "log", line: string }} FromThread
  */

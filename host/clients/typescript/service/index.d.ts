@@ -105,6 +105,10 @@ export interface Message<Messages = unknown> {
    * that transaction, and a repeat adds them again without running the job. An effect from outside the job's async
    * context while the job runs fails `once`.
    *
+   * A marker with this id, but of another session, type or body, fails as `once-conflict`. A message that the host
+   * would refuse rolls the job back as `once-refused`. After `once`, the handler can only reply or hand off:
+   * publishing, a timer or a discard fails as `after-once`.
+   *
    * Call it at most once for a message. Its error decides the message's result, even if the handler catches it.
    */
   once<Transaction>(
@@ -138,8 +142,11 @@ export type NotInferred<T> = [T][T extends unknown ? 0 : never];
 
 export interface ServiceOptions<Messages = unknown> {
   handlers: Handlers<NotInferred<Messages>>;
-  /** The adapters that the handlers pass to `once`. */
-  databases?: readonly Database<any>[];
+  /**
+   * The adapters that the handlers pass to `once`, or an empty list if they do not use it. `sprag forget` erases the
+   * markers in these, and fails without this option.
+   */
+  databases?: readonly (Database<any> | CustomDatabase<any>)[];
 }
 
 export interface RunOptions {
@@ -219,14 +226,21 @@ export function discard(reason: string): never;
 
 /** @internal */
 declare const transactionType: unique symbol;
+/** @internal */
+declare const canBegin: unique symbol;
 
 /** The application's database, for `once`. Create it at startup, with {@link postgresql} or {@link sqlite}. */
 export interface Database<Transaction> {
+  /** @internal */
+  readonly [canBegin]: true;
   /** Makes `once` run in a transaction that the handler has begun. The handler must commit it before it ends. */
   join<Joined extends Transaction>(transaction: Joined): JoinedTransaction<Joined>;
   /** Creates the tables of `once` if they are missing. Several instances can call it at the same time. */
   createTables(): Promise<void>;
-  /** Deletes the rows that are older than the retention, and returns the number of markers. `once` also purges. */
+  /**
+   * Deletes the rows that are older than the retention, and returns the number of markers. Unlike the purge that `once`
+   * does by itself, it also deletes the markers of unresolved events.
+   */
   purge(): Promise<number>;
 }
 
@@ -236,14 +250,25 @@ export interface JoinedTransaction<Transaction> {
 }
 
 export interface DatabaseOptions {
-  /** How long a marker prevents a second run, in milliseconds. Default: 30 days. */
+  /** How long a marker is kept, in milliseconds. That of an unresolved event is kept longer. Default: 30 days. */
   retention?: number;
 }
 
-export interface PgOptions extends DatabaseOptions {
-  /** Whether `once` prepares its statements. Turn it off for a pooler without prepared statements. Default: true. */
-  prepare?: boolean;
-}
+export type SqlParameter = string | number | null;
+
+/**
+ * Runs one statement, and returns its rows as objects, or an empty list. The placeholders are `$1`, `$2`, … on
+ * PostgreSQL, and `?` on SQLite. `transaction` is the argument of `join`. If it is undefined, run the statement outside
+ * any transaction, on the primary server. Let the driver's errors through.
+ */
+export type RunStatement<Transaction> = (
+  sql: string,
+  parameters: SqlParameter[],
+  transaction: Transaction | undefined,
+) => readonly object[] | PromiseLike<readonly object[]>;
+
+/** A database whose transactions the application begins and commits. `once` takes the result of its `join`. */
+export type CustomDatabase<Transaction> = Omit<Database<Transaction>, typeof canBegin>;
 
 /** A `Pool` of the package `pg`. */
 export interface PgPool<Client = unknown> {
@@ -272,11 +297,11 @@ export namespace postgresql {
   /** The SQL that creates the tables of `once`, for a migration. */
   const schema: string;
   /** For a `Pool` of the package `pg`. The job gets a client. */
-  function pg<Client>(pool: PgPool<Client>, options?: PgOptions): Database<Client>;
+  function pg<Client>(pool: PgPool<Client>, options?: DatabaseOptions): Database<Client>;
   /** For `drizzle-orm/node-postgres` with a pool. */
   function drizzle<Transaction>(
     db: { $client: PgPool; transaction(job: (transaction: Transaction) => Promise<unknown>): Promise<unknown> },
-    options?: PgOptions,
+    options?: DatabaseOptions,
   ): Database<Transaction>;
   /** `pool` is the pool of the `PostgresDialect`. */
   function kysely<Transaction>(
@@ -284,13 +309,15 @@ export namespace postgresql {
     pool: PgPool,
     options?: DatabaseOptions,
   ): Database<Transaction>;
-  /** The client's `transactionOptions` apply. By default, Prisma ends a transaction after 5 seconds. */
+  /** For Prisma 7. The client's `transactionOptions` apply. By default, Prisma ends a transaction after 5 seconds. */
   function prisma<Transaction>(client: PrismaDatabase<Transaction>, options?: DatabaseOptions): Database<Transaction>;
+  /** For any other driver, such as Sequelize. */
+  function custom<Transaction>(run: RunStatement<Transaction>, options?: DatabaseOptions): CustomDatabase<Transaction>;
 }
 
 /**
- * The adapters for SQLite, through better-sqlite3. Jobs run one at a time. `open` is called once, and must return a
- * connection that no other code uses, because that code's statements would join a job's transaction.
+ * The adapters for SQLite, through better-sqlite3. Jobs run one at a time. `open` must return a new connection
+ * that no other code uses, because that code's statements would join a job's transaction.
  */
 export namespace sqlite {
   /** The SQL that creates the tables of `once`, for a migration. */
@@ -307,15 +334,17 @@ export namespace sqlite {
   ): Database<Db>;
   /** Kysely makes other statements wait for a transaction, so the application can share `db`. */
   function kysely<Transaction>(db: KyselyDatabase<Transaction>, options?: DatabaseOptions): Database<Transaction>;
-  /** For Prisma with its better-sqlite3 adapter. */
+  /** For Prisma 7 with its better-sqlite3 adapter. */
   function prisma<Transaction>(
     open: () => PrismaDatabase<Transaction>,
     options?: DatabaseOptions,
   ): Database<Transaction>;
+  /** For any other driver. Each transaction needs a connection of its own. */
+  function custom<Transaction>(run: RunStatement<Transaction>, options?: DatabaseOptions): CustomDatabase<Transaction>;
 }
 
 export interface TestMessage extends Content {
-  /** Default: a random UUID. `once` treats a second message with the same id as a repeat. */
+  /** Default: a random UUID. `once` treats a second message with the same id and content as a repeat. */
   id?: string;
   /** Default: `test`. */
   endpoint?: string;

@@ -2,19 +2,31 @@
 
 import { createHash } from "node:crypto";
 import { asLocked, asMissingTable, asTransient, isFromDatabase } from "./database-errors.js";
-import { Database, JoinedTransaction, execute } from "./database.js";
-import { Failure, OnceAborted, failed, messageOf, transient } from "./results.js";
+import { Database, JoinedTransaction, execute, toStoredSession } from "./database.js";
+import { Failure, failed, messageOf, onceAborted, transient, withResultCause } from "./results.js";
 
 /** @import { Claim, Query } from "./database.js" */
 /** @import { Effects } from "./effects.js" */
 /** @import { ServiceEvent } from "./event.js" */
+/** @import { Run } from "./handle.js" */
 /** @typedef {{ isRepeat: boolean, mayHaveCommitted: boolean }} Progress What a call of `once` has found and done. */
+/** @typedef {{ run: Run, effects: Effects, progress: Progress }} Call */
 
 const STALE = "a later delivery in this session has already committed, so this one must not; check the hosts' clocks";
 const INCOMPLETE =
   "an earlier run of this job committed before it finished, so its work may be partial; check its data, and then " +
   "skip the message, or delete its row from sprag_markers and retry. A job must not commit. The marker is";
-const ABORTED = "the job ended or aborted its transaction; a job must not roll back, or catch a statement's error";
+const CONFLICT =
+  "once has already committed for a message with this id, but with another session, type or body, so this job did " +
+  "not run. Send the message with a new id, run it as new work with `sprag resubmit --again`, or, if you have " +
+  "edited it, resubmit it without the edit";
+const ENDED =
+  "the job ended its transaction, so some of its statements may have committed without the marker; check its data " +
+  "before you resubmit. A job must not commit or roll back";
+const ABORTED = "the job's transaction cannot commit; a job must not catch a statement's error outside a savepoint";
+const COMMIT_HOOK =
+  "the job defers work until after the commit with afterCommit, and a repeat would skip that work; publish a " +
+  "message for it inside the job instead";
 
 /** The transactions in which a job is running. @type {WeakSet<object>} */
 const running = new WeakSet();
@@ -23,83 +35,138 @@ const running = new WeakSet();
 function toClaim({ attributes: { key, endpoint, session }, dispatched }) {
   if (session === undefined) return { marker: key, fence: null, session: null, dispatched };
   const fence = createHash("sha256").update(`${endpoint}\n${session}`).digest("hex");
-  return { marker: key, fence, session: session.replaceAll("\0", ""), dispatched };
+  return { marker: key, fence, session: toStoredSession(session), dispatched };
 }
 
-/**
- * @param {Database} database @param {Query} query @param {Claim} claim @param {Effects} effects
- * @param {Progress} progress @param {() => unknown} job
- */
-async function runWithMarker(database, query, claim, effects, progress, job) {
+/** The markers of release 0.6.0 have no digest. @type {(outcome: string, event: ServiceEvent) => boolean} */
+const belongsTo = (outcome, { digest }) => (JSON.parse(outcome).digest ?? digest) === digest;
+
+/** @param {string} problem */
+const onceRefused = (problem) =>
+  withResultCause("refused", failed("once-refused", `once has rolled the job back: ${problem}`));
+
+/** @type {(database: Database, query: Query, claim: Claim, call: Call) => Promise<void>} */
+async function replayMarker({ dialect }, query, claim, { run, effects, progress }) {
+  const [marker] = await execute(query, dialect.statements.read[0], claim);
+  if (!marker) throw transient("the message's marker was deleted while it was being read");
+  if (marker.outcome !== null && !belongsTo(marker.outcome, run.event)) {
+    throw withResultCause("refused", failed("once-conflict", CONFLICT));
+  }
+  progress.isRepeat = true;
+  if (marker.outcome === null) throw failed("once-incomplete", `${INCOMPLETE} ${claim.marker}`);
+  effects.replay(marker.outcome);
+}
+
+/** @type {(database: Database, query: Query, call: Call, job: () => unknown) => Promise<void>} */
+async function runWithMarker(database, query, call, job) {
+  const { run, effects } = call;
   const { begin, statements } = database.dialect;
+  const claim = toClaim(run.event);
   const state = await begin(query, claim).catch((error) => {
     throw asLocked(error) ?? asMissingTable(error) ?? error;
   });
   if (state === "stale") throw transient(STALE);
-  if (state === "repeat") {
-    const [marker] = await execute(query, statements.read[0], claim);
-    if (!marker) throw transient("the message's marker was deleted while it was being read");
-    progress.isRepeat = true;
-    if (marker.outcome === null) throw failed("once-incomplete", `${INCOMPLETE} ${claim.marker}`);
-    return effects.replay(marker.outcome);
-  }
+  if (state === "repeat") return replayMarker(database, query, claim, call);
 
-  const outcome = await effects.record(job);
+  const outcome = await effects.record(run.event.digest, job);
+  const problem = effects.findProblem(run);
   const finished = await execute(query, statements.finish[0], { ...claim, outcome }).catch((cause) => {
-    throw asTransient(cause, true) ?? new OnceAborted(`${ABORTED} (${messageOf(cause).trim()})`, cause);
+    if (cause instanceof Failure) throw cause;
+    throw asTransient(cause, true) ?? onceAborted(`${ABORTED} (${messageOf(cause).trim()})`, cause);
   });
-  if (finished.length === 0) throw new OnceAborted(ABORTED);
+  if (finished.length === 0) throw onceAborted(ENDED);
+  // Only now is it certain that a rollback undoes all of the job.
+  if (problem) throw onceRefused(problem);
   // Last, so that its row locks are held only until the commit.
-  await database.purgeIfDue(query, claim.dispatched);
+  await database.purgeIfDue(query, claim.dispatched, run.keepSince);
 }
 
 /**
- * @param {unknown} target @param {ServiceEvent} event @param {Effects} effects @param {Progress} progress
- * @param {(tx: any) => unknown} job
+ * A job can catch the error of a lost connection and throw its own, which must not become its answer.
+ * @type {(query: Query, error: unknown) => Promise<unknown>}
  */
-export async function runOnce(target, event, effects, progress, job) {
+async function diagnoseJobError(query, error) {
+  const known = asTransient(error);
+  if (known) return known;
+  return query("SELECT 1 AS connected", []).then(
+    () => error,
+    // In an aborted transaction, the statement also fails on a good connection.
+    (probeError) => asTransient(probeError, true) ?? (probeError instanceof Failure ? probeError : error),
+  );
+}
+
+/**
+ * The savepoint undoes a failed job even if the application catches the error, and commits its transaction.
+ * @type {(target: JoinedTransaction, body: (transaction: any, query: Query) => Promise<void>) => Promise<void>}
+ */
+async function runJoined({ database, transaction }, body) {
+  const query = await database.driver.join(transaction);
+  if (!query) throw new TypeError("the argument of join is not in a transaction; begin one, or call once without join");
+  await claimTransaction(transaction, async () => {
+    await query("SAVEPOINT sprag_once", []);
+    try {
+      await body(transaction, query);
+    } catch (error) {
+      // This fails only if the transaction is over, and the error of the job then explains more.
+      await query("ROLLBACK TO SAVEPOINT sprag_once", []).catch(() => {});
+      throw error;
+    }
+  });
+}
+
+/** @type {(transaction: any, use: () => Promise<void>) => Promise<void>} */
+async function claimTransaction(transaction, use) {
+  if (running.has(transaction)) throw new Error("another message's job is running in this transaction");
+  running.add(transaction);
+  try {
+    await use();
+  } finally {
+    running.delete(transaction);
+  }
+}
+
+/** @type {(target: unknown, call: Call, job: (transaction: any) => unknown) => Promise<void>} */
+export async function runOnce(target, call, job) {
   const database = target instanceof JoinedTransaction ? target.database : target;
   if (!(database instanceof Database)) {
     throw new TypeError("once needs an adapter such as postgresql.drizzle(db), or the result of its join(transaction)");
   }
+  if (database === target && database.driver.canOnlyJoin) {
+    throw new TypeError("a custom adapter cannot begin a transaction; begin one, and pass database.join(transaction)");
+  }
   if (typeof job !== "function") throw new TypeError("the job of once must be a function");
+  const { effects, progress } = call;
+  const { countCommitHooks = () => 0 } = database.driver;
 
   /** @type {unknown[]} The innermost comes first. An ORM replaces it with its own if the rollback fails too. */
   const errors = [];
-  /** @type {(transaction: object) => Promise<void>} */
-  async function runJob(transaction) {
+  /** @type {(transaction: object, query: Query) => Promise<void>} */
+  async function runJob(transaction, query) {
+    const hooks = countCommitHooks(transaction);
     try {
       await job(transaction);
     } catch (error) {
-      errors.push(asTransient(error) ?? error);
+      errors.push(await diagnoseJobError(query, error));
       throw error;
     }
+    if (countCommitHooks(transaction) > hooks) throw onceRefused(COMMIT_HOOK);
   }
   /** @type {(transaction: object, query: Query) => Promise<void>} */
   const body = async (transaction, query) => {
-    if (running.has(transaction)) throw new Error("another message's job is running in this transaction");
-    running.add(transaction);
     try {
-      await runWithMarker(database, query, toClaim(event), effects, progress, () => runJob(transaction));
+      await runWithMarker(database, query, call, () => runJob(transaction, query));
       progress.mayHaveCommitted = true;
     } catch (error) {
       errors.push(asTransient(error, true) ?? error);
       throw error;
-    } finally {
-      running.delete(transaction);
     }
   };
 
   try {
-    if (target instanceof JoinedTransaction) {
-      const query = await database.driver.join(target.transaction);
-      if (!query)
-        throw new TypeError("the argument of join is not in a transaction; begin one, or call once without join");
-      await body(/** @type {object} */ (target.transaction), query);
-    } else {
-      await database.driver.transact(body);
-    }
+    if (target instanceof JoinedTransaction) await runJoined(target, body);
+    else await database.driver.transact((tx, query) => claimTransaction(tx, () => body(tx, query)));
   } catch (error) {
+    effects.unseal();
     // Any other error of the commit, such as a driver's timeout, leaves its outcome open.
     if (error instanceof Failure || isFromDatabase(error)) progress.mayHaveCommitted = false;
     throw errors.length > 0 ? errors[0] : (asTransient(error, true) ?? error);
@@ -117,7 +184,8 @@ export async function hasCommitted(target, event) {
   let isFound = false;
   try {
     await driver.transact(async (_, query) => {
-      isFound = (await execute(query, dialect.statements.read[0], { marker: event.attributes.key })).length > 0;
+      const [marker] = await execute(query, dialect.statements.read[0], { marker: event.attributes.key });
+      isFound = typeof marker?.outcome === "string" && belongsTo(marker.outcome, event);
     });
   } catch (error) {
     throw asTransient(error, true) ?? error;

@@ -27,8 +27,12 @@ export function kyselyDriver(db) {
 /** @type {(client: any) => Driver} */
 export function prismaDriver(client) {
   // The client of an interactive transaction has no $connect.
-  if (typeof client?.$connect !== "function")
-    throw new TypeError("expected a PrismaClient; pass a transaction to join");
+  if (typeof client?.$connect !== "function") {
+    throw new TypeError(
+      "the adapter needs a PrismaClient of Prisma 7 (npm install prisma@7 @prisma/client@7), and does not support " +
+        "the client of Prisma 8; pass a transaction to join instead of to the adapter",
+    );
+  }
 
   /** @type {(transaction: any) => Query} */
   const queryIn = (transaction) => async (text, values) => transaction.$queryRawUnsafe(text, ...values);

@@ -18,19 +18,13 @@ export const isFailure = ({ result }) => result === "failed" || result === "tran
 
 export class Failure extends Error {
   name = "Failure";
+  /** @type {JobResult["cause"]} */
+  resultCause;
 
   /** @param {Members} members @param {string} text @param {unknown} [cause] */
   constructor(members, text, cause) {
     super(text, cause === undefined ? {} : { cause });
     this.members = members;
-  }
-}
-
-/** The library fails a job that has reported no error. Its SQL may have committed, so this is not its answer. */
-export class OnceAborted extends Failure {
-  /** @param {string} text @param {unknown} [cause] */
-  constructor(text, cause) {
-    super({ result: "failed", kind: "once-aborted" }, text, cause);
   }
 }
 
@@ -65,6 +59,15 @@ export function discard(reason) {
 export function wait(reason) {
   return new Failure({ result: "wait" }, reason);
 }
+
+/**
+ * Marks a failure as the library's, so that no caller takes it for the job's answer.
+ * @type {(resultCause: JobResult["cause"], failure: Failure) => Failure}
+ */
+export const withResultCause = (resultCause, failure) => Object.assign(failure, { resultCause });
+
+/** @type {(text: string, cause?: unknown) => Failure} */
+export const onceAborted = (text, cause) => withResultCause("refused", failed("once-aborted", text, { cause }));
 
 /** An error and the errors that it wraps, outermost first. @type {(error: unknown) => any[]} */
 export function withCauses(error) {
@@ -102,7 +105,7 @@ function describe(error) {
 /** @type {(error: unknown) => JobResult} */
 export function errorResult(error) {
   const members = describe(error);
-  const cause = error instanceof OnceAborted ? "refused" : undefined;
+  const cause = error instanceof Failure ? error.resultCause : undefined;
   return { result: members.result, json: JSON.stringify(members), messageCount: 0, cause };
 }
 

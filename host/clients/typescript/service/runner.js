@@ -1,6 +1,7 @@
 // The application's side of a worker: starts the lease's thread, runs the jobs that it offers, and times a stop.
 
 import { Worker } from "node:worker_threads";
+import { ERASURE_TYPE, eraseMarkers } from "./erase.js";
 import { readEvent } from "./event.js";
 import { handleEvent } from "./handle.js";
 import { now, takeTicket } from "./handover.js";
@@ -8,8 +9,10 @@ import { errorResult, messageOf, refusedResult, wait } from "./results.js";
 import { THREAD_ENTRY } from "./thread-entry.js";
 import { traceJob } from "./trace.js";
 
+/** @import { Database } from "./database.js" */
 /** @import { Cancellation, FromThread, JobOffer, ThreadData, ToThread } from "./handover.js" */
 /** @import * as api from "./index.js" */
+/** @import { Limits } from "./limits.js" */
 /** @import { JobResult } from "./results.js" */
 /** @import { Settings } from "./run-options.js" */
 /** @typedef {{ controller: AbortController, deadline: number, description: string }} RunningJob */
@@ -33,8 +36,11 @@ function startThread(workerData) {
 
 export class Runner {
   #handlers;
+  #databases;
   #settings;
   #thread;
+  /** @type {Limits | undefined} */
+  #limits;
   /** @type {Map<string, RunningJob>} */
   #jobs = new Map();
   /** @type {string | undefined} */
@@ -48,10 +54,14 @@ export class Runner {
   ended = new Promise((resolve) => (this.#resolveEnded = resolve));
   hasEnded = false;
 
-  /** @param {api.Handlers} handlers @param {string[]} types @param {Settings} settings */
-  constructor(handlers, types, settings) {
+  /**
+   * @param {api.Handlers} handlers @param {string[]} types @param {Database[] | undefined} databases
+   * @param {Settings} settings
+   */
+  constructor(handlers, types, databases, settings) {
     const { target, name, concurrency } = settings;
     this.#handlers = handlers;
+    this.#databases = databases;
     this.#settings = settings;
     this.#thread = startThread({ target, name, types, concurrency });
     this.#thread.on("message", (message) => this.#receive(message));
@@ -95,6 +105,8 @@ export class Runner {
     } else if (message.type === "cancel") {
       const job = this.#jobs.get(message.run);
       if (job) this.#cancel(job, message.why);
+    } else if (message.type === "limits") {
+      this.#limits = message.limits;
     } else if (message.type === "connection") {
       this.#connectionProblem = message.problem;
     } else {
@@ -117,12 +129,17 @@ export class Runner {
   }
 
   /** @param {JobOffer} offer @returns {Promise<JobResult>} */
-  #runJob({ run, aliases, event: json, deadline }) {
-    const event = readEvent(json);
+  #runJob({ run: id, aliases, event: json, keepSince, deadline }) {
     const controller = new AbortController();
+    if (aliases[0] === ERASURE_TYPE) {
+      this.#jobs.set(id, { controller, deadline, description: "the erasure of markers" });
+      return eraseMarkers(this.#databases, JSON.parse(json).data);
+    }
+    const event = readEvent(json);
     const description = `the job of message ${JSON.stringify(event.attributes.id)}`;
-    this.#jobs.set(run, { controller, deadline, description });
-    return traceJob(event, () => handleEvent(this.#handlers, event, aliases, controller.signal));
+    this.#jobs.set(id, { controller, deadline, description });
+    const run = { id, event, aliases, signal: controller.signal, keepSince, getLimits: () => this.#limits };
+    return traceJob(event, () => handleEvent(this.#handlers, run));
   }
 
   /** @param {RunningJob} job @param {Cancellation} why */

@@ -11,11 +11,11 @@ import { listenForSignals } from "./signals.js";
 /** @type {(options: api.ServiceOptions) => api.Service} */
 export function createService(options) {
   checkMembers("options", options, ["handlers", "databases"]);
-  const { handlers, databases = [] } = options;
+  const { handlers, databases } = options;
   if (Object(handlers) !== handlers || Object.values(handlers).some((handler) => typeof handler !== "function")) {
     throw new TypeError("handlers must be an object with a function for each message type");
   }
-  if (!Array.isArray(databases) || !databases.every((database) => database instanceof Database)) {
+  if (databases !== undefined && !(Array.isArray(databases) && databases.every((each) => each instanceof Database))) {
     throw new TypeError("databases must be a list of adapters, such as postgresql.pg(pool)");
   }
 
@@ -33,7 +33,7 @@ export function createService(options) {
         throw new Error("the service is running already; for a second worker, call createService again");
       if (settings.signal?.aborted) return;
 
-      const runner = (latest = new Runner(handlers, types, settings));
+      const runner = (latest = new Runner(handlers, types, databases, settings));
       const stop = () => runner.stop();
       const stopListening = listenForSignals(settings.stopSignals, stop);
       settings.signal?.addEventListener("abort", stop);

@@ -1,5 +1,8 @@
 // The adapters for SQLite.
 
+import { betterSqlite3Driver } from "./better-sqlite3-driver.js";
+import { customDriver } from "./custom-driver.js";
+import { isSqliteError } from "./database-errors.js";
 import { Database, compile, execute } from "./database.js";
 import { kyselyDriver, prismaDriver } from "./orm-drivers.js";
 import { wait } from "./results.js";
@@ -76,44 +79,21 @@ function serialize(driver) {
   };
 }
 
-/**
- * The driver's own transactions are synchronous, so this one sends BEGIN and COMMIT itself.
- * @type {(handle: any, connectionOf: (handle: any) => any) => Driver}
- */
-function betterSqlite3Driver(handle, connectionOf) {
-  const connection = connectionOf(handle);
-  if (typeof connection?.inTransaction !== "boolean") throw new TypeError("open must return a better-sqlite3 database");
-
-  /** @type {(connection: any) => Query} */
-  const queryIn = (connection) => async (text, values) => {
-    const statement = connection.prepare(text);
-    if (statement.reader) return statement.all(values);
-    statement.run(values);
-    return [];
-  };
-
-  return {
-    async transact(body) {
-      connection.exec("BEGIN");
-      try {
-        await body(handle, queryIn(connection));
-        connection.exec("COMMIT");
-      } finally {
-        if (connection.inTransaction) connection.exec("ROLLBACK");
-      }
-    },
-    async join(transaction) {
-      const joined = connectionOf(transaction);
-      // A synchronous transaction(callback) ends here, before the check, instead of in the middle of the job.
-      await undefined;
-      return joined?.inTransaction ? queryIn(joined) : undefined;
-    },
-  };
+/** @type {(query: Query) => Promise<boolean>} */
+async function probeTransaction(query) {
+  try {
+    await query("BEGIN", []);
+  } catch (error) {
+    if (isSqliteError(error, /within a transaction/)) return true;
+    throw error;
+  }
+  await query("ROLLBACK", []);
+  return false;
 }
 
-/** @type {(open: unknown) => unknown} */
-function openConnection(open) {
-  if (typeof open === "function") return open();
+/** @type {(open: unknown) => () => unknown} */
+function checkOpen(open) {
+  if (typeof open === "function") return () => open();
   throw new TypeError(
     "pass a function that opens a new connection; on a shared one, other code would join a job's transaction",
   );
@@ -123,12 +103,12 @@ export const schema = sources.create.map((statement) => `${statement};\n`).join(
 
 /** @type {(open: () => unknown, options?: api.DatabaseOptions) => Database} */
 export function betterSqlite3(open, options) {
-  return new Database(dialect, serialize(betterSqlite3Driver(openConnection(open), (db) => db)), options);
+  return new Database(dialect, serialize(betterSqlite3Driver(checkOpen(open), (db) => db)), options);
 }
 
 /** @type {(open: () => unknown, options?: api.DatabaseOptions) => Database} */
 export function drizzle(open, options) {
-  return new Database(dialect, serialize(betterSqlite3Driver(openConnection(open), (db) => db?.$client)), options);
+  return new Database(dialect, serialize(betterSqlite3Driver(checkOpen(open), (db) => db?.$client)), options);
 }
 
 /** @type {(db: unknown, options?: api.DatabaseOptions) => Database} */
@@ -138,5 +118,10 @@ export function kysely(db, options) {
 
 /** @type {(open: () => unknown, options?: api.DatabaseOptions) => Database} */
 export function prisma(open, options) {
-  return new Database(dialect, serialize(prismaDriver(openConnection(open))), options);
+  return new Database(dialect, serialize(prismaDriver(checkOpen(open)())), options);
+}
+
+/** @type {(runStatement: api.RunStatement<any>, options?: api.DatabaseOptions) => Database} */
+export function custom(runStatement, options) {
+  return new Database(dialect, customDriver(runStatement, probeTransaction), options);
 }

@@ -20,7 +20,10 @@ CREATE INDEX IF NOT EXISTS sprag_fences_dispatched ON sprag_fences (dispatched)`
   begin: [
     `\
 WITH saved AS MATERIALIZED (SELECT current_setting('lock_timeout') AS timeout),
-limited AS MATERIALIZED (SELECT set_config('lock_timeout', '1s', true) FROM saved),
+limited AS MATERIALIZED (
+  SELECT set_config('lock_timeout', '1s', true), set_config('sprag.marker', CAST(:marker AS text), true) AS claimed
+  FROM saved
+),
 marked AS (
   INSERT INTO sprag_markers (marker, session, dispatched)
   SELECT CAST(:marker AS text), CAST(:session AS text), CAST(:dispatched AS bigint) FROM limited
@@ -48,8 +51,12 @@ SELECT outcome FROM sprag_markers WHERE marker = :marker`,
   ],
   finish: [
     `\
-UPDATE sprag_markers SET outcome = :outcome
-WHERE marker = :marker AND dispatched = CAST(:dispatched AS bigint) AND outcome IS NULL RETURNING 1 AS found`,
+INSERT INTO sprag_markers AS old (marker, dispatched, outcome)
+SELECT CAST(:marker AS text), CAST(:dispatched AS bigint), CAST(:outcome AS text)
+WHERE CASE WHEN current_setting('sprag.marker', true) = CAST(:marker AS text) THEN true
+  ELSE EXISTS (SELECT FROM sprag_markers WHERE marker = CAST(:marker AS text)) END
+ON CONFLICT (marker) DO UPDATE SET outcome = excluded.outcome
+WHERE old.dispatched = excluded.dispatched AND old.outcome IS NULL RETURNING 1 AS found`,
   ],
   purge: [
     `\
@@ -62,6 +69,14 @@ DELETE FROM sprag_fences WHERE fence = ANY (ARRAY(
   SELECT fence FROM sprag_fences WHERE dispatched < CAST(:cutoff AS bigint)
   ORDER BY dispatched LIMIT 1000 FOR UPDATE SKIP LOCKED
 )) RETURNING 1 AS found`,
+  ],
+  erase: [
+    `\
+UPDATE sprag_markers SET session = NULL, outcome = CASE
+  WHEN substr(outcome, 3, 6) = 'digest' THEN substr(outcome, 1, 76) || '}' WHEN outcome IS NOT NULL THEN '{}' END
+WHERE session = :session
+  AND (outcome IS NULL OR substr(outcome, 3, 6) <> 'digest' OR substr(outcome, 12, 16) = :scope)
+RETURNING 1 AS found`,
   ],
 };
 
@@ -107,6 +122,14 @@ DELETE FROM sprag_markers WHERE marker IN (SELECT marker FROM sprag_markers WHER
 RETURNING 1 AS found`,
     `\
 DELETE FROM sprag_fences WHERE fence IN (SELECT fence FROM sprag_fences WHERE dispatched < :cutoff LIMIT 1000)
+RETURNING 1 AS found`,
+  ],
+  erase: [
+    `\
+UPDATE sprag_markers SET session = NULL, outcome = CASE
+  WHEN substr(outcome, 3, 6) = 'digest' THEN substr(outcome, 1, 76) || '}' WHEN outcome IS NOT NULL THEN '{}' END
+WHERE session = :session
+  AND (outcome IS NULL OR substr(outcome, 3, 6) <> 'digest' OR substr(outcome, 12, 16) = :scope)
 RETURNING 1 AS found`,
   ],
 };

@@ -5,6 +5,7 @@ import { errorResult, isFailure, wait } from "../results.js";
 
 /** @import { Cancellation, FromThread } from "../handover.js" */
 /** @import { JobResult } from "../results.js" */
+/** @import { RunFrame } from "./frames.js" */
 /** @typedef {{ ticket: Int32Array, timer: NodeJS.Timeout, cancellation?: Cancellation }} ActiveJob */
 
 const WAIT_REASONS = {
@@ -51,15 +52,15 @@ export class Jobs {
     return [...this.#active.keys(), ...this.#results.keys()];
   }
 
-  /** @param {string} run @param {string[]} aliases @param {string} event @param {number} time */
-  offer(run, aliases, event, time) {
+  /** @param {RunFrame} frame @param {string} event */
+  offer({ run, types: aliases, time_ms: time, keep_since_ms: keepSince }, event) {
     if (this.#active.has(run) || this.#results.has(run)) return;
     if (this.#active.size >= this.concurrency) return this.#keep(run, waitResult(this.concurrency ? "full" : "stop"));
     // A host's time limit is at most an hour.
     const timer = setTimeout(() => this.#cancel(run, job, "timeout"), Math.min(time, MAX_TIMER_DELAY));
     const job = { ticket: createTicket(), timer };
     this.#active.set(run, job);
-    this.#post({ type: "offer", job: { run, aliases, event, deadline: now() + time, ticket: job.ticket } });
+    this.#post({ type: "offer", job: { run, aliases, event, keepSince, deadline: now() + time, ticket: job.ticket } });
   }
 
   /** @param {string} run @param {JobResult} result */

@@ -3,7 +3,7 @@
 import { randomBytes } from "node:crypto";
 import { rawMember } from "../raw-json.js";
 import { Connection } from "./connection.js";
-import { PROTOCOL, findFrameProblem, writeResultFrame } from "./frames.js";
+import { PROTOCOL, findFrameProblem, writeFittingResult } from "./frames.js";
 import { Jobs } from "./jobs.js";
 
 /** @import { FromThread, ThreadData, ToThread } from "../handover.js" */
@@ -39,7 +39,7 @@ export class Lease {
     this.#post = post;
     this.#end = end;
     this.#jobs = new Jobs(data.concurrency, post, (run, result) => {
-      if (this.#welcome) this.#connection?.send(writeResultFrame(run, result, this.#welcome));
+      if (this.#welcome) this.#connection?.send(writeFittingResult(run, result, this.#welcome));
     });
     this.#connect();
   }
@@ -123,7 +123,7 @@ export class Lease {
     } else if (frame.frame === "welcome") {
       this.#handleWelcome(frame);
     } else if (frame.frame === "run") {
-      this.#jobs.offer(frame.run, frame.types, /** @type {string} */ (rawMember(json, "event")), frame.time_ms);
+      this.#jobs.offer(frame, /** @type {string} */ (rawMember(json, "event")));
     } else if (frame.frame === "done") {
       this.#jobs.release(frame.run);
       this.#closeIfStopped();
@@ -133,7 +133,13 @@ export class Lease {
   /** @param {Welcome} welcome */
   #handleWelcome(welcome) {
     const isFirst = this.#welcome === undefined;
-    this.#welcome = welcome;
+    const haveLimitsChanged =
+      welcome.destinations !== undefined ||
+      welcome.max_messages !== this.#welcome?.max_messages ||
+      welcome.max_result_bytes !== this.#welcome.max_result_bytes;
+    // The host sends its destinations only at first and after a change.
+    this.#welcome = { ...welcome, destinations: welcome.destinations ?? this.#welcome?.destinations };
+    if (haveLimitsChanged) this.#post({ type: "limits", limits: this.#welcome });
     const interval = Math.min(MAX_HELLO_INTERVAL, welcome.lease_ms / 3);
     if (interval !== this.#helloInterval) {
       this.#helloInterval = interval;
