@@ -1,17 +1,36 @@
 """Connects each driver to a DATABASE_URL. A driver is imported only when it is used."""
 
+import os
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from functools import partial
 from typing import Any
 
 from sprag_client.service import Database
 from sprag_client.service.dbapi import Psycopg, Psycopg2, Sqlite
+from sprag_client.service.driver import Driver
+
+IS_SERIALIZABLE = os.environ.get("ISOLATION") == "serializable"
 
 #: An adapter, and a function that executes a statement on its connection.
 Connected = tuple[Database, Callable[[str], object]]
 #: With True, it begins a transaction for `once` to join, and commits it at the end.
 Connect = Callable[[bool], AbstractContextManager[Connected]]
+
+
+def open_psycopg(url: str) -> Any:
+    import psycopg
+
+    connection = psycopg.connect(url)
+    if IS_SERIALIZABLE:
+        connection.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+    return connection
+
+
+def run_statement(connection: Any, statement: str, parameters: Any) -> Any:
+    cursor = connection.execute(statement, parameters)
+    return cursor.fetchall() if cursor.description else None
 
 
 def use_dbapi(url: str) -> Connect:
@@ -25,9 +44,7 @@ def use_dbapi(url: str) -> Connect:
 
     @contextmanager
     def connect_psycopg(join: bool) -> Iterator[Connected]:
-        import psycopg
-
-        with closing(psycopg.connect(url)) as connection, connection.transaction() if join else nullcontext():
+        with closing(open_psycopg(url)) as connection, connection.transaction() if join else nullcontext():
             yield Psycopg(connection, join=join), connection.execute
 
     return connect_sqlite if url.startswith("sqlite:") else connect_psycopg
@@ -39,6 +56,8 @@ def use_psycopg2(url: str) -> Connect:
     @contextmanager
     def connect(join: bool) -> Iterator[Connected]:
         with closing(psycopg2.connect(url)) as connection:
+            if IS_SERIALIZABLE:
+                connection.isolation_level = "SERIALIZABLE"
             cursor = connection.cursor()
             if join:
                 # psycopg2 begins a transaction with its first statement.
@@ -46,6 +65,22 @@ def use_psycopg2(url: str) -> Connect:
             yield Psycopg2(connection, join=join), cursor.execute
             if join:
                 connection.commit()
+
+    return connect
+
+
+def use_driver(url: str) -> Connect:
+    """The one-function adapter, which always has its own transaction."""
+
+    @contextmanager
+    def connect(join: bool) -> Iterator[Connected]:
+        with closing(open_psycopg(url)) as connection:
+            connection.prepare_threshold = None
+            execute = partial(run_statement, connection)
+            yield (
+                Driver("postgresql", execute, paramstyle="format", transaction=connection.transaction),
+                connection.execute,
+            )
 
     return connect
 
@@ -60,7 +95,8 @@ def use_sqlalchemy(url: str) -> Connect:
     from sqlalchemy import create_engine
     from sqlalchemy.orm import Session
 
-    engine = create_engine(to_sqlalchemy_url(url), pool_size=16, max_overflow=16)
+    options = {"isolation_level": "SERIALIZABLE"} if IS_SERIALIZABLE else {}
+    engine = create_engine(to_sqlalchemy_url(url), pool_size=16, max_overflow=16, **options)
 
     @contextmanager
     def connect(join: bool) -> Iterator[Connected]:
@@ -82,9 +118,10 @@ def configure_django(url: str) -> None:
         return
     database: dict[str, Any] = {"ENGINE": "django.db.backends.sqlite3", "NAME": url.removeprefix("sqlite:")}
     if not url.startswith("sqlite:"):
+        from psycopg import IsolationLevel
         from psycopg.conninfo import conninfo_to_dict
 
-        options = conninfo_to_dict(url)
+        options = conninfo_to_dict(url) | ({"isolation_level": IsolationLevel.SERIALIZABLE} if IS_SERIALIZABLE else {})
         database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
     settings.configure(DATABASES={"default": database})
     django.setup()
@@ -107,4 +144,10 @@ def use_django(url: str) -> Connect:
     return connect
 
 
-DRIVERS = {"dbapi": use_dbapi, "psycopg2": use_psycopg2, "sqlalchemy": use_sqlalchemy, "django": use_django}
+DRIVERS = {
+    "dbapi": use_dbapi,
+    "psycopg2": use_psycopg2,
+    "sqlalchemy": use_sqlalchemy,
+    "django": use_django,
+    "driver": use_driver,
+}

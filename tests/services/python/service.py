@@ -8,22 +8,31 @@ import signal
 import threading
 import time
 import urllib.request
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
 from drivers import DRIVERS
-from sprag_client.service import Delivery, Service, create_tables, dead_letter, discard, failed, transient
+from sprag_client.service import Database, Delivery, Service, create_tables, dead_letter, discard, failed, transient
 
 Step = dict[str, Any]
 Execute = Callable[[str], object]
 
-service = Service()
 connect = DRIVERS[os.environ["DRIVER"]](os.environ["DATABASE_URL"]) if os.environ.get("DRIVER") else None
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 opener.addheaders = [("Worker", str(os.getpid()))]
+
+
+@contextmanager
+def open_database() -> Iterator[Database]:
+    assert connect
+    with connect(False) as (database, _):
+        yield database
+
+
+service = Service(databases=[open_database] if connect else [])
 
 
 @service.on("Echo", *filter(None, os.environ.get("ECHO_TYPES", "").split(",")))
@@ -164,7 +173,7 @@ def read_options() -> dict[str, Any]:
 
 if __name__ == "__main__":
     if connect:
-        with connect(False) as (database, _):
+        with open_database() as database:
             create_tables(database)
     service.on("Script")(script_async if os.environ.get("STYLE") == "async" else script)
     threading.Thread(target=report_state, daemon=True).start()

@@ -13,6 +13,9 @@ from sprag_client import Message
 from sprag_client.service import Delivery
 from sprag_client.service.dbapi import Psycopg
 from sprag_client.service.django import Django
+from sprag_client.service.sqlalchemy import SQLAlchemy
+from sqlalchemy import event, text
+from sqlalchemy.orm import Session
 from test_once import INSERT, crash
 
 from host import LIMIT, WorkerTestCase
@@ -77,8 +80,9 @@ class Causes(WorkerTestCase, test_once.Fixture):
     def test_an_error_from_the_commit_is_an_answer_only_if_nothing_has_committed(self) -> None:
         self.observer.execute("ALTER TABLE writes ADD UNIQUE (n) DEFERRABLE INITIALLY DEFERRED")
         self.service.on("Constraint")(lambda it: it.once(Django(), lambda: (query(INSERT), query(INSERT))))
-        hook = django.db.transaction.on_commit
-        self.service.on("Hook")(lambda it: it.once(Django(), lambda: (query(INSERT), hook(crash))))
+        session = self.enterContext(Session(self.engine()))
+        event.listen(session, "after_commit", lambda _: crash(), once=True)
+        self.service.on("Hook")(lambda it: it.once(SQLAlchemy(session), lambda: session.execute(text(INSERT))))
         self.start()
         self.assert_failure("Constraint", None, 0)
         self.assert_failure("Hook", "after-commit", 1)

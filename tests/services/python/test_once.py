@@ -11,8 +11,9 @@ import time
 import unittest
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import django.db
@@ -24,7 +25,7 @@ from sprag_client.service import Database, Delivery, Service, create_tables, pur
 from sprag_client.service.dbapi import Psycopg, Psycopg2, Sqlite
 from sprag_client.service.django import Django
 from sprag_client.service.sqlalchemy import AsyncSQLAlchemy, SQLAlchemy
-from sqlalchemy import create_engine, text
+from sqlalchemy import create_engine, event, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
@@ -310,11 +311,32 @@ class WithDjango(Adapter, Fixture):
 
         self.assertEqual(handle(lambda delivery: asyncio.to_thread(join, delivery)), {"result": "done"})
 
-    def test_on_commit(self) -> None:
-        counts = []
-        steps = (self.write, lambda: django.db.transaction.on_commit(lambda: counts.append(self.count())))
-        self.assertEqual([once(Django(), *steps) for _ in range(2)], ["done", "done"])
-        self.assertEqual(counts, [1])
+    def test_on_commit_in_the_job_is_refused(self) -> None:
+        def handler(delivery: Delivery, join: bool) -> None:
+            with self.transaction() if join else nullcontext(), suppress(Exception):
+                delivery.once(Django(join=join), lambda: (self.write(), django.db.transaction.on_commit(crash)))
+
+        for join in (False, True):
+            result = handle(partial(handler, join=join))
+            self.assertEqual((result["kind"], self.count(), self.count("sprag_markers")), ("once-refused", 0, 0))
+            self.assertIn("on_commit(crash)", result["text"])
+
+    def test_on_commit_that_its_savepoint_has_dropped_is_allowed(self) -> None:
+        def job() -> None:
+            with suppress(RuntimeError), self.transaction():
+                django.db.transaction.on_commit(crash)
+                crash()
+
+        self.assertEqual(once(Django(), job), "done")
+
+    def test_on_commit_before_a_joined_job_runs_but_cannot_publish(self) -> None:
+        def handler(delivery: Delivery) -> None:
+            with self.transaction():
+                django.db.transaction.on_commit(lambda: delivery.publish("mail", "Receipt"), robust=True)
+                delivery.once(Django(join=True), self.write)
+
+        with self.assertLogs("django.db.backends.base"):
+            self.assertEqual((handle(handler)["kind"], self.count()), ("after-once", 1))
 
     def test_expired_connection_is_closed(self) -> None:
         self.execute("SELECT 1")
@@ -370,6 +392,53 @@ class JobEffects(Fixture):
 
         self.assertIn("outside the job", handle(handler).get("text", ""))
         self.assertEqual(self.count("sprag_markers"), 0)
+
+
+class SessionHooks(Fixture):
+    def run_job(self, hook: str, is_registered_by_job: bool = False) -> dict[str, Any]:
+        def handler(delivery: Delivery) -> None:
+            def register() -> None:
+                event.listen(session, hook, lambda *_: delivery.publish("mail", "Receipt"), once=True)
+
+            with Session(self.engine()) as session:
+                if not is_registered_by_job:
+                    register()
+                job = [partial(session.add, Write(n=1)), *[register] * is_registered_by_job]
+                delivery.once(SQLAlchemy(session), lambda: [step() for step in job])
+
+        return handle(handler)
+
+    def test_message_from_the_last_flush_is_stored(self) -> None:
+        for _ in range(2):
+            self.assertEqual(self.run_job("after_flush")["publish"], [{"entity": "mail", "type": "Receipt"}])
+
+    def test_message_from_a_commit_hook_fails(self) -> None:
+        self.assertEqual((self.run_job("before_commit")["kind"], self.count()), ("after-once", 0))
+        self.assertEqual((self.run_job("after_commit")["kind"], self.count()), ("after-once", 1))
+
+    def test_commit_hook_of_the_job_is_refused(self) -> None:
+        self.assertEqual((self.run_job("after_commit", True)["kind"], self.count()), ("once-refused", 0))
+
+
+class AfterOnce(Fixture):
+    def test_failure_of_once_stands_if_the_handler_then_publishes(self) -> None:
+        def handler(delivery: Delivery) -> None:
+            with suppress(Exception):
+                delivery.once(Psycopg(self.observer), crash)
+            delivery.publish("mail", "PaymentFailed")
+
+        self.assertEqual(once(Psycopg(self.observer)), "done")
+        self.observer.execute("UPDATE sprag_markers SET outcome = NULL")
+        self.assertEqual(handle(handler)["kind"], "once-incomplete")
+
+
+class Digests(Fixture):
+    def test_invoke_reports_another_message_with_the_same_id(self) -> None:
+        service = Service()
+        service.on("*")(lambda delivery: delivery.once(Psycopg(self.observer), lambda: None))
+        for type, body, session in (("A", 1, "s"), ("B", 1, "s"), ("A", 2, "s"), ("A", 1, None), ("A", 1, "s")):
+            result = service.invoke(Message(type, body, id="m", session=session))
+            self.assertEqual(result.get("kind"), None if (type, body, session) == ("A", 1, "s") else "once-conflict")
 
 
 class SqliteQueue(Fixture):
@@ -446,7 +515,14 @@ class Statements(Fixture):
         for n in (1, 2):
             statements.clear()
             self.assertEqual(service.invoke(Message("Test", n)), {"result": "done"})
-        self.assertEqual(statements, ["WITH", "INSERT", "UPDATE"])
+        self.assertEqual(statements, ["WITH", "INSERT", "INSERT"])
+
+    def test_psycopg_prepares_only_the_statements_of_the_application(self) -> None:
+        connection = self.enterContext(closing(psycopg.connect(self.url, autocommit=True, prepare_threshold=0)))
+        for _ in range(2):
+            self.assertEqual(once(Psycopg(connection), partial(connection.execute, INSERT)), "done")
+        prepared = connection.execute("SELECT statement FROM pg_prepared_statements", prepare=False).fetchall()
+        self.assertEqual(prepared, [(INSERT,)])
 
 
 class Errors(Fixture):

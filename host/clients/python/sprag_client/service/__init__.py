@@ -1,9 +1,9 @@
 """Receive messages in an application's own process, as a Sprag service handler.
 
-The adapters for `once` are in the submodules `dbapi`, `sqlalchemy` and `django`.
+The adapters for `once` are in the submodules `dbapi`, `sqlalchemy`, `django` and `driver`.
 """
 
-from ._database import Database
+from ._database import AsyncDatabase, Database
 from ._delivery import Delivery
 from ._failures import Failure, dead_letter, discard, failed, transient
 from ._service import Service
@@ -11,6 +11,7 @@ from ._tables import create_tables, purge, schema
 from ._worker import Worker, WorkerOptions
 
 __all__ = [
+    "AsyncDatabase",
     "Database",
     "Delivery",
     "Failure",

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
+from ._limits import Destinations, Limits
 from ._results import Result
 from ._runs import Runs
 from ._socket import SILENCE_SECONDS, Socket
@@ -33,6 +34,7 @@ class Connection:
         self._runs = runs
         self._on_frame = on_frame
         self._welcome: _Welcome | None = None
+        self._destinations: dict[str, Destinations] = {}
         self._results: asyncio.Queue[tuple[str, Result]] = asyncio.Queue()
         self._hello_changed = asyncio.Event()
         #: The concurrency in each `hello` that has had no `welcome` yet.
@@ -109,7 +111,9 @@ class Connection:
             self._handle_welcome(frame)
         elif kind == "run":
             seconds = _read(frame, "time_ms", int) / 1000
-            self._runs.start(_read(frame, "run", str), _read(frame, "types", list), seconds, frame.get("event", ""))
+            keep_since = _read(frame, "keep_since_ms", int) if "keep_since_ms" in frame else None
+            run, types = _read(frame, "run", str), _read(frame, "types", list)
+            self._runs.start(run, types, seconds, frame.get("event", ""), keep_since)
         elif kind == "done":
             self._runs.release(_read(frame, "run", str))
 
@@ -118,6 +122,10 @@ class Connection:
             raise ValueError(f"the host uses protocol {protocol}, and this library {_PROTOCOL}; upgrade sprag-client")
         hello_seconds = min(_HELLO_SECONDS, _read(frame, "lease_ms", int) / 3000)
         welcome = _Welcome(hello_seconds, _read(frame, "max_result_bytes", int), _read(frame, "max_messages", int))
+        if "destinations" in frame:
+            endpoints = _read(frame, "destinations", dict)
+            self._destinations = {name: Destinations.from_json(value) for name, value in endpoints.items()}
+        self._runs.limits = Limits(welcome.max_result_bytes, welcome.max_messages, self._destinations)
         if self._welcome is None:
             self._runs.on_result = self._queue_result
             for run, result in self._runs.results.items():

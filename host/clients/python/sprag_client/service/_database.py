@@ -8,16 +8,23 @@ from contextlib import AbstractContextManager, closing, contextmanager, nullcont
 from dataclasses import dataclass
 from functools import cache
 from importlib.resources import files
-from typing import Any, Protocol
+from typing import Any, TypeVar
 
+from ._driver_errors import has_state
+from ._failures import connection_lost, is_temporary, transient
 from ._sqlite_queue import take_turn
 
 Rows = Sequence[Sequence[Any]]
 Parameters = Mapping[str, object]
 #: Takes a statement with `:name` parameters.
 Execute = Callable[[str, Parameters], Rows]
+#: Calls an async function from synchronous code, and returns its result.
+Resolve = Callable[[Callable[[], Awaitable[Any]]], Any]
 #: The most rows that a `purge` statement deletes.
 PURGE_BATCH = 1000
+_READ_ONLY_TRANSACTION = "25006"
+
+T = TypeVar("T")
 
 
 @cache
@@ -39,16 +46,47 @@ def fetch(cursor: Any, statement: str, parameters: Parameters) -> Rows:
         return cursor.fetchall() if cursor.description else []
 
 
+@contextmanager
+def without_preparing(connection: Any) -> Iterator[None]:
+    """psycopg prepares a frequent statement under a name, which PgBouncer's next server connection would not know."""
+    if (threshold := getattr(connection, "prepare_threshold", None)) is None:
+        yield
+        return
+    connection.prepare_threshold = None
+    try:
+        yield
+    finally:
+        connection.prepare_threshold = threshold
+
+
+@contextmanager
+def report_loss(is_lost: Callable[[], object]) -> Iterator[None]:
+    """Makes any error transient after the connection has ended. A job that catches the loss fails in other ways."""
+    try:
+        yield
+    except Exception as error:
+        if is_lost() and not is_temporary(error):
+            raise connection_lost() from error
+        raise
+
+
 @dataclass
 class Transaction:
     dialect: str
     execute: Execute
-    flush: Callable[[], None] | None = None
+    flush: Callable[[], None] = lambda: None
     """Writes an ORM's pending changes."""
+    find_deferred_work: Callable[[], str | None] = lambda: None
+    """Describes a function that the job has registered to run after the commit."""
 
     def run(self, name: str, parameters: Parameters) -> Rows:
         (statement,) = find_statements(self.dialect, name)
-        return self.execute(statement, parameters)
+        try:
+            return self.execute(statement, parameters)
+        except Exception as error:
+            if has_state(error, _READ_ONLY_TRANSACTION):
+                raise transient("the database is read-only; it may be a standby that is not yet promoted") from error
+            raise
 
     def purge_batch(self, cutoff: int) -> list[int]:
         """Returns the number of deleted rows for each table."""
@@ -77,9 +115,13 @@ class Database(ABC):
     @abstractmethod
     def _transaction(self) -> AbstractContextManager[Transaction]: ...
 
-    @abstractmethod
     def _create_reader(self) -> Execute:
         """Returns a function that reads committed rows, even after the joined connection is closed or reused."""
+        raise TypeError(f"{type(self).__name__} cannot join a transaction")
+
+    @abstractmethod
+    def _close(self) -> None:
+        """Closes a connection that was opened for an erasure."""
 
     def _sqlite_path(self) -> str | None:
         return None
@@ -99,11 +141,17 @@ class Database(ABC):
             raise RuntimeError("a transaction is already open; end it first, or pass join=True and commit it yourself")
 
 
-class AsyncDatabase(Protocol):
-    async def _run(
-        self, once: Callable[[Database, Callable[[], object]], None], job: Callable[[], Awaitable[Any]]
-    ) -> None:
-        """Calls the synchronous `once` with a database and a job that do not block the event loop."""
+class AsyncDatabase(ABC):
+    """The base of the adapters for `once_async`."""
 
-    async def _call(self, function: Callable[[], Any]) -> Any:
-        """Calls a synchronous function that uses that database."""
+    @abstractmethod
+    async def _run(self, function: Callable[[Database, Resolve], T]) -> T:
+        """Calls a synchronous function with a database and a `Resolve` that do not block the event loop."""
+
+    @abstractmethod
+    async def _call(self, function: Callable[[], T]) -> T:
+        """Calls a synchronous function that uses that database's reader."""
+
+    @abstractmethod
+    async def _close(self) -> None:
+        """Closes a connection that was opened for an erasure."""

@@ -8,14 +8,15 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Unpack
 
 from .._protocol import present
 from ._arguments import check_name, check_optional, check_text, to_milliseconds, to_time
-from ._database import AsyncDatabase, Database
+from ._database import AsyncDatabase, Database, Transaction
 from ._effects import Content, Effects, write_message
 from ._event import Event
-from ._failures import report, report_refused
+from ._failures import after_once, has_result, report, report_refused
 from ._once import Marker, prepare_commit_check, run_once
 from ._results import Result
 from ._tables import Purger
@@ -28,13 +29,24 @@ _current_job: ContextVar[Effects | None] = ContextVar("sprag_job", default=None)
 class Delivery(Event):
     """One delivery of a message. Its effects commit with the host's record of the message, if the handler succeeds."""
 
-    def __init__(self, fields: dict[str, Any], purger: Purger) -> None:
+    def __init__(
+        self,
+        fields: dict[str, Any],
+        purger: Purger,
+        keep_since: int | None = None,
+        find_problem: Callable[[str, Effects], str | None] = lambda endpoint, effects: None,
+    ) -> None:
+        """@private"""
         super().__init__(**fields)
-        self._purger = purger
+        self._purge = partial(purger.purge_if_due, dispatched=self.dispatched, keep_since=keep_since)
+        self._find_problem = find_problem
         self._effects = Effects()
         self._job_effects: Effects | None = None
         self._once_began = False
         self._once_ended = False
+        self._job_returned = False
+        #: Describes each effect that came after `once`.
+        self._refused: list[str] = []
         self._once_error: BaseException | None = None
         self._check_commit: Callable[[], None] | None = None
         self._call_blocking: Callable[[Callable[[], Result]], Awaitable[Result]] = asyncio.to_thread
@@ -105,6 +117,8 @@ class Delivery(Event):
         The effects that the job adds are stored, and a repeat adds them again. An effect from another thread or
         task while the job runs fails `once`, unless that has the job's context. An error that leaves `once` decides
         the message's result, even if the handler catches it.
+
+        Afterwards, the handler can only reply or hand off. Publishing, a timer or a discard fails the message.
         """
         self._begin_once()
         with self._end_once():
@@ -115,14 +129,14 @@ class Delivery(Event):
             self._run_once(database, job)
 
     def once_async(self, database: AsyncDatabase, job: Callable[[], Awaitable[Any]]) -> Coroutine[Any, Any, None]:
-        """`once` for an async handler, with `AsyncSQLAlchemy` and an async job. Await it."""
+        """`once` for an async handler, with an async adapter and an async job. Await it."""
 
         async def run() -> None:
             with self._end_once():
-                if not hasattr(database, "_run"):
-                    raise TypeError("once_async needs AsyncSQLAlchemy; use other adapters with once in a plain handler")
+                if not isinstance(database, AsyncDatabase):
+                    raise TypeError("once_async needs AsyncSQLAlchemy or AsyncDriver; other adapters need once")
                 self._call_blocking = database._call
-                await database._run(self._run_once, job)
+                await database._run(lambda sync, resolve: self._run_once(sync, partial(resolve, job)))
 
         # Outside the coroutine, so that a forgotten `await` fails the message.
         self._begin_once()
@@ -147,28 +161,41 @@ class Delivery(Event):
             self._once_ended = True
 
     def _run_once(self, database: Database, job: Callable[[], object]) -> None:
-        def collect_effects() -> Effects:
+        def collect_effects(transaction: Transaction) -> Effects:
             effects = self._job_effects = Effects()
             token = _current_job.set(effects)
             try:
                 returned = job()
+                if inspect.isawaitable(returned) or inspect.isgenerator(returned):
+                    raise TypeError("the job returned before it had run; pass a plain function, or use once_async")
+                # An ORM's flush hooks can publish, and their messages belong to the job.
+                transaction.flush()
+                self._job_returned = True
             finally:
                 self._job_effects = None
                 _current_job.reset(token)
-            if inspect.isawaitable(returned) or inspect.isgenerator(returned):
-                raise TypeError("the job returned before it had run; pass a plain function, or use once_async")
             # The error of a nested `once` or of a refused effect may not have left the job.
             if self._once_error:
                 raise self._once_error
             return effects
 
-        self._effects.extend(run_once(database, self, collect_effects, self._purger, self._marker))
+        def find_problem(job_effects: Effects) -> str | None:
+            effects = Effects()
+            effects.extend(self._effects)
+            effects.extend(job_effects)
+            return self._find_problem(self.endpoint, effects)
+
+        self._effects.extend(run_once(database, self, self._marker, collect_effects, find_problem, self._purge))
         if database._join:
             self._check_commit = prepare_commit_check(database, self)
 
     def _add(self, effects: Effects) -> None:
         self._check_unfinished()
         self._effects.check_compatible(effects)
+        # An error of `once` has already decided the result, and says more.
+        if (effects.publish or effects.timers) and self._is_outcome_fixed() and not self._once_error:
+            self._refused += [message.describe() for message in effects.list_messages()]
+            raise after_once(self._refused)
         job_effects = self._job_effects
         # This is either concurrent code, whose effect must not be stored, or a worker of the job, whose effect must be.
         if job_effects is not None and _current_job.get() is not job_effects:
@@ -179,6 +206,10 @@ class Delivery(Event):
             self._once_error = self._once_error or error
             raise error
         (job_effects or self._effects).extend(effects)
+
+    def _is_outcome_fixed(self) -> bool:
+        is_committing = self._job_returned and not self._once_ended
+        return is_committing or self._marker.is_found or self._marker.is_written
 
     def _check_unfinished(self) -> None:
         if self._is_finished:
@@ -194,7 +225,13 @@ class Delivery(Event):
         if self._once_began and not self._once_ended:
             # It may still commit.
             return report_refused(error or RuntimeError("the handler returned before once had ended; await it"))
-        if error is None:
+        if has_result(error, "discard") and self._is_outcome_fixed():
+            self._refused.append(f"the discard: {error}")
+        if self._refused:
+            failure = after_once(self._refused)
+            failure.__cause__ = error
+            result = replace(report(failure), cause="after-commit")
+        elif error is None:
             result = self._confirm_success()
         else:
             result = report(error, self.cancelled and isinstance(error, asyncio.CancelledError))

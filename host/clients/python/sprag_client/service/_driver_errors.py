@@ -32,12 +32,13 @@ def _is_sqlite_locked(error: BaseException) -> bool:
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:
-    """SQLAlchemy and Django raise their own errors `from` the driver's."""
+    """SQLAlchemy and Django raise their own errors `from` the driver's. peewee keeps that in `orig`."""
     seen = set()
     while error is not None and id(error) not in seen:
         seen.add(id(error))
         yield error
-        error = error.__cause__
+        original = getattr(error, "orig", None)
+        error = error.__cause__ or (original if isinstance(original, BaseException) else None)
 
 
 def has_state(error: BaseException, state: str) -> bool:

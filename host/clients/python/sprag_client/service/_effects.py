@@ -1,6 +1,7 @@
 """What a handler adds to its result, kept as JSON text so that a marker stores it with every digit."""
 
 import base64
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Self, TypedDict
@@ -8,6 +9,8 @@ from typing import Any, Self, TypedDict
 from ._arguments import check_name, check_optional, check_text
 from ._results import Result
 from ._text import join_object, split_array, split_object, to_json
+
+_SHOWN_BYTES = 200
 
 
 class Content(TypedDict, total=False):
@@ -54,6 +57,35 @@ def _write_payload(content: Content) -> dict[str, object]:
     raise TypeError(f"body must be str or bytes; pass a {type(body).__name__} as json")
 
 
+class Outgoing:
+    """Reads a reply, a published message or a timer back from its JSON text."""
+
+    def __init__(self, text: str) -> None:
+        self._members = split_object(text)
+        self.entity = self._read("entity")
+        self.is_timer = "name" in self._members
+        body = self._read("text") or self._members.get("data", "")
+        self._body = base64.b64decode(self._read("data_base64") or "") or body.encode()
+        self.body_bytes = len(self._body)
+        self.size = self.body_bytes + len(self._members.get("properties", "").encode())
+
+    def __str__(self) -> str:
+        if "cancel" in self._members:
+            return f"the cancellation of the timer {self._read('name')}"
+        if self.is_timer:
+            return f"the timer {self._read('name')} of type {self._read('type')}"
+        type = self._read("type")
+        return f"the reply {type}" if self.entity is None else f"the message {type} to {self.entity}"
+
+    def describe(self) -> str:
+        """Includes the beginning of the body."""
+        body = self._body[:_SHOWN_BYTES].decode(errors="replace") + ("..." if self.body_bytes > _SHOWN_BYTES else "")
+        return f"{self}: {body}" if body else str(self)
+
+    def _read(self, name: str) -> str | None:
+        return json.loads(self._members[name]) if name in self._members else None
+
+
 @dataclass
 class Effects:
     reply: str | None = None
@@ -62,8 +94,7 @@ class Effects:
     timers: list[str] = field(default_factory=list)
 
     @classmethod
-    def from_outcome(cls, outcome: str) -> Self:
-        members = split_object(outcome)
+    def from_outcome(cls, members: Mapping[str, str]) -> Self:
         publish, timers = (split_array(members.get(name, "[]")) for name in ("publish", "timers"))
         return cls(members.get("reply"), members.get("handoff"), publish, timers)
 
@@ -80,8 +111,13 @@ class Effects:
         self.publish += other.publish
         self.timers += other.timers
 
-    def to_outcome(self) -> str:
-        return join_object(self._messages() | ({"handoff": self.handoff} if self.handoff else {}))
+    def list_messages(self) -> list[Outgoing]:
+        return [Outgoing(text) for text in (self.reply, *self.publish, *self.timers) if text]
+
+    def to_outcome(self, digest: str) -> str:
+        """The digest comes first, because the statement `erase` finds it by its position."""
+        handoff = {"handoff": self.handoff} if self.handoff else {}
+        return join_object({"digest": f'"{digest}"'} | self._messages() | handoff)
 
     def to_result(self) -> Result:
         result = {"result": '"handoff"', **split_object(self.handoff)} if self.handoff else {"result": '"done"'}

@@ -15,6 +15,7 @@ from ._failures import dead_letter
 from ._text import refuse_constant, split_object, to_json
 
 _JSON_TYPE = re.compile(r"\s*(application/json|text/json|[^;]*\+json)\s*(;|$)", re.IGNORECASE)
+_TEST_ENDPOINT = "test"
 
 
 @dataclass(eq=False)
@@ -40,6 +41,8 @@ class Event:
     """The payload, without its envelope."""
     key: str
     """Identifies the work across retries, resubmissions and copies. It suits a provider's idempotency key."""
+    digest: str = field(repr=False)
+    """Differs between messages with another endpoint, session, type or payload."""
     dispatched: int
     """When this delivery began, in milliseconds since 1970."""
 
@@ -102,6 +105,7 @@ def _read_fields(members: dict[str, str]) -> dict[str, Any]:
         "properties": properties,
         "body": _read_payload(members.get("data"), optional("data_base64"), content_type),
         "key": required("spragkey", pattern="[0-9a-f]{64}"),
+        "digest": required("spragdigest", pattern="[0-9a-f]{64}"),
         "dispatched": int(required("spragdispatched", pattern="[0-9]{1,18}")),
     }
 
@@ -119,20 +123,23 @@ def _read_payload(data: str | None, data_base64: str | None, content_type: str |
 def write_event(message: Message, attempt: int, delivery_count: int) -> str:
     id, now = id_of(message), datetime.now(UTC)
     body, content_type = encode_body(message)
+    data = base64.b64encode(body.encode() if isinstance(body, str) else body or b"").decode()
+    identity = to_json([_TEST_ENDPOINT, message.session, message.type, data])
     attributes = {
         "specversion": "1.0",
         "id": id,
         "type": message.type,
         "time": now,
         "correlationid": message.correlation_id,
-        "spragendpoint": "test",
+        "spragendpoint": _TEST_ENDPOINT,
         "spragsession": message.session,
         "spragattempt": attempt,
         "spragdelivery": delivery_count,
         "spragkey": hashlib.sha256(id.encode()).hexdigest(),
+        "spragdigest": hashlib.sha256(identity.encode()).hexdigest(),
         "spragdispatched": str(int(now.timestamp() * 1000)),
         "spragproperties": to_json(dict(message.headers or {})),
         "datacontenttype": content_type,
-        "data_base64": base64.b64encode(body.encode() if isinstance(body, str) else body or b"").decode(),
+        "data_base64": data,
     }
     return to_json(present(attributes))

@@ -10,6 +10,8 @@ from ._log import log
 from ._results import Result
 from ._text import escape_surrogates
 
+_SHOWN_EFFECTS = 20
+
 
 class Failure(Exception):
     """The exception that `failed`, `transient`, `dead_letter` and `discard` create. Raise it to end the handler."""
@@ -54,6 +56,53 @@ def locked(text: str) -> Failure:
 
 def once_aborted(text: str) -> Refusal:
     return Refusal(text, {"result": "failed", "kind": "once-aborted"})
+
+
+def transaction_ended() -> Refusal:
+    return once_aborted(
+        "the job rolled its transaction back, closed it, or caught a database error that aborted it. Let the error "
+        "leave the job, or put the statement in a savepoint. Some of the job's statements may have committed without "
+        "the marker, so check its data before you resubmit the message",
+    )
+
+
+def once_refused(problem: str) -> Refusal:
+    return Refusal(f"once rolled the job back, because {problem}", {"result": "failed", "kind": "once-refused"})
+
+
+def once_conflict() -> Refusal:
+    return Refusal(
+        "once has already run for another message with this id, whose session, type or body differs. This job has "
+        "not run. Send the message with a new id, or run it with `sprag resubmit --again`. If you have edited the "
+        "message, resubmit it without the edit",
+        {"result": "failed", "kind": "once-conflict"},
+    )
+
+
+def after_once(refused: list[str]) -> Failure:
+    """Takes a description of each refused effect."""
+    lines = refused[:_SHOWN_EFFECTS]
+    if hidden := len(refused) - len(lines):
+        lines.append(f"{hidden} more")
+    return Failure(
+        "a handler cannot publish, change a timer or discard after once, because a repeat skips the job and could "
+        "differ. Publish inside the job instead. Unless the handler rolled it back, the job's SQL has committed, and "
+        "a resubmission will not send these messages. Refused:" + "".join(f"\n- {line}" for line in lines),
+        {"result": "failed", "kind": "after-once"},
+    )
+
+
+def connection_lost() -> Failure:
+    return transient("the job's database connection was lost or closed, and a job never continues on a new one")
+
+
+def has_result(error: BaseException | None, result: str) -> bool:
+    return isinstance(error, Failure) and error.members["result"] == result
+
+
+def is_temporary(error: BaseException) -> bool:
+    """Whether `report` makes this error a transient result."""
+    return has_result(error, "transient") if isinstance(error, Failure) else is_transient(error)
 
 
 def _delay(retry_after: timedelta | None) -> dict[str, str | int]:

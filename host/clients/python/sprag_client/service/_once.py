@@ -5,11 +5,21 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ._database import Database, Parameters, Transaction
-from ._driver_errors import has_state, is_lock_timeout, is_transient
+from ._driver_errors import has_state, is_lock_timeout
 from ._effects import Effects
 from ._event import Event
-from ._failures import Failure, failed, locked, once_aborted, transient
-from ._tables import Purger, has_tables
+from ._failures import (
+    failed,
+    is_temporary,
+    locked,
+    once_aborted,
+    once_conflict,
+    once_refused,
+    transaction_ended,
+    transient,
+)
+from ._tables import has_tables
+from ._text import split_object
 
 _UNDEFINED_TABLE = "42P01"
 _FIND_SCHEMA = "SELECT text(regnamespace(relnamespace)) FROM pg_class WHERE oid = to_regclass('sprag_markers')"
@@ -25,7 +35,14 @@ class Marker:
     """This delivery has committed it, may have done so, or has left the commit to the application."""
 
 
-def run_once(database: Database, event: Event, job: Callable[[], Effects], purger: Purger, marker: Marker) -> Effects:
+def run_once(
+    database: Database,
+    event: Event,
+    marker: Marker,
+    job: Callable[[Transaction], Effects],
+    find_problem: Callable[[Effects], str | None],
+    purge: Callable[[Transaction], None],
+) -> Effects:
     """Returns the effects of the job, or those that its earlier run has stored."""
     parameters = _to_parameters(event)
     state = None
@@ -35,18 +52,24 @@ def run_once(database: Database, event: Event, job: Callable[[], Effects], purge
             if state == "stale":
                 raise transient("a later delivery of this session has committed, so this one must not")
             if state == "repeat":
-                marker.is_found = True
-                return _read_outcome(transaction, parameters)
-            effects = job()
-            _finish(transaction, {**parameters, "outcome": effects.to_outcome()})
+                return _read_outcome(transaction, event, marker)
+            effects = job(transaction)
+            _finish(transaction, {**parameters, "outcome": effects.to_outcome(event.digest)})
+            if work := transaction.find_deferred_work():
+                raise once_refused(
+                    f"it has deferred work until after the commit, which a repeat would skip: {work}. Publish a "
+                    "message inside the job instead, and do that work in its handler"
+                )
+            if problem := find_problem(effects):
+                raise once_refused(problem)
             # Last, so that the locks on old fences are not held while the job runs.
-            purger.purge_if_due(transaction, event.dispatched)
+            purge(transaction)
             marker.is_written = True
             return effects
     except Exception as error:
         if state is None and is_lock_timeout(error):
             raise locked("another transaction has locked this message's marker or its session's fence") from error
-        # A deferred constraint fails before the commit takes effect, but a hook such as `on_commit` fails after it.
+        # A deferred constraint fails before the commit takes effect, but an ORM's commit hook fails after it.
         marker.is_written = marker.is_written and _may_have_marker(database, parameters)
         raise
 
@@ -92,7 +115,7 @@ def _begin(transaction: Transaction, parameters: Parameters) -> str:
     except Exception as error:
         # SQLite has no error code for a missing table.
         if has_state(error, _UNDEFINED_TABLE) or (
-            is_sqlite and not is_transient(error) and not has_tables(transaction)
+            is_sqlite and not is_temporary(error) and not has_tables(transaction)
         ):
             raise failed(
                 "once-setup",
@@ -109,35 +132,32 @@ def _begin_sqlite(transaction: Transaction, parameters: Parameters) -> str:
         return "new" if parameters["fence"] is None or transaction.run("fence", parameters) else "stale"
 
 
-def _read_outcome(transaction: Transaction, parameters: Parameters) -> Effects:
-    rows = transaction.run("read", parameters)
+def _read_outcome(transaction: Transaction, event: Event, marker: Marker) -> Effects:
+    rows = transaction.run("read", {"marker": event.key})
     if not rows:
         raise transient("the marker was deleted while this delivery read it")
-    if rows[0][0] is None:
+    outcome = rows[0][0]
+    members = split_object(outcome or "{}")
+    # The markers of release 0.6.0 have no digest.
+    if members.get("digest") not in (None, f'"{event.digest}"'):
+        raise once_conflict()
+    marker.is_found = True
+    if outcome is None:
         raise failed(
             "once-incomplete",
             "an earlier run of the job committed by itself and did not finish, so it may be partly applied. Remove "
             "the job's own commit and check its data. Then skip the message, or resubmit it after "
-            f"DELETE FROM sprag_markers WHERE marker = '{parameters['marker']}'",
+            f"DELETE FROM sprag_markers WHERE marker = '{event.key}'",
         )
-    return Effects.from_outcome(rows[0][0])
+    return Effects.from_outcome(members)
 
 
 def _finish(transaction: Transaction, parameters: Parameters) -> None:
-    if transaction.flush:
-        transaction.flush()
     try:
         rows = transaction.run("finish", parameters)
     except Exception as error:
-        if is_transient(error):
+        if is_temporary(error):
             raise
-        raise aborted() from error
+        raise transaction_ended() from error
     if not rows:
-        raise aborted()
-
-
-def aborted() -> Failure:
-    return once_aborted(
-        "the job rolled its transaction back, or caught a database error that aborted it. Let the error leave the "
-        "job, or put the statement in a savepoint. Anything that the job committed by itself remains",
-    )
+        raise transaction_ended()

@@ -32,16 +32,22 @@ class Result:
 
     def to_frame(self, run: str, max_bytes: int, max_messages: int) -> bytes:
         """A result over one of the host's limits becomes a failure, because the host would close the connection."""
+        frame = self.encode(run)
+        if (excess := self.find_excess(len(frame), max_bytes, max_messages)) is None:
+            return frame
+        failure = Result.create(result="failed", kind="output-limit", text=excess)
+        return replace(failure, cause="refused", is_repeat=self.is_repeat).encode(run)
+
+    def find_excess(self, frame_bytes: int, max_bytes: int, max_messages: int) -> str | None:
         if self.messages > max_messages:
             excess = f"{self.messages} messages, and the host accepts {max_messages} (limits.outgoing)"
-        elif len(frame := self._encode(run)) > max_bytes:
-            excess = f"{len(frame)} bytes, and the host accepts {max_bytes} (limits.outgoing_bytes)"
+        elif frame_bytes > max_bytes:
+            excess = f"{frame_bytes} bytes, and the host accepts {max_bytes} (limits.outgoing_bytes)"
         else:
-            return frame
-        failure = Result.create(result="failed", kind="output-limit", text=f"the job's result has {excess}")
-        return replace(failure, cause="refused", is_repeat=self.is_repeat)._encode(run)
+            return None
+        return f"the job's result has {excess}"
 
-    def _encode(self, run: str) -> bytes:
+    def encode(self, run: str) -> bytes:
         frame = {"frame": '"result"', "run": to_json(run), "result": join_object(self.members)}
         if self.is_repeat:
             frame["repeat"] = "true"

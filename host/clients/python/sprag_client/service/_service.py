@@ -1,6 +1,6 @@
 """The application's handlers, and the ways to run them."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Any, TypeVar, Unpack
 
@@ -8,6 +8,7 @@ from .._json import loads
 from .._types import Message
 from ._arguments import check_name
 from ._delivery import Delivery, find_running_loop
+from ._erasure import ERASURE_TYPE, Eraser, OpenDatabase
 from ._event import read_event, write_event
 from ._failures import failed
 from ._handlers import Handler, find_handler
@@ -22,11 +23,16 @@ Function = TypeVar("Function", bound=Callable[..., object])
 
 
 class Service:
-    """The functions of a service handler. `retention` is how long `once` remembers a message."""
+    """The functions of a service handler. `retention` is how long `once` remembers a message.
 
-    def __init__(self, *, retention: timedelta = RETENTION) -> None:
+    `databases` tells `sprag forget` where the markers of `once` are. It has a function for each database, such as
+    `lambda: SQLAlchemy(Session())`, and is empty if the application does not use `once`. The library closes the
+    adapter's connection. To keep that open, return a context manager that gives the adapter.
+    """
+
+    def __init__(self, *, databases: Iterable[OpenDatabase] | None = None, retention: timedelta = RETENTION) -> None:
         self._purger = Purger(retention)
-        self._handlers: dict[str, Handler] = {}
+        self._handlers: dict[str, Handler] = {ERASURE_TYPE: Handler(Eraser(databases).handle, None)}
         self._workers: list[Worker] = []
 
     def on(self, *types: str, payload: Any = None) -> Callable[[Function], Function]:
@@ -94,7 +100,7 @@ class Service:
     def invoke(self, message: Message, *, attempt: int = 1, delivery_count: int = 1) -> dict[str, Any]:
         """Calls a handler from a unit test, and returns the protocol's result, such as `{"result": "done"}`.
 
-        For `once`, a message with the `id` of an earlier one is a repeat.
+        For `once`, a message with the `id` of an earlier one is a repeat, or a conflict if it differs.
         """
         return _to_dict(invoke(*self._route(message, attempt, delivery_count)))
 

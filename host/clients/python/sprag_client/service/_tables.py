@@ -9,9 +9,9 @@ from ._database import PURGE_BATCH, Database, Transaction, find_statements
 
 RETENTION = timedelta(days=30)
 _PURGE_INTERVAL_SECONDS = 60
-_COUNT_TABLES = {
-    "postgresql": "SELECT num_nonnulls(to_regclass('sprag_markers'), to_regclass('sprag_fences'))",
-    "sqlite": "SELECT count(*) FROM sqlite_master WHERE name IN ('sprag_markers', 'sprag_fences')",
+_COUNT_TABLE = {
+    "postgresql": "SELECT num_nonnulls(to_regclass('{}'))",
+    "sqlite": "SELECT count(*) FROM sqlite_master WHERE name = '{}'",
 }
 # IF NOT EXISTS alone fails when two transactions create a table at once. The key is "sprag" in ASCII.
 _LOCK_CREATION = "SELECT 1 FROM pg_advisory_xact_lock(495807783271)"
@@ -36,11 +36,22 @@ def create_tables(database: Database) -> None:
 
 
 def has_tables(transaction: Transaction) -> bool:
-    return transaction.execute(_COUNT_TABLES[transaction.dialect], {})[0][0] == 2
+    return has_markers(transaction) and _has_table(transaction, "sprag_fences")
+
+
+def has_markers(transaction: Transaction) -> bool:
+    return _has_table(transaction, "sprag_markers")
+
+
+def _has_table(transaction: Transaction, name: str) -> bool:
+    return transaction.execute(_COUNT_TABLE[transaction.dialect].format(name), {})[0][0] == 1
 
 
 def purge(database: Database, retention: timedelta = RETENTION) -> int:
-    """Deletes the markers and fences that are older than `retention`, in batches. Returns the number of rows."""
+    """Deletes the markers and fences that are older than `retention`, in batches. Returns the number of rows.
+
+    Unlike a worker's own purge, this does not spare the markers of unresolved events.
+    """
     cutoff = time.time_ns() // 1_000_000 - _check_retention(retention)
     total = 0
     while True:
@@ -65,12 +76,14 @@ class Purger:
         self._lock = threading.Lock()
         self._due = time.monotonic()
 
-    def purge_if_due(self, transaction: Transaction, dispatched: int) -> None:
+    def purge_if_due(self, transaction: Transaction, dispatched: int, keep_since: int | None) -> None:
+        """`keep_since` is the time of the endpoint's oldest unresolved event, which may still be resubmitted."""
         with self._lock:
             now = time.monotonic()
             if now < self._due:
                 return
             self._due = now + _PURGE_INTERVAL_SECONDS
-        if max(transaction.purge_batch(dispatched - self._retention)) >= PURGE_BATCH:
+        cutoff = dispatched - self._retention
+        if max(transaction.purge_batch(cutoff if keep_since is None else min(cutoff, keep_since))) >= PURGE_BATCH:
             with self._lock:
                 self._due = now

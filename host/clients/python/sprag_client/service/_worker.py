@@ -12,6 +12,7 @@ from typing import Self, TypedDict
 
 from ._arguments import check_name, to_milliseconds
 from ._delivery import find_running_loop
+from ._erasure import ERASURE_TYPE
 from ._executor import Executor
 from ._handlers import Handler
 from ._lease import Lease
@@ -51,7 +52,7 @@ class Worker:
         """@private"""
         if unknown := options.keys() - WorkerOptions.__optional_keys__:
             raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
-        if not handlers:
+        if handlers.keys() <= {ERASURE_TYPE}:
             raise ValueError("the service has no handlers; register them with `on` before the worker starts")
         concurrency = options.get("concurrency", 1)
         if type(concurrency) is not int or concurrency < 1:

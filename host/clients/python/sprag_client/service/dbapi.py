@@ -5,9 +5,18 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
 
-from ._database import Database, Execute, Parameters, Rows, Transaction, fetch, to_pyformat
-from ._failures import transient
-from ._once import aborted
+from ._database import (
+    Database,
+    Execute,
+    Parameters,
+    Rows,
+    Transaction,
+    fetch,
+    report_loss,
+    to_pyformat,
+    without_preparing,
+)
+from ._failures import transaction_ended, transient
 
 __all__ = ["Psycopg", "Psycopg2", "Sqlite"]
 
@@ -32,6 +41,9 @@ class _Connection(Database):
         super().__init__(join)
         self._connection = connection
 
+    def _close(self) -> None:
+        self._connection.close()
+
     def _check_postgresql(self) -> None:
         if self._connection.closed:
             raise transient("the database connection is closed")
@@ -50,15 +62,21 @@ class Psycopg(_Connection):
             raise TypeError("Psycopg needs a psycopg.Connection; for async code, use AsyncSQLAlchemy")
         self._check_postgresql()
 
-        def execute(statement: str, parameters: Parameters) -> Rows:
-            return fetch(connection.cursor(row_factory=psycopg.rows.tuple_row), to_pyformat(statement), parameters)
-
-        with self._roll_back_on_error() if self._join else connection.transaction():
+        with (
+            report_loss(lambda: connection.closed),
+            self._roll_back_on_error() if self._join else connection.transaction(),
+        ):
             try:
-                yield Transaction("postgresql", execute)
+                yield Transaction("postgresql", self._execute)
             except psycopg.Rollback as error:
                 # The transaction block would swallow this exception, and the job would seem to have committed.
-                raise aborted() from error
+                raise transaction_ended() from error
+
+    def _execute(self, statement: str, parameters: Parameters) -> Rows:
+        from psycopg.rows import tuple_row
+
+        with without_preparing(self._connection):
+            return fetch(self._connection.cursor(row_factory=tuple_row), to_pyformat(statement), parameters)
 
     def _create_reader(self) -> Execute:
         import psycopg
@@ -73,7 +91,7 @@ class Psycopg(_Connection):
         except BaseException:
             if not self._connection.closed:
                 # `rollback()` is refused inside the application's transaction block.
-                self._connection.execute("ROLLBACK")
+                self._execute("ROLLBACK", {})
             raise
 
 
@@ -94,9 +112,10 @@ class Psycopg2(_Connection):
         if suspends_autocommit:
             connection.autocommit = False
         try:
-            yield Transaction("postgresql", execute)
-            if not self._join:
-                connection.commit()
+            with report_loss(lambda: connection.closed):
+                yield Transaction("postgresql", execute)
+                if not self._join:
+                    connection.commit()
         except BaseException:
             if connection.closed:
                 raise
@@ -133,15 +152,27 @@ class Sqlite(_Connection):
         try:
             if not connection.in_transaction:
                 connection.execute("BEGIN")
-            yield Transaction("sqlite", self._execute)
+            with report_loss(self._is_closed):
+                yield Transaction("sqlite", self._execute)
             if not self._join:
                 self._end(connection.commit, "COMMIT")
         except BaseException:
-            self._end(connection.rollback, "ROLLBACK")
+            if not self._is_closed():
+                self._end(connection.rollback, "ROLLBACK")
             raise
         finally:
-            if suspends_autocommit:
+            if suspends_autocommit and not self._is_closed():
                 connection.isolation_level = None
+
+    def _is_closed(self) -> bool:
+        import sqlite3
+
+        try:
+            # A connection has no attribute that says so.
+            self._connection.cursor().close()
+        except sqlite3.ProgrammingError:
+            return True
+        return False
 
     def _create_reader(self) -> Execute:
         path = self._sqlite_path()

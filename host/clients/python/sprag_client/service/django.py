@@ -8,13 +8,15 @@ from typing import Any
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.transaction import atomic
 
-from ._database import Database, Execute, Parameters, Rows, Transaction, to_pyformat
+from ._database import Database, Execute, Parameters, Rows, Transaction, report_loss, to_pyformat, without_preparing
+from ._failures import connection_lost
+from ._shadow import shadow
 
 __all__ = ["Django"]
 
 
 class Django(Database):
-    """A database alias. The job runs in `atomic`, so `on_commit` works, and `commit()` and `rollback()` are refused."""
+    """A database alias. The job runs in `atomic`, and cannot call `commit()`, `rollback()` or `on_commit`."""
 
     def __init__(self, alias: str = DEFAULT_DB_ALIAS, *, join: bool = False) -> None:
         super().__init__(join)
@@ -37,7 +39,13 @@ class Django(Database):
             with transaction.limit_sqlite_wait() if connection.vendor == "sqlite" else nullcontext():
                 # A durable block refuses to be nested, except in the transaction of a TestCase.
                 stack.enter_context(atomic(self._alias, savepoint=not self._join, durable=not self._join))
-            yield transaction
+            transaction.find_deferred_work = partial(_find_hook, connection, len(connection.run_on_commit))
+            # `connect` would leave the atomic block, so that each later statement commits without the marker.
+            with report_loss(partial(_is_lost, connection)), shadow(connection, "connect", _refuse_connection):
+                yield transaction
+
+    def _close(self) -> None:
+        """Django manages its connections."""
 
     def _create_reader(self) -> Execute:
         def read(statement: str, parameters: Parameters) -> Rows:
@@ -57,7 +65,23 @@ def _is_autocommit(connection: Any) -> bool:
     return connection.settings_dict["AUTOCOMMIT"] if connection.connection is None else connection.get_autocommit()
 
 
+def _is_lost(connection: Any) -> bool:
+    driver = connection.connection
+    return connection.closed_in_transaction or driver is None or bool(getattr(driver, "closed", False))
+
+
+def _refuse_connection() -> None:
+    raise connection_lost()
+
+
+def _find_hook(connection: Any, earlier: int) -> str | None:
+    """The `earlier` hooks are those of a joined transaction from before `once`, which a repeat registers too."""
+    for _, function, *_ in connection.run_on_commit[earlier:]:
+        return f"on_commit({getattr(function, '__qualname__', type(function).__name__)})"
+    return None
+
+
 def _execute(connection: Any, statement: str, parameters: Parameters) -> Rows:
-    with connection.cursor() as cursor:
+    with connection.cursor() as cursor, without_preparing(connection.connection):
         cursor.execute(to_pyformat(statement), parameters or None)
         return cursor.fetchall() if cursor.description else []

@@ -1,18 +1,35 @@
-"""Adapters for `once` with SQLAlchemy 2."""
+"""Adapters for `once` with SQLAlchemy 1.3 or later."""
+
+from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cache, partial
 from typing import Any
 
-from sqlalchemy import Connection, Engine, text
+from sqlalchemy import text, util
+from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.orm import Session, scoped_session
-from sqlalchemy.util import await_only, greenlet_spawn
 
-from ._database import Database, Execute, Parameters, Rows, Transaction, fetch, to_pyformat
+from ._database import (
+    AsyncDatabase,
+    Database,
+    Execute,
+    Parameters,
+    Resolve,
+    Rows,
+    T,
+    Transaction,
+    fetch,
+    report_loss,
+    to_pyformat,
+    without_preparing,
+)
 from ._failures import transient
+from ._shadow import shadow
+from ._sqlalchemy_pool import Watch
 
 __all__ = ["AsyncSQLAlchemy", "SQLAlchemy"]
 
@@ -23,7 +40,7 @@ class SQLAlchemy(Database):
     """A `Session`, a `scoped_session` or a `Connection`.
 
     While the job runs, its `commit()` only flushes, so the job stays in one transaction with its marker. After its
-    `rollback()` or `close()`, the message fails.
+    `rollback()` or `close()`, the message fails, and the job gets no other connection.
     """
 
     def __init__(self, target: Session | scoped_session[Any] | Connection, *, join: bool = False) -> None:
@@ -35,17 +52,23 @@ class SQLAlchemy(Database):
     @contextmanager
     def _transaction(self) -> Iterator[Transaction]:
         target = self._target() if isinstance(self._target, scoped_session) else self._target
-        self._check_state(target.in_transaction())
-        try:
-            with nullcontext() if self._join else target.begin(), _defer_commits(target):
-                connection = _connect(target) if isinstance(target, Session) else target
-                if _is_autocommit(connection):
-                    raise RuntimeError("once needs a transaction; use an isolation_level other than AUTOCOMMIT")
-                flush = target.flush if isinstance(target, Session) else None
-                yield Transaction(connection.dialect.name, partial(_execute, connection), flush)
-        except BaseException:
-            target.rollback()
-            raise
+        self._check_state(_is_in_transaction(target, self._join))
+        watch = Watch()
+        with (
+            report_loss(lambda: watch.is_lost),
+            _roll_back_on_error(target),
+            nullcontext() if self._join else _begin(target),
+            _defer_commits(target),
+        ):
+            connection = _connect(target) if isinstance(target, Session) else target
+            if _is_autocommit(connection):
+                raise RuntimeError("once needs a transaction; use an isolation_level other than AUTOCOMMIT")
+            transaction = Transaction(connection.dialect.name, partial(_execute, connection))
+            if isinstance(target, Session):
+                transaction.flush = target.flush
+                transaction.find_deferred_work = partial(_find_hook, target, _list_hooks(target))
+            with watch.guard(connection):
+                yield transaction
 
     def _create_reader(self) -> Execute:
         engine = self._engine()
@@ -55,6 +78,9 @@ class SQLAlchemy(Database):
                 return _execute(connection, statement, parameters)
 
         return read
+
+    def _close(self) -> None:
+        self._target.close()
 
     def _sqlite_path(self) -> str | None:
         engine = self._engine()
@@ -68,23 +94,63 @@ class _InGreenlet(SQLAlchemy):
     """The synchronous side of `AsyncSQLAlchemy`, which runs on the event loop's thread."""
 
     def _wait(self, turn: Future[None], seconds: float) -> None:
-        await_only(asyncio.wait([asyncio.wrap_future(turn)], timeout=seconds))
+        util.await_only(asyncio.wait([asyncio.wrap_future(turn)], timeout=seconds))
 
 
-class AsyncSQLAlchemy:
+class AsyncSQLAlchemy(AsyncDatabase):
     """An `AsyncSession` or an `AsyncConnection`, for `once_async`. The rules of `SQLAlchemy` apply."""
 
     def __init__(self, target: Any, *, join: bool = False) -> None:
         self._target = target
         self._join = join
 
-    async def _run(
-        self, once: Callable[[Database, Callable[[], object]], None], job: Callable[[], Awaitable[Any]]
-    ) -> None:
-        await self._target.run_sync(lambda sync: once(_InGreenlet(sync, join=self._join), lambda: await_only(job())))
+    async def _run(self, function: Callable[[Database, Resolve], T]) -> T:
+        return await self._target.run_sync(
+            lambda sync: function(_InGreenlet(sync, join=self._join), lambda call: util.await_only(call()))
+        )
 
-    async def _call(self, function: Callable[[], Any]) -> Any:
-        return await greenlet_spawn(function)
+    async def _call(self, function: Callable[[], T]) -> T:
+        return await util.greenlet_spawn(function)
+
+    async def _close(self) -> None:
+        await self._target.close()
+
+
+def _is_in_transaction(target: Any, join: bool) -> bool:
+    if hasattr(target, "in_transaction"):
+        return target.in_transaction()
+    if target.autocommit:
+        return target.transaction is not None
+    # A session of SQLAlchemy 1.3 always has a transaction, which counts as open once it is used.
+    return join or bool(target.transaction._connections or target.new or target.dirty or target.deleted)
+
+
+@contextmanager
+def _begin(target: Any) -> Iterator[None]:
+    if hasattr(target, "in_transaction"):
+        with target.begin():
+            yield
+        return
+    # In SQLAlchemy 1.3, a `with` block would replace the job's error if the job has closed the transaction.
+    transaction = target.transaction or target.begin()
+    yield
+    transaction.commit()
+
+
+@contextmanager
+def _roll_back_on_error(target: Any) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        # In SQLAlchemy 1, a session's `rollback()` ends only the innermost savepoint or subtransaction.
+        while getattr(getattr(target, "transaction", None), "parent", None):
+            target.rollback()
+        if hasattr(target, "rollback"):
+            target.rollback()
+        elif target.in_transaction():
+            # There, a connection has no `rollback`, but a nested `begin` shares the open transaction.
+            target.begin().rollback()
+        raise
 
 
 def _connect(session: Session) -> Connection:
@@ -96,40 +162,55 @@ def _connect(session: Session) -> Connection:
 
 
 def _execute(connection: Connection, statement: str, parameters: Parameters) -> Rows:
-    if connection.dialect.driver in ("psycopg", "psycopg2") and connection.in_transaction():
-        # The driver's own cursor saves a tenth of a small job's CPU time. If the connection is lost, SQLAlchemy
-        # finds that out in the rollback.
-        return fetch(connection.connection.cursor(), to_pyformat(statement), parameters)
-    result = connection.execute(_to_clause(statement), parameters)
-    return result.all() if result.returns_rows else []
+    with without_preparing(_find_driver_connection(connection)):
+        if connection.dialect.driver in ("psycopg", "psycopg2") and connection.in_transaction():
+            # The driver's own cursor saves a tenth of a small job's CPU time. If the connection is lost, SQLAlchemy
+            # finds that out in the rollback.
+            return fetch(connection.connection.cursor(), to_pyformat(statement), parameters)
+        result = connection.execute(_to_clause(statement), parameters)
+        return result.fetchall() if result.returns_rows else []
+
+
+def _find_driver_connection(connection: Connection) -> Any:
+    pooled: Any = connection.connection
+    # In SQLAlchemy 1.3, the pool's proxy passes the driver's attributes through.
+    return getattr(pooled, "driver_connection", pooled)
 
 
 def _is_autocommit(connection: Connection) -> bool:
     pooled: Any = connection.connection
-    is_set = getattr(pooled.dbapi_connection, "autocommit", None) is True
+    dbapi = getattr(pooled, "dbapi_connection", pooled)
+    is_set = getattr(dbapi, "autocommit", None) is True
     if connection.dialect.name != "sqlite":
         return is_set
     # SQLAlchemy's recipe for savepoints turns the driver's transactions off, and sends BEGIN from an event.
-    return (is_set or pooled.dbapi_connection.isolation_level is None) and not pooled.driver_connection.in_transaction
+    return (is_set or dbapi.isolation_level is None) and not _find_driver_connection(connection).in_transaction
 
 
-@contextmanager
-def _defer_commits(target: Session | Connection) -> Iterator[None]:
-    """Shadows `commit` on this one object. A savepoint for the job would cost two more statements per message."""
+def _list_hooks(session: Any) -> list[object]:
+    """The listeners of this one session. Those of its class are not a job's."""
+    return list(session.dispatch.after_commit.listeners)
+
+
+def _find_hook(session: Session, earlier: list[object]) -> str | None:
+    is_added = any(hook not in earlier for hook in _list_hooks(session))
+    return "a listener for the session's after_commit event" if is_added else None
+
+
+def _defer_commits(target: Any) -> AbstractContextManager[None]:
+    """A savepoint for the job would cost two more statements per message."""
+    # Only SQLAlchemy 1 has this attribute. There, `commit()` ends the innermost savepoint or subtransaction.
+    own = getattr(target, "transaction", None)
 
     def commit() -> None:
-        if isinstance(target, Session):
-            target.flush()
-            if target.expire_on_commit:
-                target.expire_all()
+        if not isinstance(target, Session):
+            return
+        innermost: Any = getattr(target, "transaction", None)
+        if innermost is not own and getattr(innermost, "parent", None):
+            innermost.commit()
+            return
+        target.flush()
+        if target.expire_on_commit:
+            target.expire_all()
 
-    attributes = vars(target)
-    shadowed = attributes.get("commit")
-    attributes["commit"] = commit
-    try:
-        yield
-    finally:
-        if shadowed is None:
-            del attributes["commit"]
-        else:
-            attributes["commit"] = shadowed
+    return shadow(target, "commit", commit)
