@@ -17,7 +17,8 @@ CREATE TABLE IF NOT EXISTS invoices (
 )
 """
 
-service = Service()
+# `sprag forget` erases the markers of `once` in these databases.
+service = Service(databases=[lambda: Sqlite(sqlite3.connect(DATABASE))])
 
 
 @dataclass

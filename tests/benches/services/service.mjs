@@ -20,4 +20,5 @@ async function timedWork(message) {
   message.reply({ type: "Took", json: performance.now() - started });
 }
 
-await createService({ handlers: { Work: work, TimedWork: timedWork } }).run({ handler: "h", concurrency: CONCURRENCY });
+const service = createService({ handlers: { Work: work, TimedWork: timedWork }, databases: [database] });
+await service.run({ handler: "h", concurrency: CONCURRENCY });

@@ -13,7 +13,7 @@ CONCURRENCY = 16
 
 url = os.environ["DATABASE"].replace("postgres://", "postgresql+psycopg://")
 Session = sessionmaker(create_engine(url, pool_size=CONCURRENCY, max_overflow=0))
-service = Service()
+service = Service(databases=[lambda: SQLAlchemy(Session())])
 
 
 @service.on("Work")
