@@ -46,5 +46,9 @@ internal sealed record Database(DbConnection Connection, DbTransaction? Transact
                 "the tables sprag_markers and sprag_fences are missing; create them with OnceTables.CreateAsync at "
                 + "start-up, or with OnceTables.Script in a migration", cause);
         }
+        catch (DbException cause) when (Providers.IsReadOnly(cause))
+        {
+            throw new SpragTransientException($"the database is read-only, as a standby is: {cause.Message}", cause);
+        }
     }
 }

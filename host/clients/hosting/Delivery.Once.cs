@@ -1,22 +1,28 @@
 using System.Data;
 using System.Data.Common;
-using System.Runtime.ExceptionServices;
+using System.Diagnostics.CodeAnalysis;
 using System.Transactions;
-using Microsoft.Extensions.DependencyInjection;
 
 namespace Sprag.Client;
 
-// The transactions of OnceAsync, and how their errors decide the result. Marker has the statements.
+// The transactions of OnceAsync. Marker has the statements.
+[SuppressMessage("Design", "CA1001", Justification = "RunAsync disposes the fields when the handler has ended.")]
 public sealed partial class Delivery
 {
     // Has a value in the job's own flow of execution, so that concurrent code outside it adds nothing to the marker.
     private readonly AsyncLocal<List<Effect>?> jobEffects = new();
-    private readonly List<Task> guarded = [];
-    private ExceptionDispatchInfo? decidingError;
+
+    // Describes what the handler tried to add after the marker's outcome was final.
+    private readonly List<string> refusedEffects = [];
+    private bool isOutcomeFinal;
     private int onceCalls;
+    private ConnectionWatch? watch;
     private JoinedTransaction? joined;
 
     internal OnceState Once { get; private set; }
+
+    /// <summary>Says why the host would refuse a result with these effects. A unit test has no host.</summary>
+    internal Func<IReadOnlyList<Effect>, string?>? FindRefusal { get; init; }
 
     /// <summary>
     /// Runs the job and commits, unless the message's job has committed before. A closed connection is opened and
@@ -25,24 +31,18 @@ public sealed partial class Delivery
     public Task OnceAsync(DbConnection connection, Func<DbTransaction?, Task> job) => GuardAsync(async () =>
     {
         RequireFirstOnce();
-        var dialect = options.Dialect ?? Providers.DialectOf(connection);
+        var database = new Database(connection, null, options.Dialect ?? Providers.DialectOf(connection));
         var ambient = Transaction.Current;
         var wasClosed = connection.State == ConnectionState.Closed;
-        if (wasClosed) await connection.OpenAsync(CancellationToken);
+        if (wasClosed) await Providers.OpenAsync(connection, CancellationToken);
         try
         {
-            Task CommitAsync() => CommitJobAsync(connection, dialect, job);
-            if (ambient is not null) await EnlistJobAsync(connection, ambient, dialect, job);
-            else if (dialect != SqlDialect.Sqlite) await CommitAsync();
-            else if (!await SqliteQueue.For(connection.DataSource).TryRunAsync(CommitAsync, CancellationToken))
-            {
-                Once = OnceState.Locked;
-                throw new SpragTransientException("the SQLite database is locked by another message's job");
-            }
+            await WatchAsync(database, () =>
+                ambient is null ? QueueJobAsync(database, job) : EnlistJobAsync(database, ambient, job));
         }
         finally
         {
-            if (wasClosed) await connection.CloseAsync();
+            if (wasClosed && watch is not { HasClosed: true }) await connection.CloseAsync();
         }
     });
 
@@ -57,88 +57,13 @@ public sealed partial class Delivery
     {
         RequireFirstOnce();
         var connection = Providers.ConnectionOf(transaction);
-        var dialect = options.Dialect ?? Providers.DialectOf(connection);
-        joined = new(connection, dialect, () => Providers.IsOpenOn(connection, transaction));
-        await RunJobAsync(new(connection, transaction, dialect), job);
+        var database = new Database(connection, transaction, options.Dialect ?? Providers.DialectOf(connection));
+        await WatchAsync(database, () =>
+        {
+            joined = new(watch!, database.Dialect, () => Providers.IsOpenOn(watch!, transaction));
+            return RunJobAsync(database, job);
+        });
     });
-
-    /// <summary>Runs work whose error decides the message's result, even if the handler catches that error.</summary>
-    public Task GuardAsync(Func<Task> work)
-    {
-        async Task RecordErrorAsync()
-        {
-            try
-            {
-                lock (effects) RequireRunning();
-                await work();
-            }
-            catch (Exception error)
-            {
-                Interlocked.CompareExchange(ref decidingError, ExceptionDispatchInfo.Capture(error), null);
-                throw;
-            }
-        }
-
-        var task = RecordErrorAsync();
-        lock (effects) guarded.Add(task);
-        return task;
-    }
-
-    /// <summary>Returns the handler's effects, or throws the error that decides the result.</summary>
-    internal async Task<IReadOnlyList<Effect>> RunAsync(Func<Delivery, Task> handler)
-    {
-        ExceptionDispatchInfo? thrown = null;
-        Ambient.Value = this;
-        try
-        {
-            // The scope keeps it, also for code that runs without this flow's execution context.
-            Services.GetService<Delivery>();
-            await handler(this);
-        }
-        catch (Exception error)
-        {
-            thrown = ExceptionDispatchInfo.Capture(error);
-        }
-        // A handler that forgets to await its job must not succeed before the commit. Errors are in decidingError.
-        while (FindRunningOrEnd() is { } running) await running.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
-
-        if (thrown is not null && decidingError is not null && thrown.SourceException != decidingError.SourceException)
-        {
-            logger.LogFurtherError(thrown.SourceException, Id);
-        }
-        if ((decidingError ?? thrown) is { } failure)
-        {
-            if (Once == OnceState.Finished && await MayHaveCommittedAsync()) Once = OnceState.Committed;
-            failure.Throw();
-        }
-        if (joined is not null) await joined.ConfirmCommitAsync(envelope);
-        if (Once == OnceState.Finished) Once = OnceState.Committed;
-        return effects;
-    }
-
-    /// <summary>A commit that cannot be ruled out counts, so that no caller is told that the job failed.</summary>
-    private async Task<bool> MayHaveCommittedAsync()
-    {
-        try
-        {
-            return joined is not null && await joined.HasCommittedAsync(envelope);
-        }
-        catch (Exception error)
-        {
-            logger.LogFurtherError(error, Id);
-            return true;
-        }
-    }
-
-    private Task? FindRunningOrEnd()
-    {
-        lock (effects)
-        {
-            var running = guarded.Find(task => !task.IsCompleted);
-            hasEnded = running is null;
-            return running;
-        }
-    }
 
     private void RequireFirstOnce()
     {
@@ -146,16 +71,55 @@ public sealed partial class Delivery
         throw new InvalidOperationException("a message can call OnceAsync only once; put all its SQL in one job");
     }
 
-    private async Task CommitJobAsync(DbConnection connection, SqlDialect dialect, Func<DbTransaction?, Task> job)
+    private async Task WatchAsync(Database database, Func<Task> work)
     {
+        watch = new(database.Connection, database.Dialect);
+        try
+        {
+            await watch.GuardAsync(work);
+        }
+        // The transaction has rolled back, so no marker can contradict a later effect.
+        catch when (Once is not (OnceState.Committed or OnceState.Repeat))
+        {
+            lock (effects)
+            {
+                isOutcomeFinal = false;
+                refusedEffects.Clear();
+            }
+            throw;
+        }
+    }
+
+    private async Task QueueJobAsync(Database database, Func<DbTransaction?, Task> job)
+    {
+        Task CommitAsync() => CommitJobAsync(database, job);
+        if (database.Dialect != SqlDialect.Sqlite) await CommitAsync();
+        else if (!await SqliteQueue.For(database.Connection.DataSource).TryRunAsync(CommitAsync, CancellationToken))
+        {
+            Once = OnceState.Locked;
+            throw new SpragTransientException("the SQLite database is locked by another message's job");
+        }
+    }
+
+    private async Task CommitJobAsync(Database database, Func<DbTransaction?, Task> job)
+    {
+        var connection = database.Connection;
         await using var transaction = await connection.BeginTransactionAsync(Providers.IsolationOf(connection));
-        await RunJobAsync(new(connection, transaction, dialect), () => job(transaction));
-        await transaction.CommitAsync();
+        await RunJobAsync(database with { Transaction = transaction }, () => job(transaction));
+        try
+        {
+            await transaction.CommitAsync();
+        }
+        // Only the commit's answer may have been lost.
+        catch when (watch!.HasClosed && Once == OnceState.Finished)
+        {
+            Once = OnceState.Committed;
+            throw;
+        }
         if (Once == OnceState.Finished) Once = OnceState.Committed;
     }
 
-    private async Task EnlistJobAsync(
-        DbConnection connection, Transaction ambient, SqlDialect dialect, Func<DbTransaction?, Task> job)
+    private async Task EnlistJobAsync(Database database, Transaction ambient, Func<DbTransaction?, Task> job)
     {
         Task RunInScopeAsync() => Transaction.Current == ambient
             ? job(null)
@@ -164,10 +128,11 @@ public sealed partial class Delivery
 
         try
         {
-            Providers.Enlist(connection, ambient);
-            var guard = new ScopeGuard(connection, () => jobEffects.Value is not null);
-            joined = new(connection, dialect, () => guard.IsTransactionOpen);
-            await guard.RunAsync(ambient, () => RunJobAsync(new(connection, null, dialect), RunInScopeAsync));
+            Providers.Enlist(database.Connection, ambient);
+            watch!.Ambient = ambient;
+            var guard = new ScopeGuard(watch, () => jobEffects.Value is not null);
+            joined = new(watch, database.Dialect, () => guard.IsTransactionOpen);
+            await guard.RunAsync(ambient, () => RunJobAsync(database, RunInScopeAsync));
         }
         catch (Exception error)
         {
@@ -187,22 +152,24 @@ public sealed partial class Delivery
             var marker = new Marker(database, envelope);
             if (!await BeginAsync(marker))
             {
-                Once = OnceState.Repeat;
-                foreach (var effect in Effect.FromOutcome(await marker.ReadOutcomeAsync(), json)) Add(effect);
+                await RepeatAsync(marker);
                 return;
             }
             var added = jobEffects.Value = [];
-            await job();
-            string outcome;
-            lock (effects) outcome = Effect.ToOutcome(added);
-            await marker.FinishAsync(outcome);
-            await OnceTables.PurgeIfDueAsync(database, envelope.Dispatched, options.Retention);
+            if (database is { Dialect: SqlDialect.SqlServer, Transaction: not null })
+            {
+                await SqlServerGuard.RunAsync(database, watch!, job);
+            }
+            else await job();
+            watch!.RequireOpen();
+            await marker.FinishAsync(FinalizeOutcome(added));
+            await OnceTables.PurgeIfDueAsync(database, envelope, options.Retention);
             Once = OnceState.Finished;
         }
         // Without the rollback, a caller that catches the error could commit half a job with its marker.
         catch when (database.Transaction is { } transaction)
         {
-            await RollBackAsync(() => transaction.RollbackAsync());
+            if (!watch!.HasClosed) await RollBackAsync(() => transaction.RollbackAsync());
             throw;
         }
     }
@@ -217,6 +184,41 @@ public sealed partial class Delivery
         {
             Once = OnceState.Locked;
             throw;
+        }
+    }
+
+    private async Task RepeatAsync(Marker marker)
+    {
+        // This holds even if the outcome cannot be read.
+        Once = OnceState.Committed;
+        var outcome = Outcome.Parse(await marker.ReadOutcomeAsync(), json);
+        if (outcome.Digest is not null && outcome.Digest != envelope.Digest)
+        {
+            Once = OnceState.None;
+            throw SpragFailedException.Refusal("once-conflict",
+                "a job has already committed for this id with another session, type or body, so this one has not run; "
+                + "send the message with a new id, run it with `sprag resubmit --again`, or resubmit it without the "
+                + "edit");
+        }
+        Once = OnceState.Repeat;
+        lock (effects)
+        {
+            foreach (var effect in outcome.Effects) Add(effect);
+            isOutcomeFinal = true;
+        }
+    }
+
+    /// <summary>Checks all of the delivery's messages, because none can be corrected after the commit.</summary>
+    private string FinalizeOutcome(List<Effect> added)
+    {
+        lock (effects)
+        {
+            if (FindRefusal?.Invoke(effects) is { } reason)
+            {
+                throw SpragFailedException.Refusal("once-refused", $"the job was rolled back, because {reason}");
+            }
+            isOutcomeFinal = true;
+            return new Outcome(envelope.Digest, added).ToJson();
         }
     }
 

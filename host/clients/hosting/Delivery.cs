@@ -81,40 +81,23 @@ public sealed partial class Delivery
     public T Json<T>() => (T)Json(typeof(T));
 
     /// <summary>Answers the message's sender. A second reply throws.</summary>
-    public void Reply(Message message) => Add(Effect.Create(Effect.Reply, message, json));
+    public void Reply(Message message) => AddReply(message);
 
     /// <summary>Replies with a JSON body whose type is the name of its class.</summary>
-    public void Reply(object body) => Reply(ToMessage(body));
+    public void Reply(object body) => AddReply(body);
 
     /// <summary>Publishes to a queue or topic. The message's <c>At</c> or <c>Delay</c> schedules it.</summary>
-    public void Publish(string entity, Message message, string? replyTo = null)
-    {
-        ArgumentException.ThrowIfNullOrEmpty(entity);
-        Add(Effect.Create(Effect.Publish, message, json, writer =>
-        {
-            writer.WriteText("entity", entity);
-            writer.WriteText("reply_to", replyTo);
-        }));
-    }
+    public void Publish(string entity, Message message, string? replyTo = null) =>
+        AddPublished(entity, message, replyTo);
 
     /// <summary>Publishes a JSON body whose type is the name of its class.</summary>
-    public void Publish(string entity, object body) => Publish(entity, ToMessage(body));
+    public void Publish(string entity, object body) => AddPublished(entity, body, null);
 
     /// <summary>Sends a message to this endpoint and session later. Replaces a timer of that name.</summary>
-    public void SetTimer(string name, TimeSpan delay, Message message)
-    {
-        ArgumentException.ThrowIfNullOrEmpty(name);
-        ArgumentOutOfRangeException.ThrowIfLessThan(delay, TimeSpan.Zero);
-        ArgumentOutOfRangeException.ThrowIfGreaterThan(delay, TimeSpan.FromDays(3650));
-        Add(Effect.Create(Effect.Timers, message, json, writer =>
-        {
-            writer.WriteText("name", name);
-            writer.WriteMilliseconds("delay_ms", delay);
-        }));
-    }
+    public void SetTimer(string name, TimeSpan delay, Message message) => AddTimer(name, delay, message);
 
     /// <summary>Sets a timer with a JSON body whose type is the name of its class.</summary>
-    public void SetTimer(string name, TimeSpan delay, object body) => SetTimer(name, delay, ToMessage(body));
+    public void SetTimer(string name, TimeSpan delay, object body) => AddTimer(name, delay, body);
 
     public void CancelTimer(string name)
     {
@@ -144,26 +127,23 @@ public sealed partial class Delivery
         {
             return ExactJson.Decode(Utf8Body(), type, json) ?? throw new JsonException("it is null");
         }
-        // Constructors, setters and converters reject a value with the latter three.
-        catch (Exception cause)
-            when (cause is JsonException or ArgumentException or FormatException or OverflowException)
+        catch (JsonException cause)
         {
             throw new SpragDeadLetterException(
                 "bad-body", $"the payload is not JSON for {type.Name}: {cause.Message}", cause);
         }
     }
 
-    private static Message ToMessage(object body) => body as Message ?? new(Effect.NameOf(body.GetType()), body);
-
-    private ReadOnlySpan<byte> Utf8Body() => Utf8.IsValid(Body.Span)
-        ? Body.Span
-        : throw new SpragDeadLetterException("bad-body", "the payload is not UTF-8");
-
-    private void Add(Effect effect)
+    internal void Add(Effect effect)
     {
         lock (effects)
         {
             RequireRunning();
+            if (isOutcomeFinal && effect.Kind is Effect.Publish or Effect.Timers)
+            {
+                refusedEffects.Add(effect.Describe());
+                throw SpragFailedException.AfterOnce([refusedEffects[^1]]);
+            }
             if (effect.Kind is Effect.Reply or Effect.Handoff && effects.Exists(other => other.Kind == effect.Kind))
             {
                 throw new InvalidOperationException($"the message already has a {effect.Kind}, and can have only one");
@@ -172,6 +152,34 @@ public sealed partial class Delivery
             jobEffects.Value?.Add(effect);
         }
     }
+
+    private void AddReply(object message) => Add(Effect.Create(Effect.Reply, message, json));
+
+    private void AddPublished(string entity, object message, string? replyTo)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(entity);
+        Add(Effect.Create(Effect.Publish, message, json, writer =>
+        {
+            writer.WriteText("entity", entity);
+            writer.WriteText("reply_to", replyTo);
+        }));
+    }
+
+    private void AddTimer(string name, TimeSpan delay, object message)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(name);
+        ArgumentOutOfRangeException.ThrowIfLessThan(delay, TimeSpan.Zero);
+        ArgumentOutOfRangeException.ThrowIfGreaterThan(delay, TimeSpan.FromDays(3650));
+        Add(Effect.Create(Effect.Timers, message, json, writer =>
+        {
+            writer.WriteText("name", name);
+            writer.WriteMilliseconds("delay_ms", delay);
+        }));
+    }
+
+    private ReadOnlySpan<byte> Utf8Body() => Utf8.IsValid(Body.Span)
+        ? Body.Span
+        : throw new SpragDeadLetterException("bad-body", "the payload is not UTF-8");
 
     private void RequireRunning()
     {

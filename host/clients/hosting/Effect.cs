@@ -8,10 +8,12 @@ public sealed class Effect
 {
     internal const string Reply = "reply", Publish = "publish", Timers = "timers", Handoff = "handoff";
 
+    private const int ShownBodyLength = 200;
+
     private readonly string json;
     private readonly JsonSerializerOptions options;
 
-    private Effect(string kind, string json, JsonSerializerOptions options) =>
+    internal Effect(string kind, string json, JsonSerializerOptions options) =>
         (Kind, this.json, this.options) = (kind, json, options);
 
     /// <summary>The members as the service protocol names them, such as <c>session</c> or <c>delay_ms</c>.</summary>
@@ -23,6 +25,11 @@ public sealed class Effect
 
     /// <summary>The member of a stored outcome that holds this effect.</summary>
     internal string Kind { get; }
+
+    /// <summary>The size of a message's body. It is 0 for an effect from a marker, which needs no check.</summary>
+    internal long BodyBytes { get; private set; }
+
+    internal long PropertyBytes { get; private set; }
 
     /// <summary>Deserialises a JSON body.</summary>
     public T? Json<T>() =>
@@ -37,10 +44,14 @@ public sealed class Effect
     internal static Effect Create(string kind, JsonSerializerOptions options, Action<Utf8JsonWriter> writeMembers) =>
         new(kind, Encoding.UTF8.GetString(Wire.WriteObject(writeMembers).Span), options);
 
-    /// <summary>Creates an effect with a message. Only a published one can be addressed and scheduled.</summary>
+    /// <summary>
+    /// Creates an effect with a <see cref="Message"/>, or with a body whose class gives the type. Only a published
+    /// message can be addressed and scheduled.
+    /// </summary>
     internal static Effect Create(
-        string kind, Message message, JsonSerializerOptions options, Action<Utf8JsonWriter>? writeMembers = null)
+        string kind, object content, JsonSerializerOptions options, Action<Utf8JsonWriter>? writeMembers = null)
     {
+        var message = content as Message ?? new(NameOf(content.GetType()), content);
         ArgumentException.ThrowIfNullOrEmpty(message.Type);
         if (message.TimeToLive is not null) throw new ArgumentException("a handler's message cannot have TimeToLive");
         if (message is { At: not null, Delay: not null }) throw new ArgumentException("give At or Delay, not both");
@@ -50,20 +61,25 @@ public sealed class Effect
             throw new ArgumentException("the message of a reply or a timer cannot have Id, Session, At or Delay");
         }
         var (text, bytes, _) = ExactJson.Encode(message.Body, options);
-        return Create(kind, options, writer =>
+        var properties = message.Headers is null ? null : SerializeProperties(message.Headers);
+        var effect = Create(kind, options, writer =>
         {
             writeMembers?.Invoke(writer);
             writer.WriteText("type", message.Type);
+            if (content is not Message) writer.WriteText("full_type", content.GetType().FullName);
             writer.WriteText("id", message.Id);
             writer.WriteText("session", message.Session);
             writer.WriteTime("at", message.At ?? DateTimeOffset.UtcNow + message.Delay);
             writer.WriteText("correlation_id", message.CorrelationId);
             writer.WriteText("content_type", message.ContentType);
-            if (message.Headers is not null) writer.WriteRaw("properties", SerializeProperties(message.Headers));
+            if (properties is not null) writer.WriteRaw("properties", properties);
             if (message.Body is string) writer.WriteText("text", text);
             else if (text is not null) writer.WriteRaw("data", text);
             else if (bytes is not null) writer.WriteBase64String("data_base64", bytes);
         });
+        effect.BodyBytes = bytes?.Length ?? Encoding.UTF8.GetByteCount(text ?? "");
+        effect.PropertyBytes = Encoding.UTF8.GetByteCount(properties ?? "");
+        return effect;
     }
 
     /// <summary>Writes the members <c>reply</c>, <c>publish</c> and <c>timers</c>.</summary>
@@ -76,24 +92,17 @@ public sealed class Effect
         }
     }
 
-    internal static string ToOutcome(IReadOnlyList<Effect> effects)
+    /// <summary>Describes a published message or a change to a timer for an error, with a shortened body.</summary>
+    internal string Describe()
     {
-        var outcome = Wire.WriteObject(writer =>
-        {
-            WriteMessages(writer, effects);
-            if (effects.FirstOrDefault(effect => effect.Kind == Handoff) is { } it) writer.WriteRaw(Handoff, it.json);
-        });
-        return Encoding.UTF8.GetString(outcome.Span);
-    }
+        var members = Members;
+        JsonElement? Find(string name) => members.TryGetProperty(name, out var value) ? value : null;
 
-    internal static IEnumerable<Effect> FromOutcome(string outcome, JsonSerializerOptions options)
-    {
-        foreach (var member in Wire.Parse(Encoding.UTF8.GetBytes(outcome)).EnumerateObject())
-        {
-            var isList = member.Name is Publish or Timers;
-            JsonElement[] items = isList ? [.. member.Value.EnumerateArray()] : [member.Value];
-            foreach (var item in items) yield return new(member.Name, item.GetRawText(), options);
-        }
+        if (Find("cancel") is not null) return $"the cancellation of the timer {Find("name")}";
+        var target = Kind == Publish ? $"to {Entity}" : $"for the timer {Find("name")}";
+        var body = (Find("data") ?? Find("text") ?? Find("data_base64"))?.GetRawText() ?? "no body";
+        if (body.Length > ShownBodyLength) body = $"{body[..ShownBodyLength]}...";
+        return $"{Type} {target} with {body}";
     }
 
     private static string SerializeProperties(IReadOnlyDictionary<string, object> headers)

@@ -5,8 +5,11 @@ using System.Text.Json;
 namespace Sprag.Client;
 
 /// <summary>The attributes and the payload of a job's CloudEvent.</summary>
-internal sealed record Envelope(string Id, string Type, string Endpoint, string Key, long Dispatched)
+internal sealed record Envelope(string Id, string Type, string Endpoint, string Key, string Digest, long Dispatched)
 {
+    /// <summary>The run's <c>keep_since_ms</c>. Markers from then on may belong to unresolved events.</summary>
+    public long? KeepSince { get; init; }
+
     public string? Session { get; init; }
     public int Attempt { get; init; } = 1;
     public int DeliveryCount { get; init; } = 1;
@@ -36,10 +39,10 @@ internal sealed record Envelope(string Id, string Type, string Endpoint, string 
         JsonException Invalid(string name) => new($"{name} is missing or invalid");
         string Text(string name) => Optional<string>(name) ?? throw Invalid(name);
         int Count(string name) => Optional<int>(name) is > 0 and var count ? count : throw Invalid(name);
+        string Hash(string name) =>
+            Text(name) is { Length: 64 } hash && hash.All(char.IsAsciiHexDigitLower) ? hash : throw Invalid(name);
 
         if (Text("specversion") != "1.0") throw Invalid("specversion");
-        var key = Text("spragkey");
-        if (key.Length != 64 || !key.All(char.IsAsciiHexDigitLower)) throw Invalid("spragkey");
         if (!long.TryParse(Text("spragdispatched"), NumberStyles.None, CultureInfo.InvariantCulture, out var at))
         {
             throw Invalid("spragdispatched");
@@ -51,7 +54,7 @@ internal sealed record Envelope(string Id, string Type, string Endpoint, string 
         {
             body = IsJson(contentType) ? data : Encoding.UTF8.GetBytes(Text("data"));
         }
-        return new(Text("id"), Text("type"), Text("spragendpoint"), key, at)
+        return new(Text("id"), Text("type"), Text("spragendpoint"), Hash("spragkey"), Hash("spragdigest"), at)
         {
             Session = Optional<string>("spragsession"),
             Attempt = Count("spragattempt"),

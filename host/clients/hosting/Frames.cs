@@ -15,6 +15,8 @@ internal abstract record HostFrame
             members.TryGetValue(name, out var value) ? value : throw new JsonException($"{name} is missing");
         T Read<T>(string name) =>
             JsonSerializer.Deserialize<T>(Raw(name).Span) ?? throw new JsonException($"{name} is null");
+        T? Optional<T>(string name) =>
+            members.TryGetValue(name, out var value) ? JsonSerializer.Deserialize<T>(value.Span) : default;
         // In seconds, because a TimeSpan would overflow for a limit that stands for "never".
         double Seconds(string name) => Read<double>(name) / 1000;
 
@@ -22,18 +24,26 @@ internal abstract record HostFrame
         {
             "welcome" when Read<int>("protocol") is not Protocol and var version => throw new JsonException(
                 $"it has version {version} of the protocol, and this library has {Protocol}; use matching releases"),
-            "welcome" => new Welcome(Seconds("lease_ms"), Read<long>("max_result_bytes"), Read<long>("max_messages")),
-            "run" => new Run(Read<string>("run"), Read<string[]>("types"), Seconds("time_ms"), Raw("event")),
+            "welcome" => new Welcome(
+                Seconds("lease_ms"), Read<long>("max_result_bytes"), Read<long>("max_messages"),
+                Optional<Dictionary<string, Destinations>>("destinations")),
+            "run" => new Run(
+                Read<string>("run"), Read<string[]>("types"), Seconds("time_ms"), Optional<long?>("keep_since_ms"),
+                Raw("event")),
             "done" => new Done(Read<string>("run")),
             _ => null,
         };
     }
 }
 
-internal sealed record Welcome(double LeaseSeconds, long MaxResultBytes, long MaxMessages) : HostFrame;
+/// <summary><c>Destinations</c> are by endpoint, and are null if they have not changed.</summary>
+internal sealed record Welcome(
+    double LeaseSeconds, long MaxResultBytes, long MaxMessages, Dictionary<string, Destinations>? Destinations)
+    : HostFrame;
 
 /// <summary>A job. <c>Types</c> are the message's aliases in order of priority.</summary>
-internal sealed record Run(string Id, string[] Types, double Seconds, ReadOnlyMemory<byte> Event) : HostFrame;
+internal sealed record Run(string Id, string[] Types, double Seconds, long? KeepSince, ReadOnlyMemory<byte> Event)
+    : HostFrame;
 
 internal sealed record Done(string RunId) : HostFrame;
 

@@ -60,7 +60,9 @@ public sealed class HandlerResult
     internal static HandlerResult From(Exception error, Cancellation cancellation, OnceState once)
     {
         var own = From(error, isStopping: false);
-        if (error is SpragDiscardException) return own;
+        own.Cause = (error as SpragFailedException)?.Cause;
+        // After a wait, the repeat could succeed, and nothing would report the messages that were refused after once.
+        if (error is SpragDiscardException || own.Cause == "after-commit") return own;
         switch (cancellation)
         {
             case Cancellation.Deadline:
@@ -75,7 +77,6 @@ public sealed class HandlerResult
             return Wait("another transaction has locked the message's marker or its session's fence");
         }
         if (once is OnceState.Committed or OnceState.Repeat) own.Cause = "after-commit";
-        else if (error is SpragFailedException { IsRefusal: true }) own.Cause = "refused";
         return own;
     }
 
@@ -96,6 +97,7 @@ public sealed class HandlerResult
         SpragTransientException or TransactionInDoubtException => true,
         OperationCanceledException when isStopping => true,
         DbException database when Providers.IsTransient(database) => true,
+        InvalidOperationException invalid when Providers.IsExhaustedPool(invalid) => true,
         AggregateException all => all.InnerExceptions.Any(inner => IsTransient(inner, isStopping)),
         _ => IsTransient(error.InnerException, isStopping),
     };

@@ -11,15 +11,21 @@ internal sealed class JobRunner(SpragHandlers handlers, IServiceProvider service
     private static readonly Func<ILogger, string, string?, IDisposable?> BeginScope =
         LoggerMessage.DefineScope<string, string?>("MessageId:{MessageId} Session:{Session}");
 
+    private volatile Welcome? limits;
+
+    /// <summary>Keeps the host's latest limits for the jobs, which continue while the worker is disconnected.</summary>
+    public void SetLimits(Welcome latest) =>
+        limits = latest with { Destinations = latest.Destinations ?? limits?.Destinations };
+
     /// <summary>Always returns a result. The type is from <see cref="SpragHandlers.Choose"/>.</summary>
-    public async Task<ResultFrame> RunAsync(Job job, string type, ReadOnlyMemory<byte> cloudEvent)
+    public async Task<ResultFrame> RunAsync(Job job, string type, Run run)
     {
         try
         {
-            var message = Envelope.Parse(cloudEvent);
+            var message = Envelope.Parse(run.Event) with { KeepSince = run.KeepSince };
             if (type != "*") message = message with { Type = type };
             job.Description = $"message {message.Type} {message.Id}";
-            return ResultFrame.Create(job.Id, await HandleAsync(job, message));
+            return ResultFrame.Create(job.Id, await HandleAsync(job, type, message));
         }
         // The event is invalid, or the application's logger, listener or exception class has thrown.
         catch (Exception error)
@@ -33,18 +39,29 @@ internal sealed class JobRunner(SpragHandlers handlers, IServiceProvider service
         }
     }
 
-    private async Task<HandlerResult> HandleAsync(Job job, Envelope message)
+    private async Task<HandlerResult> HandleAsync(Job job, string type, Envelope message)
     {
         using var activity = StartActivity(message);
         using var scope = BeginScope(logger, message.Id, message.Session);
         HandlerResult Classify(Exception error, OnceState once) => HandlerResult.From(error, job.Cancellation, once);
-        var result = await handlers.RunAsync(message, services, Classify, job.CancellationToken);
+        var result = await handlers.RunAsync(
+            type, message, services, effects => FindRefusal(job, message, effects), Classify, job.CancellationToken);
         if (result.Result is "failed" or "transient" or "dead-letter")
         {
             activity.SetStatus(ActivityStatusCode.Error);
             activity.SetTag("error.type", result.Kind ?? result.Result);
         }
         return result;
+    }
+
+    private string? FindRefusal(Job job, Envelope message, IReadOnlyList<Effect> effects)
+    {
+        if (limits is not { } latest) return null;
+        // A repeat's frame is slightly longer, and must fit too.
+        var result = HandlerResult.From(effects);
+        result.IsRepeat = true;
+        return latest.Destinations?.GetValueOrDefault(message.Endpoint)?.FindRefusal(effects)
+            ?? ResultFrame.Create(job.Id, result).FindExcess(latest);
     }
 
     private static Activity StartActivity(Envelope message)

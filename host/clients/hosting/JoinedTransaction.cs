@@ -1,5 +1,5 @@
-using System.Data;
 using System.Data.Common;
+using System.Transactions;
 
 namespace Sprag.Client;
 
@@ -7,11 +7,22 @@ namespace Sprag.Client;
 /// A transaction that the application commits. Only the marker proves that commit, because PostgreSQL rolls back an
 /// aborted transaction without an error.
 /// </summary>
-internal sealed class JoinedTransaction(DbConnection connection, SqlDialect dialect, Func<bool> isOpen)
+internal sealed class JoinedTransaction(ConnectionWatch watch, SqlDialect dialect, Func<bool> isOpen) : IDisposable
 {
-    // The handler may dispose its connection, after which Npgsql can neither open nor clone it. A clone holds no
-    // resources while it is closed.
-    private readonly DbConnection spare = (connection as ICloneable)?.Clone() as DbConnection ?? connection;
+    // Reads the marker if the application's connection closes. By then it may be disposed, and could not be copied.
+    private readonly DbConnection? spare = Providers.CopyClosed(watch.Connection, dialect);
+
+    /// <summary>Explains a scope's commit that PostgreSQL has refused because it needs two phases.</summary>
+    public static SpragFailedException? FindSecondConnection(Exception? error) => error switch
+    {
+        null => null,
+        // Npgsql calls this state transient, but prepared transactions stay disabled.
+        TransactionAbortedException { InnerException: DbException { SqlState: "55000" } } =>
+            SpragFailedException.OnceAborted(
+                "the TransactionScope has a second connection, so it needs a two-phase commit, which PostgreSQL has "
+                + "refused; run all of the job's SQL on the connection that OnceAsync gets", error),
+        _ => FindSecondConnection(error.InnerException),
+    };
 
     /// <summary>Throws unless the message's marker is committed.</summary>
     public async Task ConfirmCommitAsync(Envelope envelope)
@@ -25,25 +36,23 @@ internal sealed class JoinedTransaction(DbConnection connection, SqlDialect dial
     // Inside the transaction, the connection would see its own uncommitted marker.
     public async Task<bool> HasCommittedAsync(Envelope envelope) => !isOpen() && await HasMarkerAsync(envelope);
 
+    public void Dispose() => spare?.Dispose();
+
+    private static SpragFailedException Unconfirmed(Exception? cause = null) => SpragFailedException.OnceAborted(
+        "cannot confirm the commit of the transaction that OnceAsync joined; leave its connection open and idle when "
+        + "the handler returns, for example as a scoped service, or let OnceAsync begin the transaction", cause);
+
     private async Task<bool> HasMarkerAsync(Envelope envelope)
     {
-        var wasOpen = connection.State == ConnectionState.Open;
-        var reader = wasOpen ? connection : spare;
+        var reader = watch.HasClosed ? spare ?? throw Unconfirmed() : watch.Connection;
         try
         {
-            if (!wasOpen) await reader.OpenAsync();
+            if (reader == spare) await Providers.OpenAsync(reader, CancellationToken.None);
             return await new Marker(new(reader, null, dialect), envelope).ExistsAsync();
         }
         catch (Exception cause) when (!HandlerResult.IsTransient(cause))
         {
-            throw SpragFailedException.OnceAborted(
-                "cannot confirm the commit of the transaction that OnceAsync joined; leave its connection open and "
-                + "idle when the handler returns, for example as a scoped service, or let OnceAsync begin the "
-                + "transaction", cause);
-        }
-        finally
-        {
-            if (!wasOpen) await reader.CloseAsync();
+            throw Unconfirmed(cause);
         }
     }
 }

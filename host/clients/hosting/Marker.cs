@@ -1,6 +1,3 @@
-using System.Security.Cryptography;
-using System.Text;
-
 namespace Sprag.Client;
 
 /// <summary>A message's marker and its session's fence, inside the job's transaction.</summary>
@@ -9,10 +6,18 @@ internal sealed class Marker(Database database, Envelope envelope)
     private readonly Dictionary<string, object?> values = new()
     {
         ["marker"] = envelope.Key,
-        ["fence"] = envelope.Session is null ? null : Hash($"{envelope.Endpoint}\n{envelope.Session}"),
-        ["session"] = envelope.Session?.Replace("\0", ""),
+        ["fence"] = envelope.Session is null ? null : Wire.Hash($"{envelope.Endpoint}\n{envelope.Session}"),
+        ["session"] = envelope.Session is null ? null : ToColumn(envelope.Session),
         ["dispatched"] = envelope.Dispatched,
     };
+
+    /// <summary>Removes NUL characters, which PostgreSQL's text cannot hold.</summary>
+    public static string ToColumn(string session) => session.Replace("\0", "");
+
+    public static SpragFailedException Aborted(Exception? cause = null) => SpragFailedException.OnceAborted(
+        "the job's transaction was aborted or ended before OnceAsync could commit it, and some of its statements may "
+        + "have committed; check the data before you resubmit. Do not commit or roll back inside the job, and catch "
+        + "a database error only with a savepoint", cause);
 
     /// <summary>Returns true if the job must run, and false for a repeat.</summary>
     public async Task<bool> BeginAsync()
@@ -43,8 +48,6 @@ internal sealed class Marker(Database database, Envelope envelope)
     /// <summary>Stores the outcome. This also detects an aborted transaction, whose commit may not fail.</summary>
     public async Task FinishAsync(string outcome)
     {
-        const string Text = "the job's transaction was aborted or ended before OnceAsync could commit it; do not "
-            + "commit or roll back inside the job, and catch a database error only with a savepoint";
         values["outcome"] = outcome;
         try
         {
@@ -52,15 +55,12 @@ internal sealed class Marker(Database database, Envelope envelope)
         }
         catch (Exception cause) when (!HandlerResult.IsTransient(cause))
         {
-            throw SpragFailedException.OnceAborted(Text, cause);
+            throw Aborted(cause);
         }
-        throw SpragFailedException.OnceAborted(Text);
+        throw Aborted();
     }
 
     public async Task<bool> ExistsAsync() => (await QueryAsync("read")).Count > 0;
-
-    private static string Hash(string text) =>
-        Convert.ToHexString(SHA256.HashData(Encoding.UTF8.GetBytes(text))).ToLowerInvariant();
 
     private async Task<string> BeginOnSqliteAsync()
     {

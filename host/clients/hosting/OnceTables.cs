@@ -3,7 +3,7 @@ using System.Data.Common;
 
 namespace Sprag.Client;
 
-/// <summary>Creates and purges the tables of <c>OnceAsync</c>. A closed connection is opened for the call.</summary>
+/// <summary>Maintains the tables of <c>OnceAsync</c>. A closed connection is opened for the call.</summary>
 public static class OnceTables
 {
     internal static readonly TimeSpan DefaultRetention = TimeSpan.FromDays(30);
@@ -56,21 +56,24 @@ public static class OnceTables
             if (transaction is not null) await transaction.CommitAsync(cancellationToken);
         }, cancellationToken);
 
-    /// <summary>Deletes the rows that are older than the retention, 30 days by default, and counts them.</summary>
+    /// <summary>
+    /// Deletes the rows that are older than the retention, 30 days by default, and counts them. Unlike a job's purge,
+    /// it does not spare the markers of unresolved events.
+    /// </summary>
     public static async Task<long> PurgeAsync(
         DbConnection connection, TimeSpan? retention = null, SqlDialect? dialect = null,
         CancellationToken cancellationToken = default)
     {
         var age = retention ?? DefaultRetention;
         ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(age, TimeSpan.Zero, nameof(retention));
-        var now = DateTimeOffset.UtcNow.ToUnixTimeMilliseconds();
+        var cutoff = DateTimeOffset.UtcNow.ToUnixTimeMilliseconds() - (long)age.TotalMilliseconds;
         var total = 0L;
         await UseAsync(connection, dialect, async database =>
         {
             List<int> counts;
             do
             {
-                counts = await PurgeBatchAsync(database, now, age, cancellationToken);
+                counts = await PurgeBatchAsync(database, cutoff, cancellationToken);
                 total += counts.Sum();
             }
             while (counts.Contains(BatchSize));
@@ -78,7 +81,7 @@ public static class OnceTables
         return total;
     }
 
-    internal static async Task PurgeIfDueAsync(Database database, long dispatched, TimeSpan retention)
+    internal static async Task PurgeIfDueAsync(Database database, Envelope envelope, TimeSpan retention)
     {
         var key = (database.Connection.DataSource, database.Connection.Database);
         lock (NextPurge)
@@ -86,15 +89,42 @@ public static class OnceTables
             if (Environment.TickCount64 < NextPurge.GetValueOrDefault(key)) return;
             NextPurge[key] = Environment.TickCount64 + PurgeIntervalMs;
         }
-        var counts = await PurgeBatchAsync(database, dispatched, retention, CancellationToken.None);
+        var expiry = envelope.Dispatched - (long)retention.TotalMilliseconds;
+        var cutoff = Math.Min(expiry, envelope.KeepSince ?? expiry);
+        var counts = await PurgeBatchAsync(database, cutoff, CancellationToken.None);
         if (!counts.Contains(BatchSize)) return;
         lock (NextPurge) NextPurge.Remove(key);
     }
 
-    private static async Task<List<int>> PurgeBatchAsync(
-        Database database, long now, TimeSpan retention, CancellationToken cancellationToken)
+    /// <summary>Empties the sessions' markers and counts them. A database without the tables has none.</summary>
+    internal static async Task<long> EraseAsync(
+        DbConnection connection, SqlDialect? dialect, string[] sessions, string scope,
+        CancellationToken cancellationToken)
     {
-        var values = new Dictionary<string, object?> { ["cutoff"] = now - (long)retention.TotalMilliseconds };
+        var total = 0L;
+        try
+        {
+            await UseAsync(connection, dialect, async database =>
+            {
+                var erase = Statements.Get(database.Dialect, "erase")[0];
+                foreach (var session in sessions.Select(Marker.ToColumn))
+                {
+                    var values = new Dictionary<string, object?> { ["session"] = session, ["scope"] = scope };
+                    total += (await database.QueryAsync(erase, values, cancellationToken: cancellationToken)).Count;
+                }
+            }, cancellationToken);
+        }
+        catch (SpragFailedException error) when (error.Kind == "once-setup")
+        {
+            return 0;
+        }
+        return total;
+    }
+
+    private static async Task<List<int>> PurgeBatchAsync(
+        Database database, long cutoff, CancellationToken cancellationToken)
+    {
+        var values = new Dictionary<string, object?> { ["cutoff"] = cutoff };
         var counts = new List<int>();
         foreach (var statement in Statements.Get(database.Dialect, "purge"))
         {
@@ -108,7 +138,7 @@ public static class OnceTables
     {
         var database = new Database(connection, null, dialect ?? Providers.DialectOf(connection));
         var wasClosed = connection.State == ConnectionState.Closed;
-        if (wasClosed) await connection.OpenAsync(cancellationToken);
+        if (wasClosed) await Providers.OpenAsync(connection, cancellationToken);
         try
         {
             await work(database);

@@ -31,10 +31,7 @@ internal static class Providers
         {
             return SqlDialect.Sqlite;
         }
-        if (Is(connection, "Microsoft.Data.SqlClient.SqlConnection", "System.Data.SqlClient.SqlConnection"))
-        {
-            return SqlDialect.SqlServer;
-        }
+        if (IsSqlClient(connection)) return SqlDialect.SqlServer;
         throw new NotSupportedException($"the database of a {connection.GetType()} is unknown; if it is PostgreSQL, "
             + "SQLite or SQL Server, set SpragOptions.Dialect, and pass the dialect to the methods of OnceTables");
     }
@@ -57,8 +54,32 @@ internal static class Providers
     }
 
     /// <summary>Npgsql reuses a transaction's object for the next user of the pooled connection.</summary>
-    public static bool IsOpenOn(DbConnection connection, DbTransaction transaction) =>
-        connection.State != ConnectionState.Closed && OpenConnectionOf(transaction) == connection;
+    public static bool IsOpenOn(ConnectionWatch watch, DbTransaction transaction) =>
+        !watch.HasClosed && OpenConnectionOf(transaction) == watch.Connection;
+
+    /// <summary>For a closed connection that has its settings, SqlClient's plain error is an exhausted pool.</summary>
+    public static async Task OpenAsync(DbConnection connection, CancellationToken cancellationToken)
+    {
+        try
+        {
+            await connection.OpenAsync(cancellationToken);
+        }
+        catch (InvalidOperationException cause)
+            when (cause is not ObjectDisposedException && IsSqlClient(connection) && connection.ConnectionString != "")
+        {
+            throw new SpragTransientException($"cannot open the connection: {cause.Message}", cause);
+        }
+    }
+
+    /// <summary>Returns a closed connection to the same database, if the provider can create one.</summary>
+    public static DbConnection? CopyClosed(DbConnection connection, SqlDialect dialect)
+    {
+        // Only a clone keeps a server's password. System.Data.SQLite's would be open, and wait for the job's lock.
+        if (dialect != SqlDialect.Sqlite && connection is ICloneable source) return source.Clone() as DbConnection;
+        var copy = DbProviderFactories.GetFactory(connection)?.CreateConnection();
+        if (copy is not null) copy.ConnectionString = connection.ConnectionString;
+        return copy;
+    }
 
     /// <summary>A connection that was opened before the scope, or with Enlist=false, has not enlisted.</summary>
     public static void Enlist(DbConnection connection, Transaction ambient)
@@ -78,11 +99,21 @@ internal static class Providers
     public static bool IsTransient(DbException error) =>
         error.IsTransient
         || IsLockTimeout(error)
-        // A serialization failure and a deadlock.
-        || error.SqlState is "40001" or "40P01"
+        // A serialization failure, a deadlock, and a session that was ended for idling in its transaction.
+        || error.SqlState is "40001" or "40P01" or "25P03"
         || (SqlServerProperty(error, "Number") is int number && TransientSqlServerErrors.Contains(number))
         // SqlClient reports a connection that has failed with this severity.
         || SqlServerProperty(error, "Class") is (byte)20;
+
+    /// <summary>
+    /// Recognises SqlClient's error where EF Core or the handler opens the connection. It has neither a class nor a
+    /// number of its own, so a translated one is not recognised.
+    /// </summary>
+    public static bool IsExhaustedPool(InvalidOperationException error) =>
+        error.Message.Contains("elapsed prior to obtaining a connection from the pool", StringComparison.Ordinal);
+
+    public static bool IsReadOnly(DbException error) =>
+        error.SqlState == "25006" || SqlServerProperty(error, "Number") is 3906;
 
     public static bool IsLockTimeout(DbException error) =>
         error.SqlState == "55P03"
@@ -112,6 +143,9 @@ internal static class Providers
             return null;
         }
     }
+
+    private static bool IsSqlClient(DbConnection connection) =>
+        Is(connection, "Microsoft.Data.SqlClient.SqlConnection", "System.Data.SqlClient.SqlConnection");
 
     private static int? SqliteCode(DbException error)
     {

@@ -8,11 +8,23 @@ public sealed class SpragFailedException(string kind, string text, Exception? in
     /// <summary>Replaces the retry policy's delay.</summary>
     public TimeSpan? RetryAfter { get; init; }
 
-    /// <summary>The library has failed a job that reported no error, and whose SQL may have committed.</summary>
-    internal bool IsRefusal { get; private init; }
+    /// <summary>The result's cause, if the library and not the job has failed the message.</summary>
+    internal string? Cause { get; private init; }
 
+    internal static SpragFailedException Refusal(string kind, string text, Exception? inner = null) =>
+        new(kind, text, inner) { Cause = "refused" };
+
+    /// <summary>The job has reported no error, and some of its SQL may have committed.</summary>
     internal static SpragFailedException OnceAborted(string text, Exception? inner = null) =>
-        new("once-aborted", text, inner) { IsRefusal = true };
+        Refusal("once-aborted", text, inner);
+
+    internal static SpragFailedException AfterOnce(IEnumerable<string> refused, Exception? inner = null)
+    {
+        var text = "a handler cannot publish, change a timer or discard after OnceAsync, because a repeat would "
+            + "differ; publish inside the job. These were refused, and a resubmission will not send them: "
+            + string.Join("; ", refused);
+        return new("after-once", text, inner) { Cause = "after-commit" };
+    }
 }
 
 /// <summary>Has the message redelivered without using an attempt.</summary>

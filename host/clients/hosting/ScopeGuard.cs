@@ -1,4 +1,3 @@
-using System.Data.Common;
 using System.Transactions;
 
 namespace Sprag.Client;
@@ -7,7 +6,7 @@ namespace Sprag.Client;
 /// Delays the rollback of an ambient transaction until the job has ended. Npgsql rolls back as soon as a scope times
 /// out, and each later statement of the job would then commit by itself.
 /// </summary>
-internal sealed class ScopeGuard(DbConnection connection, Func<bool> isInsideJob) : IEnlistmentNotification
+internal sealed class ScopeGuard(ConnectionWatch watch, Func<bool> isInsideJob) : IEnlistmentNotification
 {
     private readonly TaskCompletionSource jobEnded = new();
     private readonly TaskCompletionSource transactionEnded = new(TaskCreationOptions.RunContinuationsAsynchronously);
@@ -31,17 +30,15 @@ internal sealed class ScopeGuard(DbConnection connection, Func<bool> isInsideJob
             // The provider's rollback uses the connection on another thread.
             if (isAborted) await transactionEnded.Task;
         }
-        if (!isAborted) return;
-        throw SpragFailedException.OnceAborted(
-            "the TransactionScope timed out or was aborted while the job ran; give it a timeout longer than the job");
+        if (isAborted) throw Aborted();
     }
 
     public void Rollback(Enlistment enlistment)
     {
         isAborted = true;
-        // A job that aborts the transaction cannot wait for itself. Dapper would reopen a merely closed connection.
-        if (isInsideJob()) connection.Dispose();
-        else jobEnded.Task.Wait();
+        // A job that aborts the transaction cannot wait for itself.
+        if (isInsideJob()) watch.Close(Aborted());
+        else if (!watch.HasClosed) jobEnded.Task.Wait();
         enlistment.Done();
     }
 
@@ -50,4 +47,8 @@ internal sealed class ScopeGuard(DbConnection connection, Func<bool> isInsideJob
     public void Commit(Enlistment enlistment) => enlistment.Done();
 
     public void InDoubt(Enlistment enlistment) => enlistment.Done();
+
+    private static SpragFailedException Aborted() => SpragFailedException.OnceAborted(
+        "the TransactionScope timed out or was aborted while the job ran; give it a timeout longer than the job, and "
+        + "complete each nested scope");
 }

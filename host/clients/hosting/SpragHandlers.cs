@@ -1,4 +1,3 @@
-using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
 using Microsoft.Extensions.DependencyInjection;
@@ -28,6 +27,7 @@ public sealed class SpragHandlers
     public SpragHandlers On(string type, Func<Delivery, Task> handler)
     {
         ArgumentException.ThrowIfNullOrEmpty(type);
+        if (type == Erasure.Type) throw new ArgumentException($"{type} is reserved; set the option Databases instead");
         return handlers.TryAdd(type, handler) ? this : throw new ArgumentException($"{type} already has a handler");
     }
 
@@ -76,11 +76,13 @@ public sealed class SpragHandlers
         Message message, IServiceProvider? services = null, int attempt = 1, int deliveryCount = 1,
         CancellationToken cancellationToken = default)
     {
+        const string Endpoint = "test";
         var id = message.Id ?? Guid.NewGuid().ToString();
-        var key = Convert.ToHexString(SHA256.HashData(Encoding.UTF8.GetBytes(id))).ToLowerInvariant();
         var (text, bytes, contentType) = ExactJson.Encode(message.Body, json);
         var now = DateTimeOffset.UtcNow;
-        var envelope = new Envelope(id, message.Type, "test", key, now.ToUnixTimeMilliseconds())
+        var body = text is null ? bytes : Encoding.UTF8.GetBytes(text);
+        var digest = Wire.Hash(Wire.Serialize(new[] { Endpoint, message.Session, message.Type }), body);
+        var envelope = new Envelope(id, message.Type, Endpoint, Wire.Hash(id), digest, now.ToUnixTimeMilliseconds())
         {
             Session = message.Session,
             Attempt = attempt,
@@ -89,11 +91,11 @@ public sealed class SpragHandlers
             CorrelationId = message.CorrelationId,
             Properties = Envelope.ParseProperties(message.Headers is null ? "{}" : Wire.Serialize(message.Headers)),
             ContentType = message.ContentType ?? contentType,
-            Body = text is null ? bytes : Encoding.UTF8.GetBytes(text),
+            Body = body,
         };
         HandlerResult Classify(Exception error, OnceState _) =>
             HandlerResult.From(error, isStopping: cancellationToken.IsCancellationRequested);
-        return RunAsync(envelope, services ?? NoServices, Classify, cancellationToken);
+        return RunAsync(Choose([message.Type]), envelope, services ?? NoServices, null, Classify, cancellationToken);
     }
 
     internal IReadOnlyCollection<string> Types => handlers.Keys;
@@ -101,23 +103,32 @@ public sealed class SpragHandlers
     internal void CheckServices(IServiceProvider services) => injected.ForEach(handler => handler.Check(services));
 
     /// <summary>Returns the first of a message's aliases that has a handler, or else <c>*</c> if it has one.</summary>
-    internal string? Choose(IEnumerable<string> aliases) => aliases.Append("*").FirstOrDefault(handlers.ContainsKey);
+    internal string? Choose(string[] aliases) =>
+        aliases is [Erasure.Type] ? Erasure.Type : aliases.Append("*").FirstOrDefault(handlers.ContainsKey);
 
-    /// <summary>Runs the handler in a new scope. <paramref name="classify"/> gives the result of an error.</summary>
+    /// <summary>Runs the chosen handler in a new scope. <paramref name="classify"/> gives an error's result.</summary>
     internal async Task<HandlerResult> RunAsync(
-        Envelope message, IServiceProvider services, Func<Exception, OnceState, HandlerResult> classify,
-        CancellationToken cancellationToken)
+        string? type, Envelope message, IServiceProvider services, Func<IReadOnlyList<Effect>, string?>? findRefusal,
+        Func<Exception, OnceState, HandlerResult> classify, CancellationToken cancellationToken)
     {
         var logger = services.GetService<ILogger<SpragHandlers>>() ?? NullLogger<SpragHandlers>.Instance;
         Delivery? delivery = null;
         HandlerResult result;
         try
         {
-            var type = Choose([message.Type]) ?? throw new SpragFailedException(
-                "unknown-type", $"the service has no handler for {message.Type}; add one");
+            var handler = type switch
+            {
+                null => throw new SpragFailedException(
+                    "unknown-type", $"the service has no handler for {message.Type}; add one"),
+                Erasure.Type => it => Erasure.RunAsync(it, options, json),
+                _ => handlers[type],
+            };
             await using var scope = services.CreateAsyncScope();
-            delivery = new Delivery(message, options, json, scope.ServiceProvider, logger, cancellationToken);
-            result = HandlerResult.From(await delivery.RunAsync(handlers[type]));
+            delivery = new Delivery(message, options, json, scope.ServiceProvider, logger, cancellationToken)
+            {
+                FindRefusal = findRefusal,
+            };
+            result = HandlerResult.From(await delivery.RunAsync(handler));
         }
         catch (Exception error)
         {

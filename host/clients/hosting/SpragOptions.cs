@@ -1,3 +1,4 @@
+using System.Data.Common;
 using System.Text.Json;
 
 namespace Sprag.Client;
@@ -35,6 +36,13 @@ public sealed class SpragOptions
 
     /// <summary>How long <c>OnceAsync</c> keeps its markers. Default: 30 days.</summary>
     public TimeSpan Retention { get; set; } = OnceTables.DefaultRetention;
+
+    /// <summary>
+    /// Returns a connection to each database in which <c>OnceAsync</c> keeps markers, so that <c>sprag forget</c>
+    /// reaches them. It gets a scope's services. A closed connection is opened and closed again, and none is disposed.
+    /// Give <c>_ => []</c> if the application does not use <c>OnceAsync</c>. Without this option, an erasure fails.
+    /// </summary>
+    public Func<IServiceProvider, IEnumerable<DbConnection>>? Databases { get; set; }
 
     /// <summary>The database of <c>OnceAsync</c>. Default: that of the connection's provider, if it is known.</summary>
     public SqlDialect? Dialect { get; set; }

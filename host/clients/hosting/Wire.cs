@@ -1,4 +1,6 @@
 using System.Buffers;
+using System.Security.Cryptography;
+using System.Text;
 using System.Text.Encodings.Web;
 using System.Text.Json;
 using System.Text.Unicode;
@@ -12,6 +14,10 @@ internal static class Wire
     private static readonly JsonSerializerOptions Options = ExactJson.Guard(new() { Encoder = Encoder });
 
     public static string Serialize(object value) => JsonSerializer.Serialize(value, Options);
+
+    /// <summary>The SHA-256 of the text and the bytes, in the form of a key, a digest or a fence.</summary>
+    public static string Hash(string text, ReadOnlySpan<byte> bytes = default) =>
+        Convert.ToHexString(SHA256.HashData([.. Encoding.UTF8.GetBytes(text), .. bytes])).ToLowerInvariant();
 
     public static JsonElement Parse(ReadOnlyMemory<byte> json)
     {

@@ -104,6 +104,7 @@ internal sealed partial class Worker
     {
         var isFirst = welcome is null;
         (welcome, lastHeard) = (latest, loop.Now);
+        runner.SetLimits(latest);
         helloInterval = Math.Min(MaxHelloInterval, latest.LeaseSeconds / 3);
         if (!isFirst) return;
         if (!HasStopped) definition.Health.Disconnection = null;

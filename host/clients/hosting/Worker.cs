@@ -138,7 +138,7 @@ internal sealed partial class Worker(
             running.Add(job);
             _ = Task.Run(async () =>
             {
-                var result = await runner.RunAsync(job, type, run.Event);
+                var result = await runner.RunAsync(job, type, run);
                 loop.Post(() => EndJob(job, result));
             });
         }

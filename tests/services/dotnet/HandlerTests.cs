@@ -1,4 +1,5 @@
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Sprag.Client;
 using static SelfTest;
 
@@ -19,10 +20,35 @@ internal static class HandlerTests
         var headers = new Dictionary<string, object> { ["tenant"] = 7 };
         var result = await handlers.InvokeAsync(Paid with { Session = "c1", Headers = headers }, attempt: 2);
         Ends(result, "done");
-        Equal($"{result.Reply}", """{"type":"Payment","data":{"invoiceId":820982911946154508,"amount":19.90}}""");
+        Equal($"{result.Reply?.Members.GetProperty("data")}", """{"invoiceId":820982911946154508,"amount":19.90}""");
         Equal(result.Timers.Single().Json<Payment>(), Paid.Body);
         Equal((result.Published[0].Entity, result.Published[0].Type), ("mail", "Remind"));
         Equal(result.Published[0].Members.GetProperty("at").GetDateTimeOffset() > DateTimeOffset.UtcNow, true);
+    }
+
+    public static async Task AMessageFromAClassHasItsFullName()
+    {
+        var result = await Invoke(delivery =>
+        {
+            var body = new Version(1, 2);
+            delivery.Reply(body);
+            delivery.SetTimer("survey", TimeSpan.Zero, body);
+            delivery.Publish("out", Paid.Body!);
+            delivery.Publish("out", Paid);
+            return Task.CompletedTask;
+        });
+        Effect[] effects = [result.Reply!, .. result.Timers, .. result.Published];
+        var names = effects.Select(it => it.Members.TryGetProperty("full_type", out var name) ? $"{name}" : "none");
+        Equal(string.Join(' ', effects.Select(it => it.Type)), "Version Version Payment Payment");
+        Equal(string.Join(' ', names), "System.Version System.Version HandlerTests+Payment none");
+    }
+
+    public static async Task APolymorphicPayloadOfAnUnknownTypeIsADeadLetter()
+    {
+        var handlers = new SpragHandlers().On<Order>((_, _) => Task.CompletedTask);
+        Ends(await handlers.InvokeAsync(new("Order", """{"$type":"rush","id":1}""")), "done");
+        Ends(await handlers.InvokeAsync(new("Order", """{"id":1,"$type":"rush"}""")), "done");
+        Ends(await handlers.InvokeAsync(new("Order", """{"id":1,"$type":"slow"}""")), "dead-letter bad-body");
     }
 
     public static async Task ATypeNameAndJsonOptionsCanBeGiven()
@@ -124,6 +150,11 @@ internal static class HandlerTests
     }
 
     private sealed record Payment(long InvoiceId, decimal Amount);
+
+    [JsonDerivedType(typeof(RushOrder), "rush")]
+    private abstract record Order(int Id);
+
+    private sealed record RushOrder(int Id) : Order(Id);
 
     private sealed class Resource : IAsyncDisposable
     {

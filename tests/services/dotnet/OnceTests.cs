@@ -25,7 +25,8 @@ internal static class OnceTests
         Contains(begin.CommandText, "VALUES (@marker, @session, @dispatched)");
         Equal(string.Join(", ", begin.Values.Select(it => $"{it.ParameterName} {it.DbType} {it.Value is DBNull}")),
             "@marker String False, @session String True, @dispatched Int64 False, @fence String True");
-        Equal((finish.Values[0].Value, finish.Values[0].Size), ("""{"timers":[{"name":"t","cancel":true}]}""", -1));
+        Contains((string?)finish.Values[0].Value, ""","timers":[{"name":"t","cancel":true}]}""");
+        Equal(finish.Values[0].Size, -1);
         Equal(connection.Commands.Any(it => it.CommandText.Contains(':') || it.CommandText.Contains("--")), false);
     }
 
@@ -48,6 +49,7 @@ internal static class OnceTests
             ([new object[] { "stale" }], "transient"),
             ([new SqlException(1222)], "transient"),
             ([new SqlException(0, severity: 20)], "transient"),
+            ([new SqlException(3906)], "transient"),
             ([new SqlException(208)], "failed once-setup"),
             ([new SqlException(229)], "failed exception"),
             ([New, None], "failed once-aborted"),
@@ -105,7 +107,7 @@ internal static class OnceTests
             gate.SetResult();
             await job;
         });
-        Equal((result.Timers.Count, connection.Commands[2].Values[0].Value), (1, "{}"));
+        Equal((result.Timers.Count, $"{connection.Commands[2].Values[0].Value}".Contains("timers")), (1, false));
     }
 
     public static async Task AGuardedCommitThatFailsIsNeverASuccess()
@@ -135,6 +137,7 @@ internal static class OnceTests
     {
         static Task<HandlerResult> InScope(DbConnection connection, bool completes) => Invoke(async delivery =>
         {
+            connection.Open();
             using var scope = new TransactionScope(TransactionScopeAsyncFlowOption.Enabled);
             await RunEmptyJob(delivery, connection);
             if (completes) scope.Complete();

@@ -14,6 +14,7 @@ if (driver is not (null or "connection" or "scope"))
 {
     throw new InvalidOperationException("DRIVER must be connection or scope");
 }
+var isSerializable = settings["ISOLATION"] == "serializable";
 
 builder.Logging.AddConsole().SetMinimumLevel(LogLevel.Warning);
 // The health check's own log would repeat the cause of a refusal.
@@ -32,12 +33,13 @@ var handlers = builder.Services.AddSpragWorker("billing", options =>
     if (settings.GetValue<int?>("CONCURRENCY") is { } concurrency) options.Concurrency = concurrency;
     if (settings.GetValue<long?>("STOP_MS") is { } stop) options.StopTimeout = TimeSpan.FromMilliseconds(stop);
     if (settings.GetValue<long?>("UNHEALTHY_MS") is { } late) options.UnhealthyAfter = TimeSpan.FromMilliseconds(late);
+    options.Databases = services => url is null ? [] : [services.GetRequiredService<DbConnection>()];
 });
 handlers
     .On("Forward", (Delivery delivery) =>
         delivery.Publish("out", new Message("Forwarded", delivery.Json<JsonElement>())))
     .On<Script>((Script script, Delivery delivery, HttpClient http) =>
-        new ScriptRunner(delivery, http, usesScope: driver == "scope").RunAsync(script.Steps, null));
+        new ScriptRunner(delivery, http, usesScope: driver == "scope", isSerializable).RunAsync(script.Steps, null));
 foreach (var type in $"Echo,{settings["ECHO_TYPES"]}".Split(',', StringSplitOptions.RemoveEmptyEntries))
 {
     handlers.On(type, (Delivery delivery) => delivery.Reply(new Message("Echoed", new

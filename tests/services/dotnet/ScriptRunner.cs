@@ -3,11 +3,12 @@ using System.Diagnostics;
 using System.Text.Json;
 using System.Transactions;
 using Sprag.Client;
+using DataIsolationLevel = System.Data.IsolationLevel;
 
 internal sealed record Script(JsonElement Steps);
 
 /// <summary>Performs the steps of a <c>Script</c> message.</summary>
-internal sealed class ScriptRunner(Delivery delivery, HttpClient http, bool usesScope)
+internal sealed class ScriptRunner(Delivery delivery, HttpClient http, bool usesScope, bool isSerializable)
 {
     private DbConnection Connection => delivery.Services.GetRequiredService<DbConnection>();
 
@@ -67,18 +68,21 @@ internal sealed class ScriptRunner(Delivery delivery, HttpClient http, bool uses
     {
         if (usesScope)
         {
-            var options = new TransactionOptions { IsolationLevel = IsolationLevel.ReadCommitted };
+            var level = isSerializable ? IsolationLevel.Serializable : IsolationLevel.ReadCommitted;
+            var options = new TransactionOptions { IsolationLevel = level };
             using var scope =
                 new TransactionScope(TransactionScopeOption.Required, options, TransactionScopeAsyncFlowOption.Enabled);
             await delivery.OnceAsync(Connection, () => RunAsync(step.Steps, null));
             scope.Complete();
         }
-        else if (step.Find("join")?.GetBoolean() == true)
+        // Npgsql begins the library's own transaction at read committed, whatever the server's default is.
+        else if (isSerializable || step.Find("join")?.GetBoolean() == true)
         {
+            var level = isSerializable ? DataIsolationLevel.Serializable : DataIsolationLevel.Unspecified;
             await delivery.GuardAsync(async () =>
             {
                 await Connection.OpenAsync();
-                await using var transaction = await Connection.BeginTransactionAsync();
+                await using var transaction = await Connection.BeginTransactionAsync(level);
                 await delivery.OnceAsync(transaction, () => RunAsync(step.Steps, transaction));
                 await transaction.CommitAsync();
             });

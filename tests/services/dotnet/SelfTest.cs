@@ -2,7 +2,7 @@ using System.Reflection;
 using System.Runtime.CompilerServices;
 using Sprag.Client;
 
-/// <summary>Runs the tests that the shared suite cannot reach: the public methods of four classes.</summary>
+/// <summary>Runs the tests that the shared suite cannot reach: the public methods of the classes below.</summary>
 internal static class SelfTest
 {
     public static async Task<int> RunAsync()
@@ -10,7 +10,11 @@ internal static class SelfTest
         // The fake providers block a thread for each statement.
         ThreadPool.SetMinThreads(64, 64);
         var failures = 0;
-        Type[] classes = [typeof(HandlerTests), typeof(HostingTests), typeof(OnceTests), typeof(TransactionTests)];
+        Type[] classes =
+        [
+            typeof(ConnectionTests), typeof(HandlerTests), typeof(HostingTests), typeof(MarkerTests), typeof(OnceTests),
+            typeof(TransactionTests),
+        ];
         foreach (var test in classes.SelectMany(type => type.GetMethods(BindingFlags.Public | BindingFlags.Static)))
         {
             try

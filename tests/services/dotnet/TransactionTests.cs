@@ -1,14 +1,14 @@
 using System.Data.Common;
+using System.Data.SQLite;
 using System.Transactions;
 using Microsoft.Data.SqlClient;
 using Sprag.Client;
 using static SelfTest;
+using static TestDatabases;
 
 /// <summary>Tests of transactions that the application ends, and of the queue for SQLite.</summary>
 internal static class TransactionTests
 {
-    private const string Insert = "INSERT INTO entries VALUES (1)";
-    private const string InsertAnother = "INSERT INTO entries VALUES (2)";
     private const TransactionScopeAsyncFlowOption Flow = TransactionScopeAsyncFlowOption.Enabled;
 
     public static Task AScopeThatTimesOutCommitsNothing() => OnPostgreSqlAsync(async url =>
@@ -46,6 +46,88 @@ internal static class TransactionTests
         });
         Equal(CountEntries(url), "0");
         Equal(result.Result, "failed");
+    });
+
+    // A pooled DbContext keeps its connection for later deliveries.
+    public static Task AnErrorInANestedScopeStandsAndLeavesTheConnectionUsable() => OnPostgreSqlAsync(async url =>
+    {
+        await using var connection = FakeConnection.For(url);
+        Task<HandlerResult> RunAsync(Action work) => Invoke(async delivery =>
+        {
+            using var scope = new TransactionScope(Flow);
+            await delivery.OnceAsync(connection, async () =>
+            {
+                using var nested = new TransactionScope(Flow);
+                await connection.ExecuteAsync(Insert, null);
+                work();
+                nested.Complete();
+            });
+            scope.Complete();
+        });
+
+        Ends(await RunAsync(() => throw new SpragFailedException("card", "declined")), "failed card");
+        Ends(await RunAsync(() => { }), "done");
+        Equal(CountEntries(url), "1");
+    });
+
+    public static Task ASecondConnectionInAScopeFailsAtOnce() => OnPostgreSqlAsync(async url =>
+    {
+        var result = await Invoke(async delivery =>
+        {
+            using var scope = new TransactionScope(Flow);
+            await using var connection = FakeConnection.For(url);
+            await delivery.OnceAsync(connection, async () =>
+            {
+                await using var ofRepository = FakeConnection.For(url);
+                await ofRepository.ExecuteAsync(Insert, null);
+            });
+            scope.Complete();
+        });
+        Ends(result, "failed once-aborted", "second connection");
+        Equal(CountEntries(url), "0");
+    });
+
+    public static async Task AConnectionThatHasClosedIsNeverUsedAgain()
+    {
+        static async Task CheckAsync(string url)
+        {
+            await using var pooled = Open(url);
+            var result = await Invoke(async delivery =>
+            {
+                await using var transaction = await pooled.BeginTransactionAsync();
+                await delivery.OnceAsync(transaction, () => pooled.ExecuteAsync(Insert, transaction));
+                await transaction.CommitAsync();
+                pooled.Close();
+                // Another request rents the context. Any statement of the library would fail on its connection.
+                pooled.Open();
+                pooled.Execute("CREATE TEMPORARY TABLE sprag_markers (other int)");
+            });
+            Ends(result, "done");
+        }
+
+        await OnPostgreSqlAsync(CheckAsync);
+        await OnSqliteAsync(CheckAsync);
+    }
+
+    public static Task SystemDataSqliteCanBeDisposedAndCanJoinAScope() => OnSqliteAsync(async url =>
+    {
+        SQLiteConnection Create() => new() { ConnectionString = url["sqlite:".Length..] };
+        Ends(await Invoke(async delivery =>
+        {
+            await using var connection = Create();
+            connection.Open();
+            await using var transaction = await connection.BeginTransactionAsync();
+            await delivery.OnceAsync(transaction, () => connection.ExecuteAsync(Insert, transaction));
+            await transaction.CommitAsync();
+        }), "done");
+        Ends(await Invoke(async delivery =>
+        {
+            using var scope = new TransactionScope(Flow);
+            await using var connection = Create();
+            await delivery.OnceAsync(connection, () => connection.ExecuteAsync(InsertAnother, null));
+            scope.Complete();
+        }), "done");
+        Equal(CountEntries(url), "2");
     });
 
     public static Task AJoinedCommitThatRollsBackFails() => OnPostgreSqlAsync(async url =>
@@ -136,54 +218,6 @@ internal static class TransactionTests
         catch (DbException error)
         {
             Equal(error.SqlState, "23505");
-        }
-    }
-
-    private static FakeConnection Open(string url)
-    {
-        var connection = FakeConnection.For(url);
-        connection.Open();
-        return connection;
-    }
-
-    private static object CountEntries(string url)
-    {
-        using var connection = Open(url);
-        return connection.Execute("SELECT count(*) FROM entries").Single();
-    }
-
-    private static async Task OnPostgreSqlAsync(Func<string, Task> test)
-    {
-        if (Environment.GetEnvironmentVariable("DATABASE_URL") is not { } url)
-        {
-            Console.WriteLine("skipped PostgreSQL: set DATABASE_URL to an empty database");
-            return;
-        }
-        await using var connection = Open(url);
-        await OnceTables.CreateAsync(connection);
-        connection.Execute("CREATE TABLE entries (number int PRIMARY KEY)");
-        try
-        {
-            await test(url);
-        }
-        finally
-        {
-            connection.Execute("DROP TABLE entries, sprag_markers, sprag_fences");
-        }
-    }
-
-    private static async Task OnSqliteAsync(Func<string, Task> test)
-    {
-        var directory = Directory.CreateTempSubdirectory();
-        try
-        {
-            var url = $"sqlite:{directory.FullName}/test.db";
-            await OnceTables.CreateAsync(FakeConnection.For(url));
-            await test(url);
-        }
-        finally
-        {
-            directory.Delete(recursive: true);
         }
     }
 }

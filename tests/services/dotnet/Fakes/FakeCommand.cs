@@ -5,15 +5,25 @@ using System.Diagnostics.CodeAnalysis;
 
 internal static class Commands
 {
+    /// <summary>Like Dapper and EF Core, it opens a closed connection for the statement.</summary>
     public static async Task ExecuteAsync(this DbConnection connection, string text, DbTransaction? transaction)
     {
-        await using var command = connection.CreateCommand();
-        (command.CommandText, command.Transaction) = (text, transaction);
-        await using var reader = await command.ExecuteReaderAsync();
+        var wasClosed = connection.State == ConnectionState.Closed;
+        if (wasClosed) await connection.OpenAsync();
+        try
+        {
+            await using var command = connection.CreateCommand();
+            (command.CommandText, command.Transaction) = (text, transaction);
+            await using var reader = await command.ExecuteReaderAsync();
+        }
+        finally
+        {
+            if (wasClosed) await connection.CloseAsync();
+        }
     }
 }
 
-/// <summary>As strict as SqlClient about its transaction, and as Microsoft.Data.Sqlite about null.</summary>
+/// <summary>As strict as Microsoft.Data.Sqlite about null.</summary>
 internal sealed class FakeCommand(FakeConnection connection) : DbCommand
 {
     public List<DbParameter> Values { get; } = [];
@@ -37,7 +47,7 @@ internal sealed class FakeCommand(FakeConnection connection) : DbCommand
     protected override DbDataReader ExecuteDbDataReader(CommandBehavior behavior)
     {
         if (connection.State != ConnectionState.Open) throw new InvalidOperationException("the connection is closed");
-        if (Transaction != connection.Current) throw new InvalidOperationException("the transaction does not match");
+        if (!connection.Accepts(Transaction)) throw new InvalidOperationException("the transaction does not match");
         if (Values.Exists(it => it.Value is null)) throw new InvalidOperationException("a parameter has no value");
         var table = new DataTable { Columns = { { "value", typeof(object) } } };
         foreach (var value in connection.Execute(this)) table.Rows.Add(value);

@@ -12,7 +12,6 @@ internal abstract class FakeConnection : DbConnection, ISinglePhaseNotification
 {
     private bool isOpen;
     private bool isConnected;
-    private bool isDisposed;
     private Transaction? ambient;
 
     [AllowNull]
@@ -28,6 +27,10 @@ internal abstract class FakeConnection : DbConnection, ISinglePhaseNotification
 
     public FakeTransaction? Current { get; set; }
 
+    protected bool IsEnlisted => ambient is not null;
+
+    protected bool IsDisposed { get; private set; }
+
     public static FakeConnection For(string url) => url.StartsWith("sqlite:", StringComparison.Ordinal)
         ? new Microsoft.Data.Sqlite.SqliteConnection { ConnectionString = url["sqlite:".Length..] }
         : new Npgsql.NpgsqlConnection { ConnectionString = url };
@@ -37,22 +40,24 @@ internal abstract class FakeConnection : DbConnection, ISinglePhaseNotification
 
     public List<object> Execute(string text) => Execute(new FakeCommand(this) { CommandText = text });
 
+    /// <summary>Says whether a command with this transaction can run.</summary>
+    public virtual bool Accepts(DbTransaction? transaction) => transaction == Current;
+
     public override void Open()
     {
-        // Of the real providers, only Microsoft.Data.Sqlite can open a disposed connection.
-        ObjectDisposedException.ThrowIf(isDisposed && this is not Microsoft.Data.Sqlite.SqliteConnection, this);
-        if (isOpen) throw new InvalidOperationException("the connection is already open");
-        if (!isConnected) Connect();
-        isOpen = isConnected = true;
+        ObjectDisposedException.ThrowIf(IsDisposed, this);
+        OpenSession(Transaction.Current);
     }
 
     /// <summary>As in a pool, the session lasts until its ambient transaction ends.</summary>
     public override void Close()
     {
-        isOpen = false;
-        if (!isConnected || ambient is not null) return;
-        (isConnected, Current) = (false, null);
-        Disconnect();
+        if (isConnected && ambient is null)
+        {
+            (isConnected, Current) = (false, null);
+            Disconnect();
+        }
+        SetOpen(false);
     }
 
     public override void ChangeDatabase(string databaseName) => throw new NotSupportedException();
@@ -62,7 +67,7 @@ internal abstract class FakeConnection : DbConnection, ISinglePhaseNotification
         if (transaction == ambient) return;
         transaction!.EnlistVolatile(this, EnlistmentOptions.None);
         ambient = transaction;
-        Execute(BeginStatement(IsolationLevel.ReadCommitted));
+        Execute(BeginStatement(Enum.Parse<IsolationLevel>($"{transaction.IsolationLevel}")));
     }
 
     public void SinglePhaseCommit(SinglePhaseEnlistment enlistment)
@@ -77,11 +82,30 @@ internal abstract class FakeConnection : DbConnection, ISinglePhaseNotification
         enlistment.Done();
     }
 
-    public void Prepare(PreparingEnlistment enlistment) => throw new NotSupportedException();
+    /// <summary>A scope with a second connection commits in two phases, which the tests' server refuses.</summary>
+    public void Prepare(PreparingEnlistment enlistment) =>
+        enlistment.ForceRollback(EndAmbient($"PREPARE TRANSACTION '{Guid.NewGuid()}'"));
 
     public void Commit(Enlistment enlistment) => throw new NotSupportedException();
 
     public void InDoubt(Enlistment enlistment) => throw new NotSupportedException();
+
+    /// <summary>Starts a session without a transaction, unless an ambient one has kept the last session.</summary>
+    protected void OpenSession(Transaction? transaction)
+    {
+        if (isOpen) throw new InvalidOperationException("the connection is already open");
+        if (!isConnected) Connect();
+        isConnected = true;
+        if (transaction is not null) EnlistTransaction(transaction);
+        SetOpen(true);
+    }
+
+    /// <summary>Closes the connection because its session has ended.</summary>
+    protected void Break()
+    {
+        ambient = null;
+        Close();
+    }
 
     protected abstract void Connect();
 
@@ -103,12 +127,21 @@ internal abstract class FakeConnection : DbConnection, ISinglePhaseNotification
 
     protected override void Dispose(bool disposing)
     {
-        isDisposed = true;
+        IsDisposed = true;
         if (disposing) Close();
     }
 
-    private DbException? EndAmbient(string statement)
+    private void SetOpen(bool value)
     {
+        if (isOpen == value) return;
+        var earlier = isOpen ? ConnectionState.Open : ConnectionState.Closed;
+        isOpen = value;
+        OnStateChange(new(earlier, value ? ConnectionState.Open : ConnectionState.Closed));
+    }
+
+    private Exception? EndAmbient(string statement)
+    {
+        if (ambient is null) return new InvalidOperationException("the transaction's session has ended");
         try
         {
             Execute(statement);

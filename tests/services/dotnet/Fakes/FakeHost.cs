@@ -46,6 +46,7 @@ internal sealed class FakeHost : IAsyncDisposable
             spragattempt = 1,
             spragdelivery = 1,
             spragkey = new string('a', 64),
+            spragdigest = new string('b', 64),
             spragdispatched = "1799055000131",
             traceparent = traceParent,
             tracestate = "shop=1",

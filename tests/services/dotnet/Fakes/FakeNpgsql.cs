@@ -12,7 +12,33 @@ internal sealed class NpgsqlConnection : FakeConnection, ICloneable
     private const int CommandOk = 1, TuplesOk = 2, SqlStateField = 'C';
     private nint handle;
 
-    public object Clone() => new NpgsqlConnection { ConnectionString = ConnectionString };
+    /// <summary>Its pool has got a session inside a transaction, which the next user would share.</summary>
+    public bool HasLeakedATransaction { get; private set; }
+
+    public object Clone()
+    {
+        ObjectDisposedException.ThrowIf(IsDisposed, this);
+        return new NpgsqlConnection { ConnectionString = ConnectionString };
+    }
+
+    /// <summary>Versions 8 and 9 run a command whatever its transaction is.</summary>
+    public override bool Accepts(DbTransaction? transaction) => true;
+
+    /// <summary>An error from a subscriber of StateChange undoes the opening.</summary>
+    public override void Open()
+    {
+        var wasClosed = State == ConnectionState.Closed;
+        try
+        {
+            base.Open();
+        }
+        catch when (wasClosed)
+        {
+            HasLeakedATransaction |= IsEnlisted;
+            Close();
+            throw;
+        }
+    }
 
     public override List<object> Execute(FakeCommand command)
     {
@@ -29,7 +55,12 @@ internal sealed class NpgsqlConnection : FakeConnection, ICloneable
         var result = PQexecParams(handle, text, values.Length, types, values, 0, 0, 0);
         try
         {
-            if (PQresultStatus(result) is not (CommandOk or TuplesOk)) throw Failure(result);
+            if (PQresultStatus(result) is not (CommandOk or TuplesOk))
+            {
+                var error = Failure(result);
+                if (PQstatus(handle) != 0) Break();
+                throw error;
+            }
             return Enumerable.Range(0, PQntuples(result)).Select(row => PQgetisnull(result, row, 0) == 1
                 ? (object)DBNull.Value
                 : Marshal.PtrToStringUTF8(PQgetvalue(result, row, 0))!).ToList();
@@ -39,6 +70,9 @@ internal sealed class NpgsqlConnection : FakeConnection, ICloneable
             PQclear(result);
         }
     }
+
+    protected override string BeginStatement(IsolationLevel level) =>
+        $"BEGIN ISOLATION LEVEL {(level == IsolationLevel.Serializable ? "SERIALIZABLE" : "READ COMMITTED")}";
 
     protected override void Connect()
     {
@@ -77,5 +111,6 @@ internal sealed class NpgsqlException(string message, string? sqlState, bool isB
 {
     public override string? SqlState => sqlState;
 
-    public override bool IsTransient => isBroken;
+    /// <summary>As in Npgsql, an idle transaction's timeout is not transient, and a refused PREPARE is.</summary>
+    public override bool IsTransient => (isBroken && sqlState != "25P03") || sqlState == "55000";
 }
