@@ -84,7 +84,9 @@ internal sealed class CollectionGuard(JsonSerializerOptions plain) : JsonConvert
         static bool IsReader(MethodInfo method) => method.IsSpecialName || method.Name == "GetEnumerator";
     }
 
-    private static bool IsFramework(Type type) => type.Namespace?.Split('.')[0] is "System" or "Microsoft";
+    // Applications use these namespaces too, but rarely sign their assemblies.
+    private static bool IsFramework(Type type) => type.Namespace?.Split('.')[0] is "System" or "Microsoft"
+        && type.Assembly.GetName().GetPublicKeyToken() is { Length: > 0 };
 
     // A group that is declared as IEnumerable<T> stands for its items. Only one declared as a group has a key to lose.
     private string? FindDeclaredLoss(Type type) => type.ArgumentsOf(typeof(IGrouping<,>)) is null
