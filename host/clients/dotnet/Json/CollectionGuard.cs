@@ -55,7 +55,7 @@ internal sealed class CollectionGuard(JsonSerializerOptions plain) : JsonConvert
         var self = new Ancestor(value, parent, (parent?.Depth ?? 0) + 1);
         if (parent?.Includes(value) == true || self.Depth > (plain.MaxDepth == 0 ? 64 : plain.MaxDepth)) return;
         if (collection.IsDictionary && value is IDictionary dictionary) items = dictionary.Values;
-        else if (collection.IsDictionary) items = items.Cast<object>().Select(instance.ValueOfPair!.GetValue);
+        else if (collection.IsDictionary) items = instance.ListValues!(value);
         foreach (var item in items) Check(item, collection.ItemType, place, self);
     }
 
@@ -106,8 +106,13 @@ internal sealed class CollectionGuard(JsonSerializerOptions plain) : JsonConvert
         type.IsAssignableTo(typeof(ICollection))
             || (type.ArgumentsOf(typeof(ICollection<>)) ?? type.ArgumentsOf(typeof(IReadOnlyCollection<>))) is not null,
         (type.ArgumentsOf(typeof(IDictionary<,>)) ?? type.ArgumentsOf(typeof(IReadOnlyDictionary<,>))) is { } pair
-            ? typeof(KeyValuePair<,>).MakeGenericType(pair).GetProperty("Value")
+            ? typeof(CollectionGuard).GetMethod(nameof(ListValues), BindingFlags.Static | BindingFlags.NonPublic)!
+                .MakeGenericMethod(pair).CreateDelegate<Func<object, IEnumerable>>()
             : null));
+
+    // The untyped enumerator of a dictionary may list something else than its pairs, as that of JObject does.
+    private static IEnumerable<object?> ListValues<TKey, TValue>(object dictionary) =>
+        ((IEnumerable<KeyValuePair<TKey, TValue>>)dictionary).Select(pair => (object?)pair.Value);
 
     internal sealed record Ancestor(object Value, Ancestor? Parent, int Depth)
     {
@@ -118,7 +123,7 @@ internal sealed class CollectionGuard(JsonSerializerOptions plain) : JsonConvert
     private sealed record Collection(Type ItemType, bool IsDictionary);
 
     /// <summary>What a runtime type holds.</summary>
-    private sealed record Instance(string? Loss, bool IsMaterialized, PropertyInfo? ValueOfPair);
+    private sealed record Instance(string? Loss, bool IsMaterialized, Func<object, IEnumerable>? ListValues);
 
     private sealed class Refusal<T>(string loss) : JsonConverter<T>
     {

@@ -73,7 +73,7 @@ internal sealed partial class PayloadTests
         RefusesToWrite(new[] { 1 }.GroupBy(it => it), "Key would be lost");
         RefusesToWrite(new[] { 1 }.ToLookup(it => it), "Key would be lost");
         RefusesToWrite(new NameValueCollection { ["a"] = "b" }, "use a dictionary");
-        RefusesToWrite(new Dictionary<string, Token> { ["amount"] = new Leaf(1990) }, "Leaf would be written as []");
+        RefusesToWrite(new Branch(new() { ["amount"] = new Leaf(1990) }), "Leaf would be written as []");
 
         Writes(As<Page?>(null), "{'value':null}");
         Writes(As<List<int>>(new Numbers { 1 }), One);
@@ -218,7 +218,7 @@ internal sealed class Ring : IEnumerable<int>
     }
 }
 
-// Like Json.NET's JToken and JValue.
+// Like Json.NET's JToken, JValue and JObject.
 internal abstract class Token : IEnumerable<Token>
 {
     public IEnumerator<Token> GetEnumerator() => Enumerable.Empty<Token>().GetEnumerator();
@@ -226,6 +226,18 @@ internal abstract class Token : IEnumerable<Token>
 }
 
 internal sealed class Leaf(int value) : Token { public override string ToString() => $"{value}"; }
+
+internal sealed class Branch(Dictionary<string, Token> children) : Token, IReadOnlyDictionary<string, Token>
+{
+    public int Count => children.Count;
+    public IEnumerable<string> Keys => children.Keys;
+    public IEnumerable<Token> Values => children.Values;
+    public Token this[string key] => children[key];
+    public bool ContainsKey(string key) => children.ContainsKey(key);
+    public bool TryGetValue(string key, out Token value) => children.TryGetValue(key, out value!);
+    public new IEnumerator<KeyValuePair<string, Token>> GetEnumerator() => children.GetEnumerator();
+    IEnumerator IEnumerable.GetEnumerator() => Values.GetEnumerator();
+}
 
 [JsonConverter(typeof(Constant<ConvertedPage>))]
 internal sealed class ConvertedPage : List<int> { public string? Cursor { get; set; } }
