@@ -40,8 +40,8 @@ function describePrisma(client, database) {
   };
 }
 
-// Tests hold a job for longer than Prisma's default of 5 s.
-const transactionOptions = { timeout: 600_000 };
+// Tests hold a job for longer than Prisma's default of 5 s, and queue jobs for fewer connections than they need.
+const transactionOptions = { timeout: 600_000, maxWait: 600_000 };
 
 const POSTGRESQL = {
   async pg(url, options) {
@@ -83,6 +83,26 @@ const POSTGRESQL = {
     const adapter = new PrismaPg({ connectionString: url, max: 20 });
     const client = new PrismaClient({ adapter, transactionOptions });
     return describePrisma(client, postgresql.prisma(client, options));
+  },
+  // As in the library's README.
+  async sequelize(url, options) {
+    const { QueryTypes, Sequelize } = await import("sequelize");
+    const sequelize = new Sequelize(url, { logging: false, pool: { max: 20 } });
+    const runStatement = (sql, bind, transaction) =>
+      sequelize.query(sql, { bind, transaction, type: QueryTypes.SELECT, useMaster: true });
+    return {
+      database: postgresql.custom(runStatement, options),
+      canOnlyJoin: true,
+      handle: sequelize,
+      close: () => sequelize.close(),
+      transact: (body) => sequelize.transaction(body),
+      execute: (transaction, statement) => sequelize.query(statement, { transaction }),
+    };
+  },
+  async custom(url, options) {
+    const driver = await POSTGRESQL.pg(url);
+    const runStatement = async (sql, parameters, client = driver.handle) => (await client.query(sql, parameters)).rows;
+    return { ...driver, database: postgresql.custom(runStatement, options), canOnlyJoin: true };
   },
 };
 
@@ -128,6 +148,16 @@ const SQLITE = {
     const { PrismaClient } = await import("./generated/sqlite/index.js");
     const open = () => new PrismaClient({ adapter: new PrismaBetterSqlite3({ url: path }), transactionOptions });
     return describePrisma(open(), sqlite.prisma(open, options));
+  },
+  async custom(path, options) {
+    const driver = await SQLITE.pg(path);
+    function runStatement(sql, parameters, db = driver.handle) {
+      const statement = db.prepare(sql);
+      if (statement.reader) return statement.all(parameters);
+      statement.run(parameters);
+      return [];
+    }
+    return { ...driver, database: sqlite.custom(runStatement, options), canOnlyJoin: true };
   },
 };
 

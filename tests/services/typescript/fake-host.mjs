@@ -8,6 +8,8 @@ import { WebSocketServer } from "ws";
 
 const WELCOME = { frame: "welcome", protocol: 1, lease_ms: 15_000, max_result_bytes: 1e7, max_messages: 1000 };
 
+const SCOPE = "0123456789abcdef";
+
 /** Emits each frame under its kind, a result under its run's id, and `stopping` for a concurrency of 0. */
 class FakeHost extends EventEmitter {
   #socket;
@@ -30,17 +32,25 @@ class FakeHost extends EventEmitter {
   }
 
   /** Returns the `result` frame. `data` is the payload's JSON text. */
-  async run({ data = "{}", time_ms = 300_000, ...attributes } = {}) {
+  async run({ data = "{}", time_ms = 300_000, types = ["Test"], ...attributes } = {}) {
     await this.connected;
     const run = randomUUID();
     const event = JSON.stringify({
       ...{ specversion: "1.0", id: run, source: "/endpoints/billing", type: "Test", spragendpoint: "billing" },
       ...{ spragattempt: 1, spragdelivery: 1, spragkey: randomBytes(32).toString("hex"), spragdispatched: "1" },
-      ...{ datacontenttype: "application/json", ...attributes },
+      ...{ spragdigest: SCOPE.repeat(4), datacontenttype: "application/json", ...attributes },
     });
-    const head = JSON.stringify({ frame: "run", run, types: ["Test"], time_ms });
+    const head = JSON.stringify({ frame: "run", run, types, time_ms });
     this.#socket.send(`${head.slice(0, -1)},"event":${event.slice(0, -1)},"data":${data}}}`);
     return (await once(this, run))[0];
+  }
+
+  erase(sessions) {
+    return this.run({
+      types: ["sprag.forget"],
+      type: "sprag.forget",
+      data: JSON.stringify({ sessions, scope: SCOPE }),
+    });
   }
 }
 
@@ -55,9 +65,9 @@ export async function startFakeHost(context, { server = createServer(), welcome 
 }
 
 /** Runs a worker in this process, against a fake host of its own. `logs` emits `line`. */
-export async function startWorker(context, handlers, { welcome, ...options } = {}) {
+export async function startWorker(context, handlers, { welcome, databases, ...options } = {}) {
   const host = await startFakeHost(context, { welcome });
-  const service = createService({ handlers });
+  const service = createService({ handlers, databases });
   const logs = new EventEmitter();
   const log = (line) => logs.emit("line", line);
   const running = service.run({ handler: "billing", url: host.url, token: "secret", log, ...options });

@@ -1,51 +1,24 @@
-// The adapters of `once`. DATABASE_URL names a PostgreSQL database, in which each test gets a schema.
+// The adapters of `once`.
 
 import assert from "node:assert/strict";
-import { randomUUID } from "node:crypto";
 import { EventEmitter, once } from "node:events";
-import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, describe, test } from "node:test";
-import { deliver, postgresql, sqlite } from "@sprag/client/service";
+import { describe, test } from "node:test";
+import { deliver, discard, postgresql, sqlite } from "@sprag/client/service";
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
-import { openDriver } from "./drivers.mjs";
+import {
+  DONE,
+  admin,
+  createUrl,
+  open,
+  openWithTables,
+  readColumn,
+  run,
+  runJob,
+  withoutOptional,
+} from "./databases.mjs";
 import { startWorker } from "./fake-host.mjs";
-
-assert.ok(process.env.DATABASE_URL, "set DATABASE_URL");
-const withoutOptional = !existsSync(new URL("generated", import.meta.url)) && "needs the optional packages";
-const admin = new pg.Pool({ connectionString: process.env.DATABASE_URL, allowExitOnIdle: true });
-const directory = mkdtempSync(join(tmpdir(), "sprag-once-"));
-after(() => rmSync(directory, { recursive: true }));
-
-async function createUrl(dialect) {
-  const name = `test_${randomUUID().replaceAll("-", "")}`;
-  if (dialect === "sqlite") return `sqlite:${join(directory, name)}`;
-  await admin.query(`CREATE SCHEMA ${name}`);
-  const url = new URL(process.env.DATABASE_URL);
-  url.searchParams.set("options", `-c search_path=${name}`);
-  return url.href;
-}
-
-/** A driver on an empty database. Its connections end with the test. */
-async function open(context, name, dialect, options, url) {
-  url ??= await createUrl(dialect);
-  const driver = await openDriver(name, url, options);
-  context.after(() => driver.close?.());
-  return { ...driver, url };
-}
-
-async function openWithTables(...parameters) {
-  const driver = await open(...parameters);
-  await driver.database.createTables();
-  return driver;
-}
-
-const run = (handler, message = {}) => deliver({ Test: handler }, { type: "Test", ...message });
-const runJob = (target, job = () => {}, message = {}) => run((received) => received.once(target, job), message);
-const DONE = { result: "done" };
 
 /** Starts a job that stays in its transaction until `release`. */
 async function holdJob(target) {
@@ -120,6 +93,19 @@ for (const dialect of ["postgresql", "sqlite"]) {
         assert.deepEqual([result.kind, result.reply], ["once-aborted", undefined]);
       });
 
+      test("a failed job is undone even if the handler commits the joined transaction", async (context) => {
+        const { database, transact, execute, url } = await openWithTables(context, name, dialect);
+        await transact((tx) => execute(tx, "CREATE TABLE payments (amount int)"));
+        async function job(tx) {
+          await execute(tx, "INSERT INTO payments VALUES (100)");
+          throw new Error("declined");
+        }
+        const handler = (message) => transact((tx) => assert.rejects(message.once(database.join(tx), job)));
+        assert.equal((await run(handler, { id: "m" })).text, "declined");
+        assert.deepEqual(await readColumn(url, "SELECT amount FROM payments"), []);
+        assert.deepEqual(await runJob(database, undefined, { id: "m" }), DONE);
+      });
+
       test("the result waits for a once that the handler has not awaited", async (context) => {
         const { database } = await openWithTables(context, name, dialect);
         const result = await run((message) => void message.once(database, () => Promise.reject(new Error("late"))));
@@ -169,13 +155,13 @@ for (const dialect of ["postgresql", "sqlite"]) {
 
 for (const [name, adapt, execute] of [
   ["pg", postgresql.pg, (client, statement) => client.query(statement)],
-  ["drizzle", (pool, options) => postgresql.drizzle(drizzle(pool), options), (tx, statement) => tx.execute(statement)],
+  ["drizzle", (pool) => postgresql.drizzle(drizzle(pool)), (tx, statement) => tx.execute(statement)],
 ]) {
   describe(`the pool of ${name}`, () => {
-    async function openPool(context, options) {
+    async function openPool(context) {
       const pool = new pg.Pool({ connectionString: await createUrl("postgresql"), max: 1 });
       context.after(() => pool.end());
-      const database = adapt(pool, options);
+      const database = adapt(pool);
       await database.createTables();
       return { pool, database };
     }
@@ -205,8 +191,15 @@ for (const [name, adapt, execute] of [
       await late;
     });
 
-    test("prepare: false leaves no prepared statement", async (context) => {
-      const { pool, database } = await openPool(context, { prepare: false });
+    test("a connection to a standby is transient, and leaves the pool", async (context) => {
+      const { pool, database } = await openPool(context);
+      await pool.query("SET default_transaction_read_only = on");
+      assert.equal((await runJob(database, assert.fail)).result, "transient");
+      assert.deepEqual(await runJob(database), DONE);
+    });
+
+    test("once leaves no prepared statement", async (context) => {
+      const { pool, database } = await openPool(context);
       assert.deepEqual(await runJob(database), DONE);
       assert.deepEqual((await pool.query("SELECT name FROM pg_prepared_statements")).rows, []);
     });
@@ -223,9 +216,24 @@ test("adapters refuse a connection that jobs would share", async () => {
 test("adapters refuse another driver's object, and once refuses a bare pool", async () => {
   assert.throws(() => postgresql.drizzle(admin), /drizzle-orm\/node-postgres/);
   assert.throws(() => sqlite.kysely(admin), /Kysely instance/);
-  assert.throws(() => postgresql.prisma(admin), /PrismaClient/);
+  assert.throws(() => postgresql.prisma(admin), /PrismaClient of Prisma 7.*Prisma 8/);
   assert.throws(() => sqlite.drizzle(() => drizzle(admin)), /better-sqlite3/);
   assert.match((await runJob(admin)).text, /needs an adapter/);
+});
+
+test("Prisma's wait for a connection is transient when it times out", { skip: withoutOptional }, async (context) => {
+  const { PrismaPg } = await import("@prisma/adapter-pg");
+  const { PrismaClient } = await import("./generated/postgresql/index.js");
+  const client = new PrismaClient({
+    adapter: new PrismaPg({ connectionString: process.env.DATABASE_URL, max: 1 }),
+    transactionOptions: { maxWait: 1 },
+  });
+  context.after(() => client.$disconnect());
+  async function whileConnectionIsTaken() {
+    assert.equal((await runJob(postgresql.prisma(client), assert.fail)).result, "transient");
+    assert.equal((await run(() => client.$transaction(assert.fail))).result, "transient");
+  }
+  await client.$transaction(whileConnectionIsTaken, { maxWait: 600_000, timeout: 600_000 });
 });
 
 test("a synchronous SQLite transaction cannot be joined", { skip: withoutOptional }, async (context) => {
@@ -237,6 +245,38 @@ test("a synchronous SQLite transaction cannot be joined", { skip: withoutOptiona
     assert.match(result.text, /not in a transaction/);
   }
   assert.deepEqual(db.all("SELECT marker FROM sprag_markers"), []);
+});
+
+test("deliver tells a repeat from another message with the same id", async (context) => {
+  const { database } = await openWithTables(context, "pg", "postgresql");
+  const handlers = { "*": (message) => message.once(database, () => {}) };
+  const first = { id: "m", type: "Paid", session: "ada", json: 100 };
+  assert.deepEqual([await deliver(handlers, first), await deliver(handlers, first)], [DONE, DONE]);
+  for (const change of [{ type: "Refunded" }, { session: "bob" }, { session: undefined }, { json: 101 }]) {
+    assert.equal((await deliver(handlers, { ...first, ...change })).kind, "once-conflict");
+  }
+});
+
+test("after-once lists the refused effects, within a limit", async (context) => {
+  const { database } = await openWithTables(context, "pg", "postgresql");
+  const { kind, text } = await run(async (message) => {
+    await message.once(database, () => {});
+    assert.throws(() => message.cancelTimer("reminder"));
+    assert.throws(() => message.setTimer("survey", 1, { type: "Ask" }));
+    const mail = { entity: "mail", type: "Paid", body: "a".repeat(1000) };
+    for (let count = 0; count < 20; count++) assert.throws(() => message.publish(mail));
+    discard("old");
+  });
+  assert.equal(kind, "after-once");
+  assert.match(text, /of the timer "reminder"; the timer "survey" of type "Ask"; a message of type "Paid" to "mail"/);
+  assert.match(text, /with the body "a{199}\.\.\.; and 3 more$/);
+});
+
+test("sprag forget fails if the application has not stated its databases", async (context) => {
+  const { host } = await startWorker(context, { "*": assert.fail });
+  const { result } = await host.erase(["ada"]);
+  assert.equal(result.kind, "once-setup");
+  assert.match(result.text, /databases.*empty list/);
 });
 
 test("an effect from concurrent code while the job runs rolls the job back", async (context) => {

@@ -5,8 +5,18 @@ import { existsSync } from "node:fs";
 import { get } from "node:http";
 import { createService, deadLetter, discard, failed, transient } from "@sprag/client/service";
 
-const { CONCURRENCY, STOP_MS, UNHEALTHY_MS, ECHO_TYPES, DRIVER = "pg", DATABASE_URL } = process.env;
-const driver = DATABASE_URL ? await (await import("./drivers.mjs")).openDriver(DRIVER, DATABASE_URL) : undefined;
+const { CONCURRENCY, STOP_MS, UNHEALTHY_MS, ECHO_TYPES, DRIVER = "pg", DATABASE_URL, ISOLATION } = process.env;
+
+function withIsolation(address) {
+  if (ISOLATION === undefined || address.startsWith("sqlite:")) return address;
+  const url = new URL(address);
+  url.searchParams.set("options", `-c default_transaction_isolation=${ISOLATION}`);
+  return url.href;
+}
+
+const driver = DATABASE_URL
+  ? await (await import("./drivers.mjs")).openDriver(DRIVER, withIsolation(DATABASE_URL))
+  : undefined;
 await driver?.database.createTables();
 
 function toContent(step) {
@@ -61,7 +71,7 @@ const OPERATIONS = {
   catch: (step, message, transaction) => perform(step.steps, message, transaction).catch(() => {}),
   once(step, message) {
     const job = (transaction) => perform(step.steps, message, transaction);
-    if (!step.join) return message.once(driver.database, job);
+    if (!step.join && !driver.canOnlyJoin) return message.once(driver.database, job);
     return driver.transact((transaction) => message.once(driver.database.join(transaction), job));
   },
   sql: (step, message, transaction) => driver.execute(transaction, step.statement),
