@@ -10,6 +10,8 @@ const TRANSIENT_SQLSTATES = new Set([
 ]);
 // Unreachable server, three timeouts, closed connection, write conflict, too many connections
 const TRANSIENT_PRISMA_CODES = new Set(["P1001", "P1002", "P1008", "P2024", "P1017", "P2034", "P2037"]);
+// No connection was free within `maxWait`. Its code, P2028, is also that of a job that exceeds its own timeout.
+const PRISMA_MAX_WAIT = "Unable to start a transaction in the given time";
 const TRANSIENT_PRISMA_KINDS = new Set(["DatabaseNotReachable", "ConnectionClosed", "SocketTimeout"]);
 const TRANSIENT_SEQUELIZE_NAMES = new Set([
   ...["SequelizeConnectionRefusedError", "SequelizeHostNotFoundError", "SequelizeHostNotReachableError"],
@@ -55,6 +57,7 @@ function isTransient(error) {
     (isPostgresql && TRANSIENT_SQLSTATES.has(codeOf(error))) ||
     codeOf(error).startsWith("SQLITE_BUSY") ||
     (error.clientVersion !== undefined && TRANSIENT_PRISMA_CODES.has(error.code ?? error.errorCode)) ||
+    (error.code === "P2028" && messageOf(error).includes(PRISMA_MAX_WAIT)) ||
     TRANSIENT_PRISMA_KINDS.has(error.kind) ||
     TRANSIENT_SEQUELIZE_NAMES.has(error.name) ||
     (isFromSequelize(error) && TRANSIENT_NETWORK_CODES.has(error.original?.code)) ||

@@ -1,7 +1,5 @@
 // The drivers of the ORMs that have one interface for both dialects.
 
-import { transient } from "./results.js";
-
 /** @import { Driver, Query } from "./database.js" */
 
 /** @type {(db: any) => Driver} */
@@ -38,19 +36,7 @@ export function prismaDriver(client) {
   const queryIn = (transaction) => async (text, values) => transaction.$queryRawUnsafe(text, ...values);
 
   return {
-    async transact(body) {
-      let hasBegun = false;
-      try {
-        await client.$transaction((/** @type {any} */ tx) => {
-          hasBegun = true;
-          return body(tx, queryIn(tx));
-        });
-      } catch (cause) {
-        // Later, the same code means that the job has exceeded the transaction's timeout.
-        if (hasBegun || /** @type {any} */ (cause)?.code !== "P2028") throw cause;
-        throw transient("Prisma found no free connection within its maxWait", { cause });
-      }
-    },
+    transact: (body) => client.$transaction((/** @type {any} */ tx) => body(tx, queryIn(tx))),
     join: async (tx) => (tx?.$queryRawUnsafe && !tx.$connect ? queryIn(tx) : undefined),
   };
 }
