@@ -12,6 +12,7 @@ from fixture import LIMIT, until
 from hosts import Host
 from injector import Injector
 from overlaps import check_blame, check_overlaps, find_overlaps
+from postgres_server import PostgresServer
 from services import BACKGROUND
 from transfers import SCHEMA, Transfer, find_violations, plan_transfer
 
@@ -23,8 +24,11 @@ Fault = tuple[Any, ...]
 
 
 class History:
-    def __init__(self) -> None:
-        self.ledger = Database()
+    def __init__(self, ledger_server: PostgresServer | None = None) -> None:
+        """With a server of its own, the ledger can get faults."""
+        self.ledger = Database(server=ledger_server)
+        # An application's own BEGIN can fail before it calls `once`, and a transfer's script would ignore that error.
+        self.may_join = ledger_server is None
         self.ledger.execute_script(SCHEMA)
         self.injector = Injector(self.ledger)
         self.cluster, self.server = self.injector.cluster, self.injector.server
@@ -43,7 +47,7 @@ class History:
         with self.cluster.engine.connect() as connection, connection.transaction():
             connection.cursor().executemany(
                 "SELECT sprag_send('transfers', %s::json, type => 'Script', id => %s, session => %s)",
-                [(transfer.encode(self.server.url), transfer.id, transfer.session) for transfer in transfers],
+                [(it.encode(self.server.url, self.may_join), it.id, it.session) for it in transfers],
             )
 
     def feed_sessions(self) -> None:
@@ -149,6 +153,7 @@ class History:
             "jobs": len(self.server.jobs),
             "overlaps": len(find_overlaps(self.server.jobs)),
             "repeats": sum(instance.repeats for instance in self.server.instances.values()),
+            "transient": sum(instance.transient_results for instance in self.server.instances.values()),
             "deaths": len(self.injector.deaths),
             "healthy blamed": sum(not transfer.is_deadly for transfer in self.blamed),
         }

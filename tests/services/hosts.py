@@ -44,9 +44,18 @@ class Host(fixture.Host):
 
     def print(self, *arguments: str) -> str:
         """Runs a command, and returns the output that a user sees."""
-        result = subprocess.run([SPRAG, *arguments], cwd=self.directory, timeout=LIMIT, capture_output=True, text=True)
+        result = self.run_command(*arguments)
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
+
+    def print_failure(self, *arguments: str) -> str:
+        """Runs a command that must fail, and returns its output and its errors."""
+        result = self.run_command(*arguments)
+        assert result.returncode != 0, result.stdout + result.stderr
+        return result.stdout + result.stderr
+
+    def run_command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run([SPRAG, *arguments], cwd=self.directory, timeout=LIMIT, capture_output=True, text=True)
 
     def request(self, path: str, body: object = None) -> tuple[int, Any]:
         headers = {"authorization": f"Bearer {self.token}", "content-type": "application/json"}

@@ -1,7 +1,7 @@
 """The faults of the history check.
 
 A worker's fault first holds a job at a chosen point, so it hits a running job on a machine of any speed. The faults of
-the hosts and of nginx hit all running jobs, which pause at random points.
+the hosts, of nginx and of the ledger hit all running jobs, which pause at random points.
 """
 
 import signal
@@ -96,7 +96,9 @@ class Injector:
     @contextmanager
     def hold(self, worker: int, point: Point, fails: bool = False) -> Iterator[tuple[Job, Callable[[], None]]]:
         """Reserves the worker, and holds its next job at the point. Yields it with a function to release it early."""
-        trap = self.traps[worker] = Trap(point, fails)
+        trap = Trap(point, fails)
+        # A fault of the ledger may be waiting for the same worker.
+        self.wait(lambda: self.traps.setdefault(worker, trap) is trap)
         self.wait(trap.job.done)
         try:
             yield trap.job.result(), trap.is_released.set
@@ -209,6 +211,31 @@ class Injector:
     def stall_database(self, host: Host, seconds: float) -> None:
         with self.cluster.disturb_host(host), self.cluster.database_relays[host].stall():
             self.last_for(seconds)
+
+    # The faults of the application's database
+
+    def terminate_connections(self, share: float) -> None:
+        self.cluster.ledger.query(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
+            " WHERE datname = current_database() AND pid <> pg_backend_pid() AND random() < ?",
+            share,
+        )
+
+    def terminate_during_job(self, worker: int) -> None:
+        """Ends all connections while a job is between its debit and its credit."""
+        with self.hold(worker, Point.BEFORE_CREDIT):
+            self.terminate_connections(1)
+
+    def terminate_at_random(self, seconds: int) -> None:
+        """Ends about a third of the connections per second, whatever they are doing."""
+        for _ in range(seconds * 10):
+            self.terminate_connections(0.04)
+            self.last_for(0.1)
+
+    def restart_ledger(self, mode: signal.Signals, seconds: float) -> None:
+        self.cluster.ledger.server.stop(mode)
+        self.last_for(seconds)
+        self.cluster.ledger.server.start()
 
     # The faults of nginx
 

@@ -51,7 +51,7 @@ class Instance(Process):
         self.renewals: list[tuple[float, float]] = []
         # For each `run` frame, its event's id and its time.
         self.runs: list[tuple[str, float]] = []
-        self.repeats = 0
+        self.repeats = self.transient_results = 0
         self.has_announced_stop = False
         self.exited_at = math.inf
         self.has_exited = threading.Event()
@@ -84,6 +84,7 @@ class Instance(Process):
                     self.runs.append((frame["event"]["id"], monotonic()))
                 case "result":
                     self.repeats += bool(frame.get("repeat"))
+                    self.transient_results += frame["result"]["result"] == "transient"
 
         return read_frames(Side.SERVER, receive), read_frames(Side.CLIENT, receive)
 

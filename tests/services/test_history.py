@@ -9,6 +9,7 @@ from combinations import IS_SOAK
 from history import SEED, Fault, History
 from hosts import needs_host
 from injector import BRIEF, LONG
+from postgres_server import CRASH, FAST_SHUTDOWN, PostgresServer
 from transfers import Point
 
 # These triggers each disable one safeguard, without a change to the product.
@@ -53,8 +54,20 @@ def plan_short(history: History) -> list[list[Fault]]:
     ]
 
 
+def plan_short_for_ledger(history: History) -> list[list[Fault]]:
+    faults = history.injector
+    of_ledger: list[Fault] = [(faults.terminate_during_job, 0), (faults.terminate_at_random, 5)]
+    of_ledger += [(faults.restart_ledger, mode, 1) for mode in (FAST_SHUTDOWN, CRASH)]
+    return [of_ledger, [(faults.kill_worker, 2, Point.END)], [(faults.kill_host, history.cluster.hosts[0])]]
+
+
+def shuffle(lanes: list[list[Fault]]) -> list[list[Fault]]:
+    generator = random.Random(SEED)
+    return [generator.sample(lane, len(lane)) for lane in lanes]
+
+
 def plan_long(history: History) -> list[list[Fault]]:
-    """Each process gets each of its faults, in an order that the seed chooses."""
+    """Each process gets each of its faults."""
     faults = history.injector
     of_worker: list[Fault] = [(faults.block_job, 40), (faults.freeze_worker, BRIEF), (faults.freeze_worker, LONG)]
     of_worker += [(faults.restart_worker, is_deployment) for is_deployment in (False, True)]
@@ -78,8 +91,18 @@ def plan_long(history: History) -> list[list[Fault]]:
     lanes = [[(fault, worker, *rest) for fault, *rest in of_worker] for worker in range(len(WORKERS))]
     lanes.append([(fault, host, *rest) for fault, *rest in of_host for host in history.cluster.hosts] + of_nginx)
     lanes.append([(history.send_deadly_job, f"deadly{number}") for number in range(3)])
-    generator = random.Random(SEED)
-    return [generator.sample(lane, len(lane)) for lane in lanes]
+    return lanes
+
+
+def plan_long_for_ledger(history: History) -> list[list[Fault]]:
+    """The ledger's faults run beside all others that need no operator."""
+    faults = history.injector
+    needs_operator = (faults.fail_job, faults.cut_off_worker, history.send_deadly_job)
+    lanes = [[fault for fault in lane if fault[0] not in needs_operator] for lane in plan_long(history)]
+    of_ledger: list[Fault] = [(faults.terminate_during_job, worker) for worker in range(len(WORKERS))]
+    of_ledger += [(faults.terminate_at_random, 20)] * 4
+    of_ledger += [(faults.restart_ledger, mode, time) for mode in (FAST_SHUTDOWN, CRASH) for time in (0, BRIEF, LONG)]
+    return [*lanes, of_ledger]
 
 
 @needs_host
@@ -106,7 +129,7 @@ class Histories(unittest.TestCase):
 
     @unittest.skipUnless(IS_SOAK, "takes minutes")
     def test_a_long_history(self) -> None:
-        self.check_history(plan_long(self.history))
+        self.check_history(shuffle(plan_long(self.history)))
 
     @unittest.skipUnless(IS_SOAK, "tests the check itself")
     def test_the_check_fails_without_the_holder(self) -> None:
@@ -126,3 +149,32 @@ class Histories(unittest.TestCase):
         self.history.ledger.execute_script(WITHOUT_FENCE)
         violations = self.history.run([[(self.history.injector.cut_off_worker, 0, Point.BEGIN)]])
         self.assertRegex("\n".join(violations), r"skipped \S+ committed after")
+
+
+@needs_host
+@unittest.skipUnless(WORKERS, "SPRAG_SERVICES selects no service on PostgreSQL")
+class LedgerFaults(unittest.TestCase):
+    """The application's database loses its connections and restarts. No event may need an operator."""
+
+    maxDiff = 4000
+
+    def setUp(self) -> None:
+        server = PostgresServer()
+        self.addCleanup(server.stop)
+        self.history = History(server)
+        self.addCleanup(self.history.close)
+        self.history.cluster.start()
+
+    def check_history(self, lanes: list[list[Fault]]) -> None:
+        violations, counts = self.history.run(lanes), self.history.count()
+        print(f"{counts} ... ", end="", file=sys.stderr)
+        self.assertEqual((violations, self.history.resubmitted), ([], set()), f"SPRAG_SEED={SEED}")
+        # The faults must have had their effects.
+        self.assertTrue(counts["transient"] and counts["repeats"], counts)
+
+    def test_a_short_history(self) -> None:
+        self.check_history(plan_short_for_ledger(self.history))
+
+    @unittest.skipUnless(IS_SOAK, "takes minutes")
+    def test_a_long_history(self) -> None:
+        self.check_history(shuffle(plan_long_for_ledger(self.history)))

@@ -57,7 +57,7 @@ class Transfer:
     def id(self) -> str:
         return f"{self.session}-{self.number}"
 
-    def encode(self, url: str) -> str:
+    def encode(self, url: str, may_join: bool) -> str:
         """The body of its `Script`. A job fails with the error of `once` even if it catches it to report its end."""
 
         def call(point: Point) -> Step:
@@ -69,7 +69,7 @@ class Transfer:
             sql(f"UPDATE accounts SET balance = balance + {self.amount} WHERE id = {self.payee}"),
             sql(f"INSERT INTO applied VALUES ('{self.id}')"),
             publish("Transferred", "transferred", text=self.id),
-            join=self.number % 2 == 1,
+            join=may_join and self.number % 2 == 1,
         )
         steps = [call(Point.BEGIN), EXIT if self.is_deadly else self.blocker.step, catch(transaction), call(Point.END)]
         return json.dumps({"steps": steps})
