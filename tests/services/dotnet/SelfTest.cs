@@ -12,7 +12,11 @@ internal static class SelfTest
         var failures = 0;
         Type[] classes =
         [
-            typeof(ConnectionTests), typeof(HandlerTests), typeof(HostingTests), typeof(MarkerTests), typeof(OnceTests),
+            typeof(ConnectionTests),
+            typeof(HandlerTests),
+            typeof(HostingTests),
+            typeof(MarkerTests),
+            typeof(OnceTests),
             typeof(TransactionTests),
         ];
         foreach (var test in classes.SelectMany(type => type.GetMethods(BindingFlags.Public | BindingFlags.Static)))
