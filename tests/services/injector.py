@@ -57,6 +57,7 @@ class Injector:
         # The jobs that have ended their process.
         self.deaths: list[Job] = []
         self.failed_on_purpose: set[Transfer] = set()
+        self.has_disturbed_ledger = False
 
     def intercept(self, job: Job, point: Point) -> bool:
         transfer = job.transfer
@@ -127,7 +128,11 @@ class Injector:
         for worker in list(self.cluster.workers):
             if worker.has_exited.is_set():
                 code = worker.process.returncode
-                assert code in (0, -signal.SIGKILL), f"{worker} has exited with {code}:\n{worker.log.read_text()}"
+                # A test service creates its tables before it is ready, and exits if it cannot.
+                is_expected = code in (0, -signal.SIGKILL) or (
+                    self.has_disturbed_ledger and "ready" not in worker.lines
+                )
+                assert is_expected, f"{worker} has exited with {code}:\n{worker.log.read_text()}"
                 self.cluster.replace(worker)
 
     # The faults of a worker
@@ -215,6 +220,7 @@ class Injector:
     # The faults of the application's database
 
     def terminate_connections(self, share: float) -> None:
+        self.has_disturbed_ledger = True
         self.cluster.ledger.query(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
             " WHERE datname = current_database() AND pid <> pg_backend_pid() AND random() < ?",
@@ -233,6 +239,7 @@ class Injector:
             self.last_for(0.1)
 
     def restart_ledger(self, mode: signal.Signals, seconds: float) -> None:
+        self.has_disturbed_ledger = True
         self.cluster.ledger.server.stop(mode)
         self.last_for(seconds)
         self.cluster.ledger.server.start()
