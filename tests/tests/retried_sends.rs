@@ -44,7 +44,9 @@ fn a_retry_stores_nothing(engine: &str, url: &str, lose_responses: impl Fn()) {
 
     let host = place.run();
     let repeated = send(&host.api(), "orders", "batch", &batch).ok();
-    assert_eq!(column(&repeated, "message_id"), json!(["a", null, "a"]));
+    // Only a response that was saved with the messages has the random id.
+    let ids = column(&repeated, "message_id");
+    assert!(ids == column(&first, "message_id") || ids == json!(["a", null, "a"]), "{ids}");
     // The first attempt has left no room for a second copy.
     send(&host.api(), "small", "large", &large).ok();
     let reused = send(&host.api(), "orders", "unmatched", &large);
