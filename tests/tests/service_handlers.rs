@@ -5,11 +5,16 @@
 mod answers;
 mod commands;
 mod connections;
+mod destinations;
+mod erasure;
+mod full_types;
 mod hosts;
 mod leases;
 mod listings;
+mod markers;
 mod memory;
 mod protocol;
+mod retention;
 mod scenarios;
 mod waiting;
 

@@ -120,6 +120,9 @@ pub struct ErasureCounts {
     pub state_keys: u64,
     pub shadow_examples: u64,
     pub live_events: u64,
+    /// The markers of `once` that services' workers have erased. A preview does not count them.
+    #[serde(default)]
+    pub markers: u64,
 }
 
 /// A workflow that waits for its call to an erased session.

@@ -18,7 +18,7 @@ use self::{
 use crate::{
     connector_tasks::EndpointView,
     failure::Failure,
-    hubs::HubsPart,
+    hubs::{HubUpdates, HubsPart},
     inventory::Inventory,
     kafka::connectors::KafkaConnectors,
     lifecycle::{Lifecycle, Part},
@@ -112,6 +112,7 @@ pub(crate) async fn assemble(
         host_file: Rc::clone(&persistent.host_file),
         began,
     };
+    let hub_updates = HubUpdates::new(config, &engine, &stores.resources, &stores.endpoints);
     let metrics = observers.telemetry.metrics(&services.operations);
 
     // Parts start, and their health checks are listed, in this order.
@@ -134,7 +135,7 @@ pub(crate) async fn assemble(
         Box::new(HandlerFolderPart { watcher: handlers.watcher, files }),
         Box::new(observers.hooks),
         Box::new(SchedulerPart(services.scheduler)),
-        Box::new(HubsPart(stores.worker_sockets)),
+        Box::new(HubsPart { sockets: stores.worker_sockets, updates: hub_updates }),
         Box::new(HttpPart { server, routes: services.routes, health: services.health, metrics }),
         Box::new(WorkerPart { worker, grace: config.host.shutdown_grace }),
         Box::new(announcement),

@@ -1,5 +1,6 @@
 //! Decides where the messages that an endpoint's handlers publish go, and whether they may.
 
+pub(crate) mod listing;
 pub(crate) mod lookup;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -112,6 +113,18 @@ impl EndpointDestinations {
         Ok(ResolvedDestination { prefix, entity: entity.clone() })
     }
 
+    /// The size limit of Service Bus, or of its emulation, at a destination. `None` stands for the endpoint's source.
+    fn service_bus_limit(&self, destination: Option<&Destination>) -> Option<usize> {
+        match destination {
+            Some(Destination::ServiceBus { namespace, .. }) => self.namespace_limits.get(namespace).copied(),
+            Some(Destination::Engine(_) | Destination::Sink(_)) => self.emulated_limit,
+            None => {
+                let own_namespace = self.home.as_ref().filter(|_| self.is_direct);
+                own_namespace.and_then(|name| self.namespace_limits.get(name).copied()).or(self.emulated_limit)
+            }
+        }
+    }
+
     /// The worker checks only the limits of the endpoint's own transport.
     fn check_engine_size(&self, entity: &EntityName, message: &Message) -> Result<(), Violation> {
         let (header, body) = codec::encode(message).map_err(|error| Violation::Invalid(error.to_string()))?;
@@ -168,18 +181,14 @@ impl Destinations for EndpointDestinations {
     }
 
     fn check_message(&self, name: &EntityName, message: &Message) -> Result<(), Violation> {
-        let own_namespace = self.home.as_ref().filter(|_| self.is_direct);
-        let own_limit = own_namespace.and_then(|name| self.namespace_limits.get(name).copied()).or(self.emulated_limit);
         let is_published = !message.is_timer() && name.as_str() != sprag_core::call::CALLER;
-        let limit = match is_published.then(|| self.find(name)).transpose().map_err(Violation::Invalid)? {
-            Some(Destination::ServiceBus { namespace, .. }) => self.namespace_limits.get(&namespace).copied(),
-            Some(Destination::Engine(entity)) if self.is_direct => {
-                self.check_engine_size(&entity, message)?;
-                self.emulated_limit
-            }
-            Some(_) => self.emulated_limit,
-            None => own_limit,
-        };
+        let destination = is_published.then(|| self.find(name)).transpose().map_err(Violation::Invalid)?;
+        if let Some(Destination::Engine(entity)) = &destination
+            && self.is_direct
+        {
+            self.check_engine_size(entity, message)?;
+        }
+        let limit = self.service_bus_limit(destination.as_ref());
         limit.map_or(Ok(()), |limit| limits::check_service_bus(message, limit))
     }
 }

@@ -1,5 +1,7 @@
 //! Creates the hub of each service handler, which its workers connect to, and keeps it running.
 
+mod updates;
+
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
@@ -17,6 +19,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+pub(crate) use self::updates::HubUpdates;
 use crate::{
     failure::Failure,
     lifecycle::{Part, StopPhase, StopStep},
@@ -69,12 +72,16 @@ pub(crate) fn attach(plan: &Plan, membership: &Membership, endpoints: &mut [Endp
     sockets
 }
 
-pub(crate) struct HubsPart(pub WorkerSockets);
+pub(crate) struct HubsPart {
+    pub sockets: WorkerSockets,
+    pub updates: HubUpdates,
+}
 
 impl Part for HubsPart {
     fn start(self: Box<Self>, stop: &Stop) -> Result<Vec<StopStep>, Failure> {
-        let sockets = self.0;
+        let Self { sockets, updates } = *self;
         let mut tasks = JoinSet::new();
+        updates.start(&mut tasks);
         for hub in sockets.hubs() {
             tasks.spawn(Arc::clone(hub).maintain());
             let (hub, stop) = (Arc::clone(hub), stop.clone());

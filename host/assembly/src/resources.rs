@@ -255,7 +255,7 @@ impl Resources {
         Arc::new(InboxOf::new(self.store(store)))
     }
 
-    fn destinations(&self, endpoint: &config::Endpoint, config: &Config) -> Arc<EndpointDestinations> {
+    pub(crate) fn destinations(&self, endpoint: &config::Endpoint, config: &Config) -> Arc<EndpointDestinations> {
         let locations = self.locations.get(&endpoint.name).cloned().unwrap_or_default();
         let max_body = largest_body(endpoint, config);
         Arc::new(EndpointDestinations::new(endpoint, config, self.engine.clone(), locations, max_body))

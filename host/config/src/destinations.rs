@@ -126,8 +126,17 @@ impl DestinationNames {
 
     /// The names and prefixes whose messages the engine leaves to the outbox.
     pub fn outside_engine(&self) -> BTreeSet<EntityName> {
-        let prefixes = self.namespaces.iter().filter_map(|name| self.prefix(name).ok());
-        prefixes.chain(self.sinks.iter().chain(&self.reply_outboxes).cloned()).collect()
+        self.namespace_prefixes().chain(self.sinks.iter().chain(&self.reply_outboxes).cloned()).collect()
+    }
+
+    /// The file's queues, topics and exchanges, and the Service Bus entities that its endpoints read.
+    pub fn known(&self) -> impl Iterator<Item = &EntityName> {
+        self.engine.iter().chain(&self.sinks).chain(self.sources.iter().map(|(_, entity)| entity))
+    }
+
+    /// The prefixes of the Service Bus namespaces, without those that are ambiguous.
+    pub fn namespace_prefixes(&self) -> impl Iterator<Item = EntityName> {
+        self.namespaces.iter().filter_map(|name| self.prefix(name).ok())
     }
 
     /// Whether this is the whole name of a queue, topic or exchange in the file.
@@ -182,13 +191,12 @@ impl DestinationNames {
     }
 
     fn unknown(&self, name: &EntityName) -> String {
-        let known = self.engine.iter().chain(&self.sinks).chain(self.sources.iter().map(|(_, entity)| entity));
         let mut text = format!("there is no queue or topic {name:?}");
         if let Some(namespace) = self.namespaces.first() {
             let entity = name.as_str().split_once(':').map_or(name.as_str(), |(_, entity)| entity);
             text.push_str(&format!("; for one on Service Bus, name its namespace, as in \"{namespace}:{entity}\""));
         }
-        if let Some(near) = nearest(name.as_str(), known.map(EntityName::as_str)) {
+        if let Some(near) = nearest(name.as_str(), self.known().map(EntityName::as_str)) {
             text.push_str(&format!("; did you mean {near:?}?"));
         }
         text

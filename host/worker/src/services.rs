@@ -14,8 +14,10 @@ mod hub;
 mod leases;
 mod listing;
 mod maintenance;
+mod markers;
 mod peer;
 mod records;
+mod retention;
 mod roster;
 mod run;
 
@@ -24,5 +26,7 @@ pub use erasure::erase_sessions;
 pub use frames::{Cause, Close, FrameLimits, Hello, HostFrame, JobResult, PROTOCOL, WorkerFrame};
 pub use hub::{Hub, HubConfig, LEASE};
 pub use listing::{WorkerInfo, list_workers};
+pub use markers::MarkersNotErased;
+pub use retention::{ServiceEndpoints, find_keep_since};
 pub use roster::{Room, Stall};
 pub use run::{Job, Outcome, Receipt};

@@ -9,6 +9,7 @@ mod callees;
 mod callers;
 mod calls;
 mod events;
+mod markers;
 mod queues;
 mod recordings;
 mod request;
@@ -123,6 +124,7 @@ impl Erasure for ErasureService {
         }
         not_reached.extend(room.err().map(|error| NotReached::new("no-room", error.to_string())));
         not_reached.extend(callee_notes);
+        not_reached.extend(job.find_services_without_workers().await?);
         job.report.running = job.find_unfinished().await?;
         job.count_queues(&job.selection.clone(), &[]).await?;
         job.visit_callers().await?;

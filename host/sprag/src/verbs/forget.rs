@@ -127,7 +127,7 @@ fn print(report: &ForgetReport) -> Result<(), Failure> {
     report.not_reached.iter().try_for_each(|place| output::line(&format!("  - {}", terminal::safe(&place.text))))
 }
 
-fn kinds(counts: &ErasureCounts) -> [(&'static str, u64); 23] {
+fn kinds(counts: &ErasureCounts) -> [(&'static str, u64); 24] {
     [
         ("active messages", counts.active_messages),
         ("scheduled messages", counts.scheduled_messages),
@@ -152,5 +152,6 @@ fn kinds(counts: &ErasureCounts) -> [(&'static str, u64); 23] {
         ("state keys", counts.state_keys),
         ("examples in shadow reports", counts.shadow_examples),
         ("live events", counts.live_events),
+        ("markers in services' databases", counts.markers),
     ]
 }

@@ -83,6 +83,7 @@ impl Hub {
             unanswered: 0,
             is_silent: false,
             reserved_for: None,
+            destinations: None,
             frames,
             close: Arc::clone(&close),
         })?;
@@ -150,7 +151,7 @@ impl Hub {
             Some(earlier) => drop(roster.remove(&earlier, outdated())),
             None => {}
         }
-        peer.send(self.welcome());
+        self.send_welcome(&mut peer);
         let unwanted = peer.jobs.iter().filter(|(_, job)| job.record.as_ref().is_none_or(|it| it.is_cancelled()));
         for run in Vec::from_iter(unwanted.map(|(run, _)| run.clone())) {
             peer.cancel(&run, None);

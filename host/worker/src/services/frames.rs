@@ -1,13 +1,15 @@
 //! The frames of `docs/reference/service-protocol.md`.
 
-use std::{borrow::Cow, collections::BTreeSet, time::Duration};
+use std::{borrow::Cow, collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{json, value::RawValue};
-use sprag_core::{excerpt::excerpt, ids::EventType};
+use sprag_core::{excerpt::excerpt, ids::EventType, time::Timestamp};
 
 pub const PROTOCOL: u32 = 1;
+/// The type of a run that erases markers. Every worker takes it, and no message may have it.
+pub(super) const FORGET: &str = "sprag.forget";
 /// A worker reconnects after this long without a `welcome`.
 pub(super) const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const MAX_CONCURRENCY: u32 = 10_000;
@@ -194,12 +196,15 @@ pub enum HostFrame {
     Welcome {
         lease: Duration,
         limits: FrameLimits,
+        /// A JSON object. `None` if the connection already has the latest one.
+        destinations: Option<Arc<str>>,
     },
     /// `event` is a CloudEvent in JSON.
     Run {
         run: String,
         types: Vec<EventType>,
         time: Duration,
+        keep_since: Timestamp,
         event: Bytes,
     },
     Done {
@@ -210,22 +215,24 @@ pub enum HostFrame {
 impl HostFrame {
     pub fn encode(&self) -> String {
         match self {
-            Self::Welcome { lease, limits: FrameLimits { max_run_bytes, max_result_bytes, max_messages } } => format!(
+            Self::Welcome { lease, limits, destinations } => format!(
                 concat!(
                     r#"{{"frame":"welcome","protocol":{},"lease_ms":{},"#,
-                    r#""max_run_bytes":{},"max_result_bytes":{},"max_messages":{}}}"#
+                    r#""max_run_bytes":{},"max_result_bytes":{},"max_messages":{}{}}}"#
                 ),
                 PROTOCOL,
                 lease.as_millis(),
-                max_run_bytes,
-                max_result_bytes,
-                max_messages
+                limits.max_run_bytes,
+                limits.max_result_bytes,
+                limits.max_messages,
+                destinations.as_ref().map(|json| format!(r#","destinations":{json}"#)).unwrap_or_default()
             ),
-            Self::Run { run, types, time, event } => format!(
-                r#"{{"frame":"run","run":{},"types":{},"time_ms":{},"event":{}}}"#,
+            Self::Run { run, types, time, keep_since, event } => format!(
+                r#"{{"frame":"run","run":{},"types":{},"time_ms":{},"keep_since_ms":{},"event":{}}}"#,
                 json!(run),
                 json!(types),
                 time.as_millis(),
+                keep_since.0,
                 String::from_utf8_lossy(event)
             ),
             Self::Done { run } => format!(r#"{{"frame":"done","run":{}}}"#, json!(run)),

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use sprag_core::{
     ids::{EventType, HandlerName},
     run::Version,
+    time::Timestamp,
 };
 use sprag_store::{Error, Store, membership::HostId};
 use tokio::{
@@ -23,6 +24,7 @@ use tokio::{
 use super::{
     frames::{FrameLimits, HostFrame},
     listing::{WorkerInfo, list_workers},
+    peer::Peer,
     records::{Lane, Records},
     roster::{Closed, Room, Roster, Stall},
 };
@@ -68,7 +70,10 @@ pub struct Hub {
     pub(super) renewal_due: Notify,
     pub(super) late_result_due: Notify,
     pub(super) cleanup_due: Notify,
+    pub(super) erasure_due: Notify,
     pub(super) late_result_room: Arc<Semaphore>,
+    destinations: Mutex<Option<Arc<str>>>,
+    keep_since: AtomicI64,
     runs: AtomicU64,
 }
 
@@ -83,7 +88,10 @@ impl Hub {
             renewal_due: Notify::new(),
             late_result_due: Notify::new(),
             cleanup_due: Notify::new(),
+            erasure_due: Notify::new(),
             late_result_room: Arc::new(Semaphore::new(LATE_RESULT_BYTES)),
+            destinations: Mutex::default(),
+            keep_since: AtomicI64::new(0),
             runs: AtomicU64::new(0),
         })
     }
@@ -94,6 +102,19 @@ impl Hub {
 
     pub fn limits(&self) -> FrameLimits {
         self.config.limits
+    }
+
+    /// Sets the JSON of `destinations`. Each connection gets it with its next `welcome`, unless it is unchanged.
+    pub fn set_destinations(&self, json: &str) {
+        let mut current = self.destinations.lock();
+        if current.as_deref() != Some(json) {
+            *current = Some(json.into());
+        }
+    }
+
+    /// Sets the time from which workers must keep their markers. Until the first call, they keep all.
+    pub fn set_keep_since(&self, time: Timestamp) {
+        self.keep_since.store(time.0.max(0), Relaxed);
     }
 
     pub fn room(&self) -> watch::Receiver<Room> {
@@ -129,12 +150,25 @@ impl Hub {
         MAX_HELLO_INTERVAL.min(self.config.lease / 3)
     }
 
-    pub(super) fn welcome(&self) -> HostFrame {
-        HostFrame::Welcome { lease: self.config.lease, limits: self.config.limits }
+    pub(super) fn send_welcome(&self, peer: &mut Peer) {
+        let latest = self.destinations.lock().clone();
+        let is_known = |latest: &Arc<str>| peer.destinations.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, latest));
+        let destinations = latest.clone().filter(|latest| !is_known(latest));
+        peer.destinations = latest;
+        peer.send(HostFrame::Welcome { lease: self.config.lease, limits: self.config.limits, destinations });
+    }
+
+    pub(super) fn keep_since(&self) -> Timestamp {
+        Timestamp(self.keep_since.load(Relaxed))
+    }
+
+    /// Unique among all hosts.
+    pub(super) fn new_id(&self) -> String {
+        format!("{}-{}", self.config.host.tag(), self.runs.fetch_add(1, Relaxed))
     }
 
     pub(super) fn new_run_id(&self, lane: &Lane) -> String {
-        lane.run_id(format_args!("{}-{}", self.config.host.tag(), self.runs.fetch_add(1, Relaxed)))
+        lane.run_id(&self.new_id())
     }
 
     /// Opens the run's lane on this host at once, and in the store a moment later.

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::{
-    frames::{Close, WELCOME_TIMEOUT},
+    frames::{Close, FORGET, WELCOME_TIMEOUT},
     hub::{Hub, KnownLease, KnownLeases},
     peer::{PeerId, covers},
     records::{Change, Ending, Lease, Row},
@@ -38,7 +38,11 @@ fn superseded() -> Close {
 impl Hub {
     /// Whether a worker with a lease on any host has one of these types. Unlike [`Self::types`], it misses no worker
     /// that has just connected. True while nobody has a lease, because the handler's types are then unknown.
+    /// Always false for a message that has the type of an erasure.
     pub async fn handles(&self, aliases: &[EventType]) -> Result<bool, Error> {
+        if aliases.iter().any(|alias| alias.as_str() == FORGET) {
+            return Ok(false);
+        }
         let is_known = || covers(&self.types.borrow(), aliases);
         if is_known() {
             return Ok(true);
@@ -85,7 +89,7 @@ impl Hub {
         let (mut roster, now) = (self.roster.lock(), Instant::now());
         for Renewal { id, answers, .. } in batch {
             let previous = roster.update(&id, |peer| {
-                (0..answers).for_each(|_| peer.send(self.welcome()));
+                (0..answers).for_each(|_| self.send_welcome(peer));
                 peer.unanswered -= answers;
                 peer.is_silent = false;
                 std::mem::replace(&mut peer.renewed_at, now)

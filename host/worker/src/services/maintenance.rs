@@ -3,6 +3,7 @@
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use sprag_clock::Backoff;
+use sprag_core::run::Version;
 use sprag_store::Error;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
@@ -23,7 +24,7 @@ const CLOSE_WAIT: Duration = Duration::from_secs(1);
 const RETRIES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 impl Hub {
-    /// Renews and watches leases, and stores late results. Never returns.
+    /// Renews and watches leases, stores late results, and runs erasures. Never returns.
     pub fn maintain(self: Arc<Self>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(async move {
             tokio::join!(
@@ -33,6 +34,7 @@ impl Hub {
                 self.keep_checking_peers(),
                 self.keep_watching(),
                 self.keep_sweeping(),
+                self.keep_erasing(),
             );
         })
     }
@@ -96,6 +98,24 @@ impl Hub {
         loop {
             sleep(SWEEP_INTERVAL).await;
             self.retry("look for abandoned jobs", || self.sweep()).await;
+        }
+    }
+
+    /// Reads the requests only after a change of the generation, which [`Self::keep_watching`] already follows.
+    async fn keep_erasing(self: &Arc<Self>) {
+        let mut served = Version::default();
+        loop {
+            let is_requested_here = tokio::select! {
+                biased;
+                () = self.erasure_due.notified() => true,
+                () = self.next_tick() => false,
+            };
+            let generation = self.known.lock().await.generation;
+            if (is_requested_here || generation != served)
+                && self.retry("erase markers", || self.serve_erasures()).await
+            {
+                served = generation;
+            }
         }
     }
 

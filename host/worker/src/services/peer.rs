@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use super::{
-    frames::{Close, HostFrame, JobResult},
+    frames::{Close, FORGET, HostFrame, JobResult},
     records::{JobRecord, Lease, must_run_alone},
 };
 
@@ -39,6 +39,8 @@ pub(super) struct Peer {
     pub(super) is_silent: bool,
     /// The run for which the worker is being emptied.
     pub(super) reserved_for: Option<String>,
+    /// The latest that it was sent.
+    pub(super) destinations: Option<Arc<str>>,
     pub(super) frames: mpsc::Sender<HostFrame>,
     /// Set when the connection ends.
     pub(super) close: Arc<OnceLock<Close>>,
@@ -169,7 +171,7 @@ impl Peer {
     }
 }
 
-/// Whether `handled` has `*` or one of a message's aliases.
+/// Whether `handled` has `*` or one of a message's aliases. Every worker handles an erasure.
 pub(super) fn covers(handled: &BTreeSet<EventType>, aliases: &[EventType]) -> bool {
-    handled.contains("*") || aliases.iter().any(|alias| handled.contains(alias))
+    handled.contains("*") || aliases.iter().any(|alias| handled.contains(alias) || alias.as_str() == FORGET)
 }

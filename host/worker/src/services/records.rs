@@ -23,6 +23,8 @@ pub(super) const JOBS: &str = "job/";
 const JOB_RETENTION: Duration = Duration::from_secs(7 * 86_400);
 /// How long a registration outlasts its lease. The sweep resolves the worker's jobs much sooner.
 const REGISTRATION_RETENTION: Duration = Duration::from_secs(86_400);
+/// Removes the request of a host that has crashed. It exceeds the time for which a host waits for an erasure.
+const ERASURE_RETENTION: Duration = Duration::from_secs(600);
 /// A job runs alone after this many interruptions, and the next one fails its event.
 const INTERRUPTIONS_BEFORE_ALONE: u32 = 2;
 const PAGE: u32 = 500;
@@ -98,6 +100,27 @@ pub(super) struct Holder {
     pub(super) is_cancelled: bool,
 }
 
+/// Asks the hosts to have one of their workers erase the markers of some sessions.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ErasureRequest {
+    /// Unique for this request.
+    pub(super) event_id: EventId,
+    pub(super) endpoint: EndpointName,
+    pub(super) sessions: Vec<SessionId>,
+    pub(super) state: ErasureState,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum ErasureState {
+    /// With the latest reason.
+    Waiting(String),
+    /// With the number of markers.
+    Erased(u64),
+    /// With a description of the worker's result.
+    Failed(String),
+}
+
 pub(super) fn must_run_alone(interruptions: u32) -> bool {
     interruptions >= INTERRUPTIONS_BEFORE_ALONE
 }
@@ -156,7 +179,7 @@ impl Lane {
     }
 
     /// A run's id starts with its lane, so that any host finds its record.
-    pub(super) fn run_id(&self, unique: std::fmt::Arguments<'_>) -> String {
+    pub(super) fn run_id(&self, unique: &str) -> String {
         format!("{}-{unique}", self.0)
     }
 }
@@ -179,7 +202,7 @@ impl<T: DeserializeOwned> Row<T> {
 }
 
 impl<T> Row<T> {
-    /// The key's last part, which is a worker's id or a lane.
+    /// The key's last part, which is a worker's id, a lane or the name of an erasure.
     pub(super) fn name(&self) -> &str {
         self.key.rsplit('/').next().unwrap_or_default()
     }
@@ -201,7 +224,7 @@ impl Records<'_> {
         scan(self.store, &self.lease_key("")).await
     }
 
-    /// Changes whenever a worker connects to any host.
+    /// Changes whenever a worker connects to any host, or an erasure is requested.
     pub(super) async fn generation(self) -> Result<Version, Error> {
         Ok(get::<()>(self.store, self.generation_key()).await?.version)
     }
@@ -222,6 +245,24 @@ impl Records<'_> {
 
     pub(super) async fn result(self, run: &str) -> Result<Option<Bytes>, Error> {
         Ok(self.store.state_get(&NAMESPACE.into(), &result_key(run)).await?.map(|found| found.value))
+    }
+
+    pub(super) async fn erasure(self, name: &str) -> Result<Row<ErasureRequest>, Error> {
+        get(self.store, self.erasure_key(name)).await
+    }
+
+    pub(super) async fn erasures(self) -> Result<Vec<Row<ErasureRequest>>, Error> {
+        scan(self.store, &self.erasure_key("")).await
+    }
+
+    /// Replaces any request with this name. The new generation makes the hosts that have workers look for it.
+    pub(super) fn request_erasure(self, change: &mut Change, name: &str, request: &ErasureRequest) {
+        change.put(self.erasure_key(name), request, Some(ERASURE_RETENTION));
+        change.put(self.generation_key(), &(), None);
+    }
+
+    pub(super) fn withdraw_erasure(self, change: &mut Change, name: &str) {
+        change.delete(self.erasure_key(name));
     }
 
     /// Requires that the worker has neither connected again nor lost its lease since its registration had `version`.
@@ -255,6 +296,10 @@ impl Records<'_> {
 
     fn lease_key(self, worker: &str) -> String {
         format!("lease/{}/{worker}", self.handler)
+    }
+
+    fn erasure_key(self, name: &str) -> String {
+        format!("erasure/{}/{name}", self.handler)
     }
 
     fn generation_key(self) -> String {
@@ -308,6 +353,11 @@ impl Change {
             Some(record) => self.put(row.key.clone(), record, record.holder().is_none().then_some(JOB_RETENTION)),
             None => self.delete(row.key.clone()),
         }
+    }
+
+    pub(super) fn replace_erasure(&mut self, row: &Row<ErasureRequest>, new: &ErasureRequest) {
+        self.require(row);
+        self.put(row.key.clone(), new, Some(ERASURE_RETENTION));
     }
 
     pub(super) fn put_result(&mut self, run: &str, body: Bytes) {

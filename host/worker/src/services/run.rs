@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{
-    frames::{Close, HostFrame, JobResult},
+    frames::{Close, FORGET, HostFrame, JobResult},
     hub::Hub,
     peer::{PeerId, PeerJob, Phase},
     records::{Change, Holder, JobRecord, JobState, Lane, Row, must_run_alone},
@@ -154,6 +154,17 @@ impl Hub {
     ///
     /// Cancel-safe: a job that has been sent stays under its worker's lease.
     pub async fn run<F: Future<Output = bool>>(
+        self: &Arc<Self>,
+        mut job: Job,
+        confirm: impl Fn() -> F,
+    ) -> Result<Outcome, Error> {
+        // Otherwise any sender could erase markers.
+        job.types.retain(|name| name.as_str() != FORGET);
+        self.run_job(job, confirm).await
+    }
+
+    /// Like [`Self::run`], but also for an erasure.
+    pub(super) async fn run_job<F: Future<Output = bool>>(
         self: &Arc<Self>,
         job: Job,
         confirm: impl Fn() -> F,
@@ -292,7 +303,8 @@ impl Hub {
         let is_sent = self.roster.lock().update(&id, |peer| {
             let Some(entry) = peer.jobs.get_mut(&run).filter(|_| peer.concurrency > 0) else { return false };
             entry.phase = Phase::Awaited(sender);
-            peer.send(HostFrame::Run { run: run.clone(), types: job.types, time: job.time, event: job.event });
+            let Job { types, time, event, .. } = job;
+            peer.send(HostFrame::Run { run: run.clone(), types, time, keep_since: self.keep_since(), event });
             true
         });
         if is_sent != Some(true) {

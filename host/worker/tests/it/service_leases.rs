@@ -2,6 +2,7 @@
 
 mod fixture;
 mod frames;
+mod retention;
 
 use std::{collections::BTreeSet, future::ready, sync::Arc, time::Duration};
 

@@ -21,7 +21,7 @@ use sprag_store::{
     query::{AuditEntry, AuditFilter, Page},
 };
 
-use super::{ErasureService, Job, callees::Callees};
+use super::{ErasureService, Job, callees::Callees, markers};
 use crate::job_queue::{HOST_WAIT, continues};
 
 /// How often a batch is tried when no request waits for its error. The delays add up to a few minutes.
@@ -70,26 +70,28 @@ impl ErasureService {
         };
         let run = self.queue.start(job, caller).await?;
         let id = run.job().id.clone();
-        let result = run.hold(Box::pin(self.erase(&run))).await;
+        let result = run.hold(Box::pin(self.erase(&run, true))).await;
         let outcome = match &result {
-            Ok(report) => Ok(to_value(&summary(report))?),
+            Ok(report) => conclude(&run, report),
             Err(error) => Err(JobError::Failed(log_failure(&run, error) + ". Repeat the command")),
         };
         if let Err(error) = run.end(outcome).await {
             if result.is_err() {
                 return Err(continues(&id, error.into()));
             }
-            // Everything is erased, and this is the only copy of the full report.
+            // All rows are erased, and this is the only copy of the full report.
             tracing::warn!(job = id, %error, "cannot store the outcome of a job; it will continue from its cursor");
         }
-        result.map_err(incomplete)
+        let report = result.map_err(incomplete)?;
+        if markers::are_left(&report) { Err(markers::describe_failure(&report)) } else { Ok(report) }
     }
 
     pub(crate) async fn resume(&self, run: &JobRun) -> std::result::Result<Value, JobError> {
         self.check_still_wanted(run).await?;
-        match self.erase(run).await {
-            Ok(report) => Ok(to_value(&summary(&report))?),
-            Err(error) if run.job().failures + 1 < BACKGROUND_TRIES => Err(JobError::Retry(log_failure(run, &error))),
+        let is_last_try = run.job().failures + 1 >= BACKGROUND_TRIES;
+        match self.erase(run, is_last_try).await {
+            Ok(report) => conclude(run, &report),
+            Err(error) if !is_last_try => Err(JobError::Retry(log_failure(run, &error))),
             Err(error) => Err(JobError::Failed(log_failure(run, &error) + ". Repeat the command")),
         }
     }
@@ -117,11 +119,15 @@ impl ErasureService {
         Ok(())
     }
 
-    async fn erase(&self, run: &JobRun) -> Result<ForgetReport> {
+    async fn erase(&self, run: &JobRun, is_last_try: bool) -> Result<ForgetReport> {
         let mut cursor: Cursor = run.cursor()?.unwrap_or_default();
         let mut report = cursor.summary.clone();
         if let Some(request) = cursor.request.clone() {
             report = self.erase_rows(run, &request, &mut cursor).await?;
+            // After a restart of the host, its workers need a moment to connect. The cursor still has the sessions.
+            if markers::are_left(&report) && !is_last_try {
+                return Err(Error::Unavailable(markers::SUMMARY.into()));
+            }
             run.save(&Cursor { summary: summary(&report), ..Cursor::default() }, cursor.progress()).await?;
         }
         self.config()?.remnants.remove().await?;
@@ -160,6 +166,7 @@ impl ErasureService {
             run.save(cursor, cursor.progress()).await?;
         }
         job.report.counts.saved_responses = config.remnants.visit_saved_responses(&job.report.sessions, true).await?;
+        not_reached.extend(Box::pin(job.erase_markers(&run.job().id)).await);
         Ok(job.to_report(not_reached))
     }
 
@@ -215,6 +222,15 @@ impl ErasureService {
     }
 }
 
+/// The outcome of a job that has erased all of Sprag's own data.
+fn conclude(run: &JobRun, report: &ForgetReport) -> std::result::Result<Value, JobError> {
+    if markers::are_left(report) {
+        tracing::warn!(job = run.job().id, "an erasure is incomplete: {}", markers::SUMMARY);
+        return Err(JobError::Failed(format!("{}. Repeat the command", markers::SUMMARY)));
+    }
+    Ok(to_value(&summary(report))?)
+}
+
 /// The report without the ids of sessions and events, and without state keys.
 fn summary(report: &ForgetReport) -> ForgetReport {
     let has_others = !report.related.is_empty() || report.called.iter().any(|it| !report.sessions.contains(it));
@@ -225,6 +241,7 @@ fn summary(report: &ForgetReport) -> ForgetReport {
             "shared-callees" => "Called sessions that also have the workflows or calls of others.",
             "unknown-callees" => "Calls that only an unreadable or partly erased journal has.",
             "unreadable-recordings" => "Recordings that the host cannot read. Repeat the command on the newest host.",
+            markers::MARKERS => markers::SUMMARY,
             _ => &note.text,
         };
         let note = NotReached::new(&note.kind, text);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use sprag_core::time::Timestamp;
 use sprag_worker::services::{Cause, Close, Hello, HostFrame, JobResult, WorkerFrame};
 
 use super::fixture::{LIMITS, hello};
@@ -50,7 +51,7 @@ fn a_broken_frame_is_refused_with_its_reason() {
 fn the_hosts_frames_are_written() {
     let encode = |frame: HostFrame| serde_json::from_str::<Value>(&frame.encode()).expect("it is JSON");
     assert_eq!(
-        encode(HostFrame::Welcome { lease: Duration::from_secs(15), limits: LIMITS }),
+        encode(HostFrame::Welcome { lease: Duration::from_secs(15), limits: LIMITS, destinations: None }),
         json!({
             "frame": "welcome", "protocol": 1, "lease_ms": 15_000,
             "max_run_bytes": 8_000_000, "max_result_bytes": 51_380_224, "max_messages": 1_000,
@@ -58,10 +59,16 @@ fn the_hosts_frames_are_written() {
     );
     let (types, time) = (vec!["Shop.\"Paid\"".into(), "Paid".into()], Duration::from_secs(300));
     assert_eq!(
-        encode(HostFrame::Run { run: "r1".to_owned(), types, time, event: r#"{"id":"e"}"#.into() }),
+        encode(HostFrame::Run {
+            run: "r1".to_owned(),
+            types,
+            time,
+            keep_since: Timestamp(7),
+            event: r#"{"id":"e"}"#.into()
+        }),
         json!({
             "frame": "run", "run": "r1", "types": ["Shop.\"Paid\"", "Paid"],
-            "time_ms": 300_000, "event": { "id": "e" },
+            "time_ms": 300_000, "keep_since_ms": 7, "event": { "id": "e" },
         })
     );
     assert_eq!(encode(HostFrame::Done { run: "r\"1".to_owned() }), json!({ "frame": "done", "run": "r\"1" }));
