@@ -239,9 +239,6 @@ fn each_trouble_is_counted_where_it_belongs() {
         Place::new(&TROUBLE.replace("GRANT", &gate.grant()), &[("test-ledger", "ledger"), ("test-http", "http")]);
     let host = place.run();
     let of_work = |metric: &str| format!("{metric}{{endpoint=\"work\"}}");
-    let wait_for = |what: &str, metric: &str, least: f64| {
-        until(what, PATIENCE, || Some(scrape(&host)).filter(|found| value(found, &of_work(metric)) >= least))
-    };
     let queued = |found: &Series, place: &str| {
         value(found, &format!("sprag_queue_messages{{endpoint=\"work\",place=\"{place}\"}}"))
     };
@@ -266,10 +263,10 @@ fn each_trouble_is_counted_where_it_belongs() {
     assert_eq!(value(&found, &of_work("sprag_locks_lost_total")), 0.0);
 
     host.send("work", &[message("recorded", "a", "ok")]);
-    // With a blank id: run, and not recorded.
-    host.send("work", &[message(" ", "b", "ok"), message(" ", "b", "ok")]);
-    let found = wait_for("both are counted", "sprag_inbox_bypasses_total", 2.0);
-    assert_eq!(value(&found, &of_work("sprag_inbox_bypasses_total")), 2.0);
+    // A message without an id gets one, so it does not bypass the inbox.
+    host.send("work", &[json!({ "session": "b", "type": "Work", "body": "ok" }), message("next", "b", "ok")]);
+    host.outcome("next", "completed");
+    assert_eq!(value(&scrape(&host), &of_work("sprag_inbox_bypasses_total")), 0.0);
 
     // One that blocks its session with three behind it, two dead letters, one for tomorrow, and four that come while nobody takes any.
     host.send(
