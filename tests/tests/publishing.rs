@@ -163,10 +163,10 @@ fn an_address_in_an_envelope_needs_reply_queues_and_stays_on_the_sources_broker(
             "requestId": "d7750000-e90c-b3a4-9c68-08df697b8dd2",
             "responseAddress": format!("sb://localhost/{queue}?autodelete=300"),
             "messageType": ["urn:message:Shop:List"],
-            "headers": { "reply-type": "Shop.Listed" },
             "message": {},
         });
-        sender.send(source, &[json!({ "id": id, "session": id, "body": body })]);
+        let headers = json!({ "reply-type": "Shop.Listed" });
+        sender.send(source, &[json!({ "id": id, "session": id, "headers": headers, "body": body })]);
         match refusal {
             Some(text) => assert!(host.outcome(&id, "failed").to_string().contains(text), "{source}: {queue}"),
             None => _ = await_messages(sender, queue, &id, 1),
