@@ -141,6 +141,14 @@ class Injector:
         with self.hold(worker, point) as (job, _):
             job.instance.kill()
 
+    def kill_worker_after_commit(self, worker: int) -> None:
+        """Causes a repeat. A job also reaches its end after a rollback, so this asks the ledger, which must be up."""
+        while True:
+            with self.hold(worker, Point.END) as (job, _):
+                if self.cluster.ledger.query("SELECT 1 FROM applied WHERE transfer = ?", job.transfer.id):
+                    job.instance.kill()
+                    return
+
     def freeze_worker(self, worker: int, seconds: float) -> None:
         with self.hold(worker, Point.BEFORE_CREDIT) as (job, _), freeze(job.instance.process.send_signal):
             self.last_for(seconds)

@@ -56,9 +56,10 @@ def plan_short(history: History) -> list[list[Fault]]:
 
 def plan_short_for_ledger(history: History) -> list[list[Fault]]:
     faults = history.injector
-    of_ledger: list[Fault] = [(faults.terminate_during_job, 0), (faults.terminate_at_random, 5)]
+    of_ledger: list[Fault] = [(faults.kill_worker_after_commit, 2), (faults.terminate_during_job, 0)]
+    of_ledger += [(faults.terminate_at_random, 5)]
     of_ledger += [(faults.restart_ledger, mode, 1) for mode in (FAST_SHUTDOWN, CRASH)]
-    return [of_ledger, [(faults.kill_worker, 2, Point.END)], [(faults.kill_host, history.cluster.hosts[0])]]
+    return [of_ledger, [(faults.kill_host, history.cluster.hosts[0])]]
 
 
 def shuffle(lanes: list[list[Fault]]) -> list[list[Fault]]:
@@ -100,7 +101,7 @@ def plan_long_for_ledger(history: History) -> list[list[Fault]]:
     needs_operator = (faults.fail_job, faults.cut_off_worker, history.send_deadly_job)
     lanes = [[fault for fault in lane if fault[0] not in needs_operator] for lane in plan_long(history)]
     of_ledger: list[Fault] = [(faults.terminate_during_job, worker) for worker in range(len(WORKERS))]
-    of_ledger += [(faults.terminate_at_random, 20)] * 4
+    of_ledger += [(faults.terminate_at_random, 20)] * 4 + [(faults.kill_worker_after_commit, 2)]
     of_ledger += [(faults.restart_ledger, mode, time) for mode in (FAST_SHUTDOWN, CRASH) for time in (0, BRIEF, LONG)]
     return [*lanes, of_ledger]
 
