@@ -79,6 +79,8 @@ pub struct Arrival {
     pub parked_as: Option<u32>,
     /// Where the event first came from, for ids of what has none.
     pub place: String,
+    /// See [`Delivery::id_assigned`].
+    pub has_assigned_id: bool,
     pub message: Arc<Message>,
     /// The ids above are the format's.
     pub has_decoded_ids: bool,
@@ -174,6 +176,7 @@ impl Arrival {
             enqueued_at: delivery.enqueued_at,
             parked_as: delivery.parked_as.or(copied_as),
             place,
+            has_assigned_id: delivery.id_assigned,
             message: as_sent,
             has_decoded_ids,
             reserved_id: None,

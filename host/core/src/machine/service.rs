@@ -27,7 +27,10 @@ impl Arrival {
         if let Some(first) = address.and_then(|address| address.first_call()) {
             return identity::work_key(endpoint, first.as_str());
         }
-        let key = identity::work_key(endpoint, &self.id_source());
+        // Without a usable id, the source id is the place and the time, which a retry or a resubmission has too. The
+        // marker of a message that release 0.6.0 has numbered is under its place alone.
+        let source = self.source_id().filter(|_| !self.has_assigned_id).map_or(self.source_text(), MessageId::as_str);
+        let key = identity::work_key(endpoint, &self.id_source_of(source));
         match self.schedule_instance() {
             Some(instance) => identity::derived(&["scheduled work", key.as_str(), instance]),
             None => key,
@@ -43,11 +46,9 @@ impl Arrival {
     /// Tells apart different messages with one [work key](Self::work_key). Applications store it in their markers, so
     /// its input must never change.
     pub fn work_digest(&self, endpoint: &EndpointName, formats: &FormatConfig) -> String {
-        // Without a usable id, the key has only a sequence number, which a broker can reuse. This adds the time.
-        let arrival = self.source_id().filter(|_| self.unusable.is_some()).map_or("", |source| source.as_str());
         let session = self.session.as_ref().map_or("", |session| session.as_str());
         let mut hash = Context::new(&SHA256);
-        for part in [arrival, session, self.event_type.as_str()] {
+        for part in [session, self.event_type.as_str()] {
             reuse::add_part(&mut hash, part.as_bytes());
         }
         if format::has_stable_payload(&self.message, formats) {

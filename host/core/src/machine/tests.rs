@@ -73,6 +73,25 @@ fn a_copy_of_a_request_keeps_its_id_if_the_reply_address_is_in_a_header() {
     assert_eq!(build::plain(&arrival).text_property(property::REQUEST_ID), Some("m1"));
 }
 
+#[test]
+fn a_message_without_a_usable_id_has_one_work_key_of_its_own() {
+    let (rules, formats) = (rules(true), Default::default());
+    let identify = |delivery: &Delivery| {
+        let arrival = Arrival::read(&EntityName::from("q"), delivery, &rules.seal, &formats);
+        (arrival.work_key(&rules.endpoint), arrival.work_digest(&rules.endpoint, &formats))
+    };
+    let first = delivery(Origin::Main, |message| message.message_id = Some(" ".into()));
+    let read = Arrival::read(&EntityName::from("q"), &first, &rules.seal, &formats);
+    let retry = Arrival { stands_for: read.source_id().cloned(), ..arrival(Origin::Main, |_| {}) };
+    assert_eq!((retry.work_key(&rules.endpoint), retry.work_digest(&rules.endpoint, &formats)), identify(&first));
+
+    let after_restore = Delivery { enqueued_at: Timestamp(2), ..first.clone() };
+    assert_ne!(identify(&after_restore).0, identify(&first).0);
+
+    let of_release_6 = Delivery { id_assigned: true, ..first };
+    assert_eq!(identify(&of_release_6).0, crate::identity::work_key(&rules.endpoint, "q#7"));
+}
+
 /// One word per effect, with what matters of it.
 fn words(commit: &Commit) -> Vec<String> {
     let word = |effect: &Effect| match effect {
