@@ -369,8 +369,9 @@ impl Change {
         if self.0.writes.is_empty() {
             return Ok(true);
         }
-        match store.write(&NAMESPACE.into(), StoreWrite { unit: self.0, ..StoreWrite::default() }).await {
-            Ok(_) => Ok(true),
+        // A batch is expected to succeed, so PostgreSQL checks and commits it in one round trip.
+        match store.write_all(&NAMESPACE.into(), vec![StoreWrite { unit: self.0, ..StoreWrite::default() }]).await {
+            Ok(()) => Ok(true),
             Err(Error::StateConflict) => Ok(false),
             Err(error) => Err(error),
         }
