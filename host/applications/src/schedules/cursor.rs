@@ -47,6 +47,9 @@ pub(super) struct Cursor {
     timetables: Vec<Progress>,
     /// Random, and sent with each time. Other installations have the same message ids, and may share a service.
     pub instance: Option<String>,
+    /// When a cursor of an earlier release got its instance. That release may have sent the times up to then, after
+    /// the backup that this cursor comes from, and their markers have no instance.
+    pub instance_after: Option<Time>,
 }
 
 /// The timetable's times after `since`, up to and including `through`, have been sent or reported as skipped.
@@ -81,6 +84,10 @@ pub(super) struct CursorChange {
 }
 
 impl Cursor {
+    pub(super) fn instance_of(&self, time: Timestamp) -> Option<&str> {
+        self.instance.as_deref().filter(|_| self.instance_after.is_none_or(|after| time > after.0))
+    }
+
     /// The time after which the schedule's timetable continues. `None` until a host has started it.
     pub(super) fn position(&self, schedule: &Schedule) -> Option<Timestamp> {
         let name = timetable_name(schedule);

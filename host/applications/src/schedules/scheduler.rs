@@ -201,9 +201,9 @@ impl Scheduler {
     /// Returns false, and changes nothing, if another host has changed the cursor.
     async fn commit_step(&self, schedule: &Schedule, step: &CursorChange, version: Version) -> Result<bool> {
         let mut messages = Vec::from_iter(step.times.iter().map(|time| schedule.message(*time)));
-        if let Some(instance) = &step.cursor.instance {
-            for message in &mut messages {
-                message.set_property(property::SCHEDULE_INSTANCE, Value::string(instance.as_str()));
+        for (message, time) in messages.iter_mut().zip(&step.times) {
+            if let Some(instance) = step.cursor.instance_of(*time) {
+                message.set_property(property::SCHEDULE_INSTANCE, Value::string(instance));
             }
         }
         let is_committed = self.commit(schedule, messages, (&cursor_key(schedule), version), &step.cursor).await?;
@@ -280,6 +280,7 @@ impl Scheduler {
             // Stored before a time is due, so that a time which is sent again after a restore has the same value. A new
             // cursor's first step does that.
             if !is_new {
+                stored.instance_after = Some(now.into());
                 self.state_of(schedule).compare_and_set(&cursor_key(schedule), version, &stored, None).await?;
                 return Ok(NextCheck::After(Duration::ZERO));
             }

@@ -240,3 +240,11 @@ fn every_time_is_sent_once_or_reported() {
         }
     }
 }
+
+#[test]
+fn times_from_before_an_upgrade_have_no_instance() {
+    let new = Cursor { instance: Some("i".to_owned()), ..Cursor::default() };
+    assert_eq!(new.instance_of(at(0)), Some("i"));
+    let upgraded = Cursor { instance_after: Some(at(10).into()), ..new };
+    assert_eq!([10, 11].map(|second| upgraded.instance_of(at(second))), [None, Some("i")]);
+}
