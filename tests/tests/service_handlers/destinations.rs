@@ -13,7 +13,8 @@ use sprag_tests::{
 
 use super::{DEFAULTS, POSTGRES, config, job, project};
 
-const QUEUES: &str = "queue = [{ name = 'out' }, { name = 'small', max_message_size = '64KiB' }]";
+const QUEUES: &str = "queue = [{ name = 'out', requires_session = false }, \
+                      { name = 'small', max_message_size = '64KiB', requires_session = true }]";
 
 fn names(list: &Value) -> Vec<&str> {
     list["entities"].as_object().unwrap().keys().map(String::as_str).collect()
@@ -48,6 +49,9 @@ fn check_limits(host: &Host) {
     let list = worker.welcome()["destinations"]["jobs"].clone();
     assert_eq!(names(&list), ["engine:jobs", "engine:out", "engine:small", "jobs", "out", "small"]);
     assert_eq!(list["unchecked"], json!(["$caller"]));
+    assert_eq!(list["needs_session"], json!(["engine:jobs", "engine:small", "jobs", "small"]));
+    assert_eq!(list["needs_namespace"], false);
+    assert!(list["reserved_properties"].as_array().unwrap().contains(&json!("RetryCount")), "{list}");
     assert_eq!([size(&list["entities"]["out"]), size(&list["entities"]["small"])], [(1 << 20) - 4096, 60 << 10]);
     for (index, name) in names(&list).into_iter().filter(|name| !name.ends_with("jobs")).enumerate() {
         let largest = publish(name, size(&list["entities"][name]));
@@ -88,6 +92,7 @@ fn a_listed_size_leaves_room_for_the_envelope() {
         let host = place.run();
         let worker = FakeWorker::connect(&host, "billing");
         let limit = size(&worker.welcome()["destinations"]["jobs"]["entities"]["small"]);
+        assert_eq!(worker.welcome()["destinations"]["jobs"]["needs_namespace"], format == "masstransit");
         check_result(&host, &worker, format, publish("small", limit), "completed");
     }
 }

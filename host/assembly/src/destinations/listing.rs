@@ -10,7 +10,7 @@ use std::{
 
 use serde::Serialize;
 use sprag_config::{Destination, ENGINE};
-use sprag_core::{call, format::PublishFormat, ids::EntityName};
+use sprag_core::{call, format::PublishFormat, ids::EntityName, message::property};
 use sprag_runtime::{Destinations, Limits};
 use sprag_worker::EndpointConfig;
 
@@ -23,11 +23,23 @@ const FORMAT_BYTES: usize = 8 << 10;
 /// What `limits.outgoing_bytes` counts for a message besides its body.
 const COUNTED_BYTES: usize = 512;
 
+/// The engine's entities, which include those that clients have created.
+pub(crate) type Entities = BTreeMap<EntityName, EntityRules>;
+
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct EntityRules {
+    pub(crate) max_message_size: u64,
+    pub(crate) requires_session: bool,
+}
+
 /// One member of a `welcome` frame's `destinations`.
 #[derive(Serialize)]
 pub(crate) struct DestinationList {
     entities: BTreeMap<EntityName, usize>,
     unchecked: Vec<EntityName>,
+    needs_session: Vec<EntityName>,
+    needs_namespace: bool,
+    reserved_properties: &'static [&'static str],
     timer_bytes: usize,
     max_message_bytes: usize,
     max_total_bytes: usize,
@@ -39,15 +51,22 @@ pub(crate) struct DestinationLister {
 }
 
 impl DestinationLister {
-    /// `stored` has the engine's entities, which include those that clients have created.
-    pub(crate) fn list<'a>(&self, stored: impl Iterator<Item = &'a EntityName>, limits: &Limits) -> DestinationList {
+    pub(crate) fn list(&self, stored: &Entities, limits: &Limits) -> DestinationList {
         let Self { endpoint, destinations } = self;
-        let allowed = self.candidates(stored).into_iter().filter(|name| destinations.check(name).is_ok());
+        let mut allowed = self.candidates(stored.keys());
+        allowed.retain(|name| destinations.check(name).is_ok());
+        let needs_session = |name: &&EntityName| match destinations.find(name) {
+            Ok(Destination::Engine(entity)) => stored.get(&entity).is_some_and(|rules| rules.requires_session),
+            _ => false,
+        };
         let source_limit = self.smallest_limit(None, endpoint.transport.max_message_size(&endpoint.source));
         let counted = COUNTED_BYTES.saturating_mul(limits.outgoing as usize).min(limits.outgoing_bytes / 8);
         DestinationList {
-            entities: allowed.filter_map(|name| self.max_size(&name).map(|size| (name, size))).collect(),
+            entities: allowed.iter().filter_map(|name| self.max_size(name).map(|size| (name.clone(), size))).collect(),
             unchecked: self.unchecked(),
+            needs_session: allowed.iter().filter(needs_session).cloned().collect(),
+            needs_namespace: endpoint.formats.publish_format == PublishFormat::MassTransit,
+            reserved_properties: &property::RESERVED,
             timer_bytes: room(source_limit, PublishFormat::Plain),
             max_message_bytes: room(endpoint.max_body, endpoint.formats.publish_format).min(limits.body),
             max_total_bytes: limits.outgoing_bytes - counted,

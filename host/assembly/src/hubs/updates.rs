@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use sprag_config::Config;
-use sprag_core::{ids::EntityName, time::Timestamp};
+use sprag_core::time::Timestamp;
+use sprag_embedded::EntitySpec;
 use sprag_runtime::Service;
 use sprag_worker::{
     EndpointConfig,
@@ -14,7 +15,12 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{destinations::listing::DestinationLister, engine::HostEngine, resources::Resources};
+use crate::{
+    destinations::listing::{DestinationLister, Entities, EntityRules},
+    engine::HostEngine,
+    entities,
+    resources::Resources,
+};
 
 const DESTINATION_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_SEARCH_INTERVAL: Duration = Duration::from_secs(60);
@@ -23,6 +29,7 @@ const SEARCH_PAUSE_FACTOR: u32 = 100;
 
 pub(crate) struct HubUpdates {
     engine: HostEngine,
+    declared: Entities,
     services: Vec<ServiceDestinations>,
     /// By store.
     endpoints: BTreeMap<Arc<str>, ServiceEndpoints>,
@@ -33,9 +40,6 @@ struct ServiceDestinations {
     service: Service,
     listers: Vec<DestinationLister>,
 }
-
-/// The engine's entities, each with its `max_message_size`.
-type Entities = BTreeMap<EntityName, u64>;
 
 impl HubUpdates {
     /// `endpoints` are those of the configuration, in its order.
@@ -61,7 +65,8 @@ impl HubUpdates {
             });
             in_store.names.insert(endpoint.name.clone());
         }
-        Self { engine: engine.clone(), services: services.into_values().collect(), endpoints: by_store }
+        let declared = to_entities(entities::specs(config));
+        Self { engine: engine.clone(), declared, services: services.into_values().collect(), endpoints: by_store }
     }
 
     /// Sets the destinations before it returns, so that a first `welcome` has them.
@@ -80,13 +85,15 @@ impl HubUpdates {
 
     /// Only the embedded engine lets clients create entities.
     fn read_entities(&self) -> Entities {
-        let stored = self.engine.embedded().into_iter().flat_map(|engine| engine.inventory());
-        stored.map(|entity| (entity.spec.name, entity.spec.max_message_size)).collect()
+        match self.engine.embedded() {
+            Some(engine) => to_entities(engine.inventory().into_iter().map(|entity| entity.spec)),
+            None => self.declared.clone(),
+        }
     }
 
     fn list_destinations(&self, entities: &Entities) {
         for ServiceDestinations { hub, service, listers } in &self.services {
-            let lists = listers.iter().map(|it| (&it.endpoint.name, it.list(entities.keys(), service.limits())));
+            let lists = listers.iter().map(|it| (&it.endpoint.name, it.list(entities, service.limits())));
             let json = serde_json::to_string(&BTreeMap::from_iter(lists)).expect("it has only texts and numbers");
             hub.set_destinations(&json);
         }
@@ -109,7 +116,9 @@ impl HubUpdates {
             let began = Instant::now();
             match self.find_earliest().await {
                 Ok(Some(time)) => self.services.iter().for_each(|service| service.hub.set_keep_since(time)),
-                Ok(None) => tracing::debug!("too many events are changing to find the oldest unresolved one"),
+                Ok(None) => {
+                    tracing::warn!("too many events are changing to find the oldest; markers are kept longer")
+                }
                 Err(error) => {
                     tracing::warn!(%error, "cannot find the oldest unresolved event; markers are kept longer")
                 }
@@ -126,4 +135,11 @@ impl HubUpdates {
         }
         Ok(times.into_iter().min())
     }
+}
+
+fn to_entities(specs: impl IntoIterator<Item = EntitySpec>) -> Entities {
+    let to_entry = |EntitySpec { name, max_message_size, requires_session, .. }| {
+        (name, EntityRules { max_message_size, requires_session })
+    };
+    specs.into_iter().map(to_entry).collect()
 }
