@@ -227,38 +227,6 @@ fn replays_keep_their_place_when_one_of_them_fails() {
     assert_eq!(shop.runs(DRAINED), "a:fail a:ok b:ok c:ok d:ok e:ok");
 }
 
-#[test]
-fn replays_keep_their_place_behind_more_parked_messages_than_a_drain_keeps_in_memory() {
-    let failing = edit_body(drained(REPLAY, 'a'), "ok", "fail,ok");
-    let shop = interrupt_drain(vec![failing.clone(), drained(REPLAY, 'b')]);
-    let (template, mut last_id) = (fault("2", PARKED), String::new());
-    let mut expected = "a:fail a:ok b:ok c:ok d:ok e:ok".to_owned();
-    let end = 57 + i32::try_from(SCAN_LIMIT).expect("a small number");
-    let mut copies = Vec::new();
-    for number in 57..end {
-        let tag = format!("n{number}");
-        last_id = format!("39275ff1-c4d3-4e9f-ad1e-{number:012}");
-        let copy = Message { message_id: None, ..edit_body(template.clone(), "e55", &tag) };
-        let mut copy = with(copy, &[("EventId", &last_id), ("InboxMessageId", &tag)]);
-        copy.set_property("DeferralSequence", Value::Int(number));
-        copies.push(copy);
-        expected.extend([" ", &tag, ":ok"]);
-    }
-    for page in copies.chunks(50) {
-        let (system, topic) = (&shop.system, "Billing".into());
-        system.runtime.block_on(system.client.send(&topic, page.to_vec())).expect("the copies are sent");
-    }
-    let host = shop.run();
-    host.outcome(&event_id(&drained(REPLAY, 'b')), "deferred");
-    shop.system.place.sprag(&["resubmit", &event_id(&failing)]).done();
-    // Each wait is limited, so the test follows the drain's progress.
-    for copy in copies.iter().step_by(100) {
-        host.outcome(&event_id(copy), "completed");
-    }
-    host.outcome(&last_id, "completed");
-    assert_eq!(shop.runs(DRAINED), expected);
-}
-
 /// A fake of NimBus's `DeferredMessageProcessor.CreateRepublishedMessage`.
 fn republish(parked: &Message) -> Message {
     let mut properties = parked.properties.clone();
@@ -314,4 +282,40 @@ fn the_fakes_messages_have_the_form_of_nimbus_4_7() {
     }
     let (faked, replay) = (republish(&fault("2", PARKED)), fault("2", REPLAY));
     assert_eq!(Message { message_id: replay.message_id.clone(), ..faked }, replay);
+}
+
+mod stress {
+    use super::*;
+
+    #[test]
+    fn replays_keep_their_place_behind_more_parked_messages_than_a_drain_keeps_in_memory() {
+        let failing = edit_body(drained(REPLAY, 'a'), "ok", "fail,ok");
+        let shop = interrupt_drain(vec![failing.clone(), drained(REPLAY, 'b')]);
+        let (template, mut last_id) = (fault("2", PARKED), String::new());
+        let mut expected = "a:fail a:ok b:ok c:ok d:ok e:ok".to_owned();
+        let end = 57 + i32::try_from(SCAN_LIMIT).expect("a small number");
+        let mut copies = Vec::new();
+        for number in 57..end {
+            let tag = format!("n{number}");
+            last_id = format!("39275ff1-c4d3-4e9f-ad1e-{number:012}");
+            let copy = Message { message_id: None, ..edit_body(template.clone(), "e55", &tag) };
+            let mut copy = with(copy, &[("EventId", &last_id), ("InboxMessageId", &tag)]);
+            copy.set_property("DeferralSequence", Value::Int(number));
+            copies.push(copy);
+            expected.extend([" ", &tag, ":ok"]);
+        }
+        for page in copies.chunks(50) {
+            let (system, topic) = (&shop.system, "Billing".into());
+            system.runtime.block_on(system.client.send(&topic, page.to_vec())).expect("the copies are sent");
+        }
+        let host = shop.run();
+        host.outcome(&event_id(&drained(REPLAY, 'b')), "deferred");
+        shop.system.place.sprag(&["resubmit", &event_id(&failing)]).done();
+        // Each wait is limited, so the test follows the drain's progress.
+        for copy in copies.iter().step_by(100) {
+            host.outcome(&event_id(copy), "completed");
+        }
+        host.outcome(&last_id, "completed");
+        assert_eq!(shop.runs(DRAINED), expected);
+    }
 }
