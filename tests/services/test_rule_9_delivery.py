@@ -94,7 +94,7 @@ class BeforeTheCommit(ServiceTestCase):
 
 class AfterTheCommit(ServiceTestCase):
     @each_client
-    def test_a_message_a_timer_or_a_discard_fails_the_event_even_if_it_is_caught(self, service: Service) -> None:
+    def test_a_discard_or_even_a_caught_message_or_timer_fails_the_event(self, service: Service) -> None:
         effects = [publish("Late"), set_timer("reminder"), cancel_timer("reminder")]
         for join in (False, True):
             for late in [*effects, *map(catch, effects), throw("discard")]:
@@ -106,6 +106,18 @@ class AfterTheCommit(ServiceTestCase):
                 result = service.run(job, spragkey=key)
                 self.assert_result(result, "done", publish=[{"entity": "out", "type": "Paid"}], repeat=True)
                 self.assertEqual(row.count, 1)
+
+    @each_client
+    def test_a_discard_that_the_handler_catches_has_no_effect(self, service: Service) -> None:
+        """A discard is an exception, which the library sees only if it leaves the handler or the job."""
+        for join in (False, True):
+            row, key = Row(service.database), new_key()
+            for repeat in (None, True):
+                result = service.run(
+                    once(row.insert, publish("Paid"), join=join), catch(throw("discard")), spragkey=key
+                )
+                self.assert_result(result, "done", publish=[{"entity": "out", "type": "Paid"}], repeat=repeat)
+            self.assertEqual(row.count, 1)
 
     @each_client
     def test_the_error_shows_the_refused_messages_and_the_remedy(self, service: Service) -> None:
