@@ -75,6 +75,14 @@ WHERE CASE WHEN current_setting('sprag.marker', true) = CAST(:marker AS text) TH
 ON CONFLICT (marker) DO UPDATE SET outcome = excluded.outcome
 WHERE old.dispatched = excluded.dispatched AND old.outcome IS NULL RETURNING 1 AS found;
 
+-- A row means that the job's transaction must not purge: it would conflict with other jobs' markers and purges. Purge
+-- after its commit instead, in a transaction that begins with `relax`.
+-- [postgresql strict]
+SELECT 1 AS found WHERE current_setting('transaction_isolation') IN ('repeatable read', 'serializable');
+
+-- [postgresql relax]
+SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+
 -- [postgresql purge]
 DELETE FROM sprag_markers WHERE marker = ANY (ARRAY(
   SELECT marker FROM sprag_markers WHERE dispatched < CAST(:cutoff AS bigint)

@@ -36,7 +36,13 @@ class Purge(ServiceTestCase):
     @each_client
     def test_the_oldest_unresolved_event_bounds_the_purge(self, shared: Service) -> None:
         """Rule 11. In each round, one table has a full batch, so that the next job purges too."""
-        service, unresolved = self.new_service(shared.combination), now_ms() - RETENTION - HOUR
+        self.check_bound(self.new_service(shared.combination))
+        # At this level, the purge follows the job's commit.
+        if not shared.database.is_sqlite:
+            self.check_bound(self.new_service(shared.combination, ISOLATION="serializable"))
+
+    def check_bound(self, service: Service) -> None:
+        unresolved = now_ms() - RETENTION - HOUR
         for table in TABLES:
             insert_rows(service, table, "y", 3, unresolved)
             insert_rows(service, table, "z", 3, now_ms() - RETENTION + HOUR)

@@ -2,11 +2,18 @@
 
 from collections import Counter
 
-from events import Step, catch, new_key, new_name, once, publish, sql
-from fixture import each_client
+from events import Step, catch, new_key, new_name, once, publish, sql, wait_at
+from fixture import each_client, until
 from pgbouncer import start_pgbouncer
 from postgres_server import PostgresServer
 from services import BACKGROUND, ON_POSTGRESQL, Row, Service, ServiceTestCase, create_database
+from test_purge import TABLES, count_rows, insert_rows
+
+REFUSE_PURGE = """
+CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS
+$$ BEGIN RAISE 'no purge at %', current_setting('transaction_isolation'); END $$;
+CREATE TRIGGER refuse BEFORE DELETE ON sprag_markers EXECUTE FUNCTION refuse();
+"""
 
 
 def record(name: str, expression: str) -> Step:
@@ -37,12 +44,37 @@ class Deployments(ServiceTestCase):
     def test_unrelated_jobs_do_not_conflict_at_serializable(self, shared: Service) -> None:
         service = self.new_service(shared.combination, ISOLATION="serializable")
         level = "current_setting('transaction_isolation')"
-        # A process's first job also purges, and so reads the markers of other jobs.
-        self.assert_result(service.run(once()), "done")
         self.assertEqual(self.run_unrelated_jobs(service, 100, level), {"serializable": 100})
         # With statistics, the planner prefers to scan a table as small as this.
         service.database.query("ANALYZE")
         self.assertEqual(self.run_unrelated_jobs(service, 100, level), {"serializable": 100})
+
+    @each_client
+    def test_the_purges_of_two_workers_do_not_conflict_at_serializable(self, shared: Service) -> None:
+        """A worker's first job purges. Both jobs have the expired rows in their snapshots."""
+        for join in (False, True):
+            database, gates = create_database("postgresql"), [self.new_gate(), self.new_gate()]
+            services = [self.new_service(shared.combination, database, ISOLATION="serializable") for _ in gates]
+            for table in TABLES:
+                insert_rows(services[0], table, "x", 1500, dispatched=1)
+            jobs = [
+                it.run_in_background(once(wait_at(gate), join=join)) for it, gate in zip(services, gates, strict=True)
+            ]
+            for gate in gates:
+                gate.await_run()
+            for gate, job, remaining in zip(gates, jobs, (500, 0), strict=True):
+                gate.open()
+                self.assertEqual((job.finish(), count_rows(services[0], "x")), ({"result": "done"}, [remaining] * 2))
+
+    @each_client
+    def test_a_failed_purge_after_the_commit_is_only_logged(self, shared: Service) -> None:
+        service = self.new_service(shared.combination, ISOLATION="serializable")
+        service.database.execute_script(REFUSE_PURGE)
+        row = Row(service.database)
+        self.assertEqual((service.run(once(row.insert)), row.count), ({"result": "done"}, 1))
+        # The custom adapter of TypeScript cannot choose the level.
+        level = "serializable" if shared.combination.driver == "sequelize" else "read committed"
+        until(lambda: f"no purge at {level}" in service.log.read_text())
 
     @each_client
     def test_no_job_fails_behind_pgbouncer_in_transaction_mode(self, shared: Service) -> None:

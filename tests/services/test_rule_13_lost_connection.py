@@ -2,7 +2,8 @@
 
 import itertools
 
-from events import catch, new_key, once, publish, wait_at
+from combinations import SELECTED
+from events import catch, new_key, once, publish, sql, wait_at
 from fixture import LIMIT, each_client
 from relay import Observer, Relay
 from services import ON_POSTGRESQL, Row, Service, ServiceTestCase, create_database
@@ -90,3 +91,27 @@ class LostConnections(ServiceTestCase):
                     break
             # At least BEGIN, the marker, two statements, the outcome and COMMIT.
             self.assertGreater(request, 5)
+
+
+class AutomaticRollbacks(ServiceTestCase):
+    """After some errors, SQLite rolls the transaction back, and would commit each later statement by itself."""
+
+    combinations = [it for it in SELECTED if it.database == "sqlite"]
+
+    @each_client
+    def test_nothing_commits_after_a_caught_rollback(self, service: Service) -> None:
+        for join, is_caught in itertools.product((False, True), repeat=2):
+            case, row, key = f"{join=}, {is_caught=}", Row(service.database), new_key()
+            insert = sql(f"INSERT OR ROLLBACK INTO uniques VALUES ('{key}')")
+            # Python's sqlite3 begins a new transaction for a plain INSERT, but not for this one.
+            prefixed = sql(f"WITH unused AS (SELECT 1) {row.insert['statement']}")
+            later = [catch(it) if is_caught else it for it in (prefixed, row.insert, insert)]
+            result = service.run(once(row.insert, insert, catch(insert), *later, join=join), spragkey=key)
+            uniques = service.database.column("SELECT name FROM uniques WHERE name = ?", key)
+            self.assertEqual((row.count, uniques, service.read_outcomes(key)), (0, [], []), case)
+            self.assertEqual(result["result"], "failed", (case, result))
+            # A job that does not catch the refusal may fail with its driver's error.
+            self.assertIn(result["kind"], ["once-aborted"] if is_caught else ["once-aborted", "exception"], result)
+            self.assertEqual(
+                (service.run(once(row.insert, join=join), spragkey=key), row.count), ({"result": "done"}, 1)
+            )

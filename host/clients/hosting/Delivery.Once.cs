@@ -18,6 +18,7 @@ public sealed partial class Delivery
     private int onceCalls;
     private ConnectionWatch? watch;
     private JoinedTransaction? joined;
+    private Func<DbConnection, Task>? latePurge;
 
     internal OnceState Once { get; private set; }
 
@@ -39,6 +40,7 @@ public sealed partial class Delivery
         {
             await WatchAsync(database, () =>
                 ambient is null ? QueueJobAsync(database, job) : EnlistJobAsync(database, ambient, job));
+            if (ambient is null) await PurgeAfterCommitAsync(connection);
         }
         finally
         {
@@ -160,10 +162,11 @@ public sealed partial class Delivery
             {
                 await SqlServerGuard.RunAsync(database, watch!, job);
             }
+            else if (Providers.IsSystemDataSqlite(database.Connection)) await SqliteGuard.RunAsync(watch!, job);
             else await job();
             watch!.RequireOpen();
             await marker.FinishAsync(FinalizeOutcome(added));
-            await OnceTables.PurgeIfDueAsync(database, envelope, options.Retention);
+            latePurge = await OnceTables.PurgeIfDueAsync(database, envelope, options.Retention);
             Once = OnceState.Finished;
         }
         // Without the rollback, a caller that catches the error could commit half a job with its marker.
@@ -171,6 +174,19 @@ public sealed partial class Delivery
         {
             if (!watch!.HasClosed) await RollBackAsync(() => transaction.RollbackAsync());
             throw;
+        }
+    }
+
+    /// <summary>The job has committed, so an error must not change its result.</summary>
+    private async Task PurgeAfterCommitAsync(DbConnection connection)
+    {
+        try
+        {
+            if (latePurge is not null) await latePurge(connection);
+        }
+        catch (Exception error)
+        {
+            logger.LogFailedPurge(error);
         }
     }
 

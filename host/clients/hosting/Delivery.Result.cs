@@ -57,7 +57,11 @@ public sealed partial class Delivery
                 logger.LogFurtherError(thrown.SourceException, Id);
             }
             await ThrowIfFailedAsync(decidingError ?? thrown);
-            if (joined is not null) await joined.ConfirmCommitAsync(envelope);
+            if (joined is not null)
+            {
+                await joined.ConfirmCommitAsync(envelope);
+                await PurgeAfterCommitAsync(joined.Reader);
+            }
         }
         if (Once == OnceState.Finished) Once = OnceState.Committed;
         return effects;

@@ -12,6 +12,9 @@ internal sealed class JoinedTransaction(ConnectionWatch watch, SqlDialect dialec
     // Reads the marker if the application's connection closes. By then it may be disposed, and could not be copied.
     private readonly DbConnection? spare = Providers.CopyClosed(watch.Connection, dialect);
 
+    /// <summary>The connection that confirms the commit. It is open afterwards.</summary>
+    public DbConnection Reader => watch.HasClosed ? spare ?? throw Unconfirmed() : watch.Connection;
+
     /// <summary>Explains a scope's commit that PostgreSQL has refused because it needs two phases.</summary>
     public static SpragFailedException? FindSecondConnection(Exception? error) => error switch
     {
@@ -44,7 +47,7 @@ internal sealed class JoinedTransaction(ConnectionWatch watch, SqlDialect dialec
 
     private async Task<bool> HasMarkerAsync(Envelope envelope)
     {
-        var reader = watch.HasClosed ? spare ?? throw Unconfirmed() : watch.Connection;
+        var reader = Reader;
         try
         {
             if (reader == spare) await Providers.OpenAsync(reader, CancellationToken.None);

@@ -37,4 +37,7 @@ internal static partial class Log
         "The thread pool's minimum cannot be raised to {Threads}, so jobs that block can keep the worker from "
         + "reconnecting; remove the application's fixed MinThreads or MaxThreads, or raise them to that")]
     public static partial void LogFixedThreadPool(this ILogger logger, int threads);
+
+    [LoggerMessage(11, LogLevel.Warning, "Expired markers cannot be purged")]
+    public static partial void LogFailedPurge(this ILogger logger, Exception error);
 }

@@ -57,8 +57,8 @@ public static class OnceTables
         }, cancellationToken);
 
     /// <summary>
-    /// Deletes the rows that are older than the retention, 30 days by default, and counts them. Unlike a job's purge,
-    /// it does not spare the markers of unresolved events.
+    /// Deletes the rows that are older than the retention, 30 days by default, and counts them. It also deletes the
+    /// markers of unresolved events, which only the host knows, so the retention must exceed their age.
     /// </summary>
     public static async Task<long> PurgeAsync(
         DbConnection connection, TimeSpan? retention = null, SqlDialect? dialect = null,
@@ -73,7 +73,7 @@ public static class OnceTables
             List<int> counts;
             do
             {
-                counts = await PurgeBatchAsync(database, cutoff, cancellationToken);
+                counts = await PurgeSeparatelyAsync(database, cutoff, cancellationToken);
                 total += counts.Sum();
             }
             while (counts.Contains(BatchSize));
@@ -81,19 +81,32 @@ public static class OnceTables
         return total;
     }
 
-    internal static async Task PurgeIfDueAsync(Database database, Envelope envelope, TimeSpan retention)
+    /// <summary>If the isolation level of the job forbids a purge, returns one to run after the commit.</summary>
+    internal static async Task<Func<DbConnection, Task>?> PurgeIfDueAsync(
+        Database database, Envelope envelope, TimeSpan retention)
     {
         var key = (database.Connection.DataSource, database.Connection.Database);
         lock (NextPurge)
         {
-            if (Environment.TickCount64 < NextPurge.GetValueOrDefault(key)) return;
+            if (Environment.TickCount64 < NextPurge.GetValueOrDefault(key)) return null;
             NextPurge[key] = Environment.TickCount64 + PurgeIntervalMs;
         }
         var expiry = envelope.Dispatched - (long)retention.TotalMilliseconds;
         var cutoff = Math.Min(expiry, envelope.KeepSince ?? expiry);
-        var counts = await PurgeBatchAsync(database, cutoff, CancellationToken.None);
-        if (!counts.Contains(BatchSize)) return;
-        lock (NextPurge) NextPurge.Remove(key);
+
+        void ContinueIfFull(List<int> counts)
+        {
+            if (!counts.Contains(BatchSize)) return;
+            lock (NextPurge) NextPurge.Remove(key);
+        }
+
+        if (Statements.Get(database.Dialect, "strict") is [var strict] && await database.QueryAsync(strict) is not [])
+        {
+            return async connection => ContinueIfFull(
+                await PurgeSeparatelyAsync(new(connection, null, database.Dialect), cutoff, CancellationToken.None));
+        }
+        ContinueIfFull(await PurgeBatchAsync(database, cutoff, CancellationToken.None));
+        return null;
     }
 
     /// <summary>Empties the sessions' markers and counts them. A database without the tables has none.</summary>
@@ -119,6 +132,19 @@ public static class OnceTables
             return 0;
         }
         return total;
+    }
+
+    private static async Task<List<int>> PurgeSeparatelyAsync(
+        Database database, long cutoff, CancellationToken cancellationToken)
+    {
+        // Only PostgreSQL needs a transaction, to override the default isolation level. A scope has its own.
+        await using var transaction =
+            database.Dialect == SqlDialect.PostgreSql && System.Transactions.Transaction.Current is null
+                ? await database.Connection.BeginTransactionAsync(IsolationLevel.ReadCommitted, cancellationToken)
+                : null;
+        var counts = await PurgeBatchAsync(database with { Transaction = transaction }, cutoff, cancellationToken);
+        if (transaction is not null) await transaction.CommitAsync(cancellationToken);
+        return counts;
     }
 
     private static async Task<List<int>> PurgeBatchAsync(

@@ -45,6 +45,9 @@ internal static class Providers
             ? IsolationLevel.ReadUncommitted
             : IsolationLevel.Unspecified;
 
+    public static bool IsSystemDataSqlite(DbConnection connection) =>
+        Is(connection, "System.Data.SQLite.SQLiteConnection");
+
     /// <summary>Refuses a transaction that has ended, because each statement would then commit by itself.</summary>
     public static DbConnection ConnectionOf(DbTransaction transaction)
     {

@@ -109,6 +109,27 @@ internal static class TransactionTests
         await OnSqliteAsync(CheckAsync);
     }
 
+    public static Task NothingCommitsAfterSqliteHasRolledBack() => OnSqliteAsync(async url =>
+    {
+        const ConfigureAwaitOptions Catch = ConfigureAwaitOptions.SuppressThrowing;
+        await using var system = new SQLiteConnection { ConnectionString = url["sqlite:".Length..] };
+        await using var microsoft = FakeConnection.For(url);
+        foreach (var connection in new[] { system, microsoft })
+        {
+            var result = await Invoke(delivery => delivery.OnceAsync(connection, async transaction =>
+            {
+                foreach (var statement in new[] { "INSERT OR ROLLBACK INTO entries VALUES (1), (1)", InsertAnother })
+                {
+                    await connection.ExecuteAsync(statement, transaction).ConfigureAwait(Catch);
+                }
+            }));
+            Equal(CountEntries(url), "0");
+            Ends(result, "failed once-aborted");
+        }
+        Ends(await Invoke(it => it.OnceAsync(system, transaction => system.ExecuteAsync(Insert, transaction))), "done");
+        Equal(CountEntries(url), "1");
+    });
+
     public static Task SystemDataSqliteCanBeDisposedAndCanJoinAScope() => OnSqliteAsync(async url =>
     {
         SQLiteConnection Create() => new() { ConnectionString = url["sqlite:".Length..] };

@@ -135,6 +135,20 @@ for (const dialect of ["postgresql", "sqlite"]) {
           assert.equal((await runJob(database, assert.fail)).result, "wait");
           assert.deepEqual([await release(), await runJob(database)], [DONE, DONE]);
         });
+
+        test("nothing commits after SQLite has rolled back, even if it was already sent", async (context) => {
+          const { database, transact, execute, url } = await openWithTables(context, name, dialect);
+          await transact((tx) => execute(tx, "CREATE TABLE seats (seat int UNIQUE)"));
+          const job = (conflict) => (tx) => {
+            const statements = [`INSERT OR ${conflict} INTO seats VALUES (1), (1)`, "INSERT INTO seats VALUES (2)"];
+            return Promise.allSettled(statements.map(async (statement) => execute(tx, statement)));
+          };
+          const joining = (message) => transact((tx) => message.once(database.join(tx), job("ROLLBACK")));
+          for (const result of [await runJob(database, job("ROLLBACK")), await run(joining)]) {
+            assert.deepEqual([result.kind, await readColumn(url, "SELECT seat FROM seats")], ["once-aborted", []]);
+          }
+          assert.deepEqual(await runJob(database, job("ABORT")), DONE);
+        });
         return;
       }
 
@@ -246,6 +260,24 @@ test("a synchronous SQLite transaction cannot be joined", { skip: withoutOptiona
   }
   assert.deepEqual(db.all("SELECT marker FROM sprag_markers"), []);
 });
+
+test(
+  "a joined connection refuses an earlier statement only during the job",
+  { skip: withoutOptional },
+  async (context) => {
+    const { database, handle: db, url } = await openWithTables(context, "pg", "sqlite");
+    const insert = db.exec("CREATE TABLE seats (seat int UNIQUE)").prepare("INSERT OR ROLLBACK INTO seats VALUES (?)");
+    const { kind } = await run((message) =>
+      message.once(database.join(db.exec("BEGIN")), () => {
+        insert.run(1);
+        assert.throws(() => insert.run(1), /UNIQUE/);
+        insert.run(2);
+      }),
+    );
+    insert.run(3);
+    assert.deepEqual([kind, await readColumn(url, "SELECT seat FROM seats")], ["once-aborted", [3]]);
+  },
+);
 
 test("deliver tells a repeat from another message with the same id", async (context) => {
   const { database } = await openWithTables(context, "pg", "postgresql");

@@ -23,35 +23,39 @@ const queryIn = (connection) => async (text, values) => {
   return [];
 };
 
-/**
- * SQLite rolls a transaction back after some errors, such as a full disk. If the job catches one, its next statement
- * would commit without the marker. This makes the connection refuse statements outside a transaction.
- * @param {any} connection
- */
-function requireTransaction(connection) {
-  /** @param {Function} original */
-  function guard(original) {
-    /** @this {unknown} @param {unknown[]} parts */
-    return function (...parts) {
-      checkConnected(connection);
-      if (!connection.inTransaction) throw onceAborted(ENDED);
+/** The connections that refuse statements outside a transaction. @type {WeakSet<object>} */
+const guarded = new WeakSet();
+/** @type {WeakSet<object>} */
+const patched = new WeakSet();
+
+/** @type {(prototype: any, methods: string[], connectionOf: (target: any) => any) => void} */
+function patch(prototype, methods, connectionOf) {
+  if (patched.has(prototype)) return;
+  patched.add(prototype);
+  for (const method of methods) {
+    const original = prototype[method];
+    prototype[method] = function (/** @type {unknown[]} */ ...parts) {
+      const connection = connectionOf(this);
+      if (guarded.has(connection)) {
+        checkConnected(connection);
+        if (!connection.inTransaction) throw onceAborted(ENDED);
+      }
       return original.apply(this, parts);
     };
   }
-  /** @type {(target: any, source: any, methods: string[]) => unknown} */
-  const guardMethods = (target, source, methods) =>
-    Object.assign(target, Object.fromEntries(methods.map((method) => [method, guard(source[method])])));
+}
 
-  const { prepare, transaction } = connection;
-  connection.exec = guard(connection.exec);
-  connection.prepare = (/** @type {string} */ text) => {
-    const statement = prepare.call(connection, text);
-    return guardMethods(statement, statement, ["run", "get", "all", "iterate"]);
-  };
-  connection.transaction = (/** @type {Function} */ body) => {
-    const original = transaction.call(connection, body);
-    return guardMethods(guard(original), original, ["default", "deferred", "immediate", "exclusive"]);
-  };
+/**
+ * SQLite rolls a transaction back after some errors, such as a full disk. If the job catches one, its next statement
+ * would commit without the marker. This makes the connection refuse statements outside a transaction. Only the
+ * prototype reaches the statements that the application has already prepared.
+ * @param {any} connection
+ */
+function requireTransaction(connection) {
+  const statements = Object.getPrototypeOf(connection.prepare("SELECT 1"));
+  patch(statements, ["run", "get", "all", "iterate"], (statement) => statement.database);
+  patch(Object.getPrototypeOf(connection), ["exec"], (database) => database);
+  guarded.add(connection);
 }
 
 /** @type {(open: () => any, connectionOf: (handle: any) => any) => Driver} */
@@ -62,17 +66,21 @@ export function betterSqlite3Driver(open, connectionOf) {
     if (typeof connection?.inTransaction !== "boolean") {
       throw new TypeError("open must return a better-sqlite3 database");
     }
-    const begin = connection.prepare("BEGIN");
     requireTransaction(connection);
-    return { handle, connection, begin };
+    return { handle, connection };
   }
   let current = connect();
 
   return {
     async transact(body) {
       if (!current.connection.open) current = connect();
-      const { handle, connection, begin } = current;
-      begin.run();
+      const { handle, connection } = current;
+      guarded.delete(connection);
+      try {
+        connection.exec("BEGIN");
+      } finally {
+        guarded.add(connection);
+      }
       try {
         await body(handle, queryIn(connection));
         connection.exec("COMMIT");
@@ -85,6 +93,12 @@ export function betterSqlite3Driver(open, connectionOf) {
       // A synchronous transaction(callback) ends here, before the check, instead of in the middle of the job.
       await undefined;
       return joined?.inTransaction ? queryIn(joined) : undefined;
+    },
+    async guard(transaction, use) {
+      const connection = connectionOf(transaction);
+      if (guarded.has(connection)) return use();
+      requireTransaction(connection);
+      await use().finally(() => guarded.delete(connection));
     },
   };
 }

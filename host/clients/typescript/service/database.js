@@ -7,6 +7,10 @@ import { checkDuration, checkMembers } from "./checks.js";
 /** @typedef {(text: string, values: unknown[]) => Promise<any[]>} Query Returns the rows. */
 /** @typedef {{ marker: string, fence: string | null, session: string | null, dispatched: bigint }} Claim */
 /**
+ * Calls `use`. Meanwhile, the connection refuses statements once SQLite has rolled the transaction back.
+ * @typedef {(transaction: any, use: () => Promise<void>) => Promise<void>} Guard
+ */
+/**
  * @typedef {object} Dialect
  * @property {Record<string, Statement[]>} statements
  * @property {(query: Query, claim: Claim) => Promise<"new" | "repeat" | "stale">} begin
@@ -19,6 +23,7 @@ import { checkDuration, checkMembers } from "./checks.js";
  * @property {(transaction: any) => Promise<Query | undefined>} join Undefined if the argument is not in a transaction.
  * @property {boolean} [canOnlyJoin] Whether `transact` has no transaction, so that no job may run in it.
  * @property {(transaction: any) => number} [countCommitHooks]
+ * @property {Guard} [guard]
  */
 
 const DEFAULT_RETENTION = 30 * 86_400_000;
@@ -76,11 +81,9 @@ export class Database {
     let deleted = 0;
     let isFull = true;
     while (isFull) {
-      await this.driver.transact(async (_, query) => {
-        const counts = await this.#purgeBatch(query, cutoff);
-        deleted += counts[0];
-        isFull = counts.includes(PURGE_BATCH);
-      });
+      const counts = await this.#purgeSeparately(cutoff);
+      deleted += counts[0];
+      isFull = counts.includes(PURGE_BATCH);
     }
     return deleted;
   }
@@ -97,15 +100,38 @@ export class Database {
   }
 
   /**
-   * Purges one batch in a job's transaction, if that is due.
+   * Purges one batch in a job's transaction, if that is due. If the transaction's isolation level forbids it, returns
+   * a function that purges after the commit.
    * @param {Query} query @param {bigint} dispatched @param {number | undefined} keepSince
+   * @returns {Promise<(() => Promise<void>) | undefined>}
    */
   async purgeIfDue(query, dispatched, keepSince) {
     if (performance.now() < this.#nextPurge) return;
     this.#nextPurge = performance.now() + PURGE_INTERVAL;
     const expiry = dispatched - this.#retention;
     const cutoff = keepSince !== undefined && keepSince < expiry ? BigInt(keepSince) : expiry;
-    if ((await this.#purgeBatch(query, cutoff)).includes(PURGE_BATCH)) this.#nextPurge = 0;
+    const { strict } = this.dialect.statements;
+    if (strict && (await execute(query, strict[0], {})).length > 0) {
+      return async () => this.#continueIfFull(await this.#purgeSeparately(cutoff));
+    }
+    this.#continueIfFull(await this.#purgeBatch(query, cutoff));
+  }
+
+  /** @param {number[]} counts */
+  #continueIfFull(counts) {
+    if (counts.includes(PURGE_BATCH)) this.#nextPurge = 0;
+  }
+
+  /** Purges one batch in a transaction of its own. @param {bigint} cutoff */
+  async #purgeSeparately(cutoff) {
+    const { relax } = this.dialect.statements;
+    /** @type {number[]} */
+    let counts = [];
+    await this.driver.transact(async (_, query) => {
+      if (relax && !this.driver.canOnlyJoin) await execute(query, relax[0], {});
+      counts = await this.#purgeBatch(query, cutoff);
+    });
+    return counts;
   }
 
   /** Returns how many markers and fences it has deleted. @param {Query} query @param {bigint} cutoff */

@@ -52,6 +52,7 @@ export async function deliver(handlers, message) {
   };
   const isHandled = Object.hasOwn(handlers, message.type) || handlers["*"] !== undefined;
   const chosen = isHandled ? handlers : { "*": refuseType };
-  const run = { id, event, aliases: [type], signal: new AbortController().signal, getLimits: () => undefined };
+  const { signal } = new AbortController();
+  const run = { id, event, aliases: [type], signal, getLimits: () => undefined, log: console.error };
   return parse((await handleEvent(chosen, run)).json);
 }

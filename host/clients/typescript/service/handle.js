@@ -10,6 +10,7 @@ import { Failure, deadLetter, errorResult, isFailure, messageOf, refusedResult, 
 /** @import * as api from "./index.js" */
 /** @import { ServiceEvent } from "./event.js" */
 /** @import { Limits } from "./limits.js" */
+/** @import { Progress } from "./once.js" */
 /** @import { JobResult } from "./results.js" */
 /**
  * @typedef {object} Run One run of an event.
@@ -19,6 +20,7 @@ import { Failure, deadLetter, errorResult, isFailure, messageOf, refusedResult, 
  * @property {AbortSignal} signal
  * @property {number} [keepSince] The time from which markers must not be purged.
  * @property {() => Limits | undefined} getLimits The host's latest. A unit test has none.
+ * @property {(line: string) => void} log
  */
 
 /** @type {<T>(format: string, read: () => T) => T} */
@@ -59,6 +61,7 @@ export async function handleEvent(handlers, run) {
   const effects = new Effects();
   /** @type {{ target: unknown, settled: Promise<unknown> } | undefined} */
   let call;
+  /** @type {Progress} */
   const progress = { isRepeat: false, mayHaveCommitted: false };
   let hasEnded = false;
   /** @type {unknown[]} The errors that left `once`. The first decides the result, even if the handler caught it. */
@@ -96,6 +99,10 @@ export async function handleEvent(handlers, run) {
     }
   } catch (error) {
     errors.push(error);
+  }
+  if (errors.length === 0) {
+    // The job has committed, so this error must not change its result.
+    await progress.purge?.().catch((error) => run.log(`cannot purge expired markers: ${messageOf(error)}`));
   }
   const result = errors.length > 0 ? errorResult(errors[0]) : effects.toResult();
   // A joined transaction counts as committed, because its commit can still be under way when the handler fails.

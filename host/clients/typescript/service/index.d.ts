@@ -239,7 +239,7 @@ export interface Database<Transaction> {
   createTables(): Promise<void>;
   /**
    * Deletes the rows that are older than the retention, and returns the number of markers. Unlike the purge that `once`
-   * does by itself, it also deletes the markers of unresolved events.
+   * does by itself, it also deletes the markers of unresolved events, which only the host knows.
    */
   purge(): Promise<number>;
 }

@@ -9,7 +9,12 @@ import { Failure, failed, messageOf, onceAborted, transient, withResultCause } f
 /** @import { Effects } from "./effects.js" */
 /** @import { ServiceEvent } from "./event.js" */
 /** @import { Run } from "./handle.js" */
-/** @typedef {{ isRepeat: boolean, mayHaveCommitted: boolean }} Progress What a call of `once` has found and done. */
+/**
+ * @typedef {object} Progress What a call of `once` has found and done.
+ * @property {boolean} isRepeat
+ * @property {boolean} mayHaveCommitted
+ * @property {() => Promise<void>} [purge] A purge that must wait for the commit.
+ */
 /** @typedef {{ run: Run, effects: Effects, progress: Progress }} Call */
 
 const STALE = "a later delivery in this session has already committed, so this one must not; check the hosts' clocks";
@@ -78,7 +83,7 @@ async function runWithMarker(database, query, call, job) {
   // Only now is it certain that a rollback undoes all of the job.
   if (problem) throw onceRefused(problem);
   // Last, so that its row locks are held only until the commit.
-  await database.purgeIfDue(query, claim.dispatched, run.keepSince);
+  call.progress.purge = await database.purgeIfDue(query, claim.dispatched, run.keepSince);
 }
 
 /**
@@ -136,7 +141,7 @@ export async function runOnce(target, call, job) {
   }
   if (typeof job !== "function") throw new TypeError("the job of once must be a function");
   const { effects, progress } = call;
-  const { countCommitHooks = () => 0 } = database.driver;
+  const { countCommitHooks = () => 0, guard = (_, use) => use() } = database.driver;
 
   /** @type {unknown[]} The innermost comes first. An ORM replaces it with its own if the rollback fails too. */
   const errors = [];
@@ -154,7 +159,7 @@ export async function runOnce(target, call, job) {
   /** @type {(transaction: object, query: Query) => Promise<void>} */
   const body = async (transaction, query) => {
     try {
-      await runWithMarker(database, query, call, () => runJob(transaction, query));
+      await guard(transaction, () => runWithMarker(database, query, call, () => runJob(transaction, query)));
       progress.mayHaveCommitted = true;
     } catch (error) {
       errors.push(asTransient(error, true) ?? error);

@@ -2,6 +2,12 @@
 
 /** @import { Driver, Query } from "./database.js" */
 
+/** @param {string} sql @param {unknown[]} parameters */
+export function toKyselyQuery(sql, parameters) {
+  const query = { kind: "RawNode", sqlFragments: [sql], parameters: [] };
+  return { sql, parameters, query, queryId: { queryId: "sprag" } };
+}
+
 /** @type {(db: any) => Driver} */
 export function kyselyDriver(db) {
   if (db?.isTransaction !== false) throw new TypeError("db must be a Kysely instance; pass a transaction to join");
@@ -10,10 +16,7 @@ export function kyselyDriver(db) {
   function queryIn(transaction) {
     // A plugin could parse a stored outcome, and round its numbers.
     const plain = transaction.withoutPlugins();
-    return async (sql, parameters) => {
-      const query = { kind: "RawNode", sqlFragments: [sql], parameters: [] };
-      return (await plain.executeQuery({ sql, parameters, query, queryId: { queryId: "sprag" } })).rows;
-    };
+    return async (sql, parameters) => (await plain.executeQuery(toKyselyQuery(sql, parameters))).rows;
   }
 
   return {

@@ -138,7 +138,8 @@ export class Runner {
     const event = readEvent(json);
     const description = `the job of message ${JSON.stringify(event.attributes.id)}`;
     this.#jobs.set(id, { controller, deadline, description });
-    const run = { id, event, aliases, signal: controller.signal, keepSince, getLimits: () => this.#limits };
+    const { log } = this.#settings;
+    const run = { id, event, aliases, signal: controller.signal, keepSince, getLimits: () => this.#limits, log };
     return traceJob(event, () => handleEvent(this.#handlers, run));
   }
 

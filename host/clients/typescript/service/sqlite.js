@@ -2,14 +2,14 @@
 
 import { betterSqlite3Driver } from "./better-sqlite3-driver.js";
 import { customDriver } from "./custom-driver.js";
-import { isSqliteError } from "./database-errors.js";
 import { Database, compile, execute } from "./database.js";
 import { kyselyDriver, prismaDriver } from "./orm-drivers.js";
 import { wait } from "./results.js";
+import { guardKysely, guardPrisma, probeTransaction } from "./sqlite-guards.js";
 import { sqlite as sources } from "./statements.js";
 
 /** @import * as api from "./index.js" */
-/** @import { Dialect, Driver, Query } from "./database.js" */
+/** @import { Dialect, Driver } from "./database.js" */
 
 const statements = compile(sources, () => "?");
 const LOCK_TIMEOUT = 1000;
@@ -76,19 +76,8 @@ function serialize(driver) {
       }
     },
     join: driver.join,
+    guard: driver.guard,
   };
-}
-
-/** @type {(query: Query) => Promise<boolean>} */
-async function probeTransaction(query) {
-  try {
-    await query("BEGIN", []);
-  } catch (error) {
-    if (isSqliteError(error, /within a transaction/)) return true;
-    throw error;
-  }
-  await query("ROLLBACK", []);
-  return false;
 }
 
 /** @type {(open: unknown) => () => unknown} */
@@ -113,12 +102,12 @@ export function drizzle(open, options) {
 
 /** @type {(db: unknown, options?: api.DatabaseOptions) => Database} */
 export function kysely(db, options) {
-  return new Database(dialect, serialize(kyselyDriver(db)), options);
+  return new Database(dialect, serialize({ ...kyselyDriver(db), guard: guardKysely }), options);
 }
 
 /** @type {(open: () => unknown, options?: api.DatabaseOptions) => Database} */
 export function prisma(open, options) {
-  return new Database(dialect, serialize(prismaDriver(checkOpen(open)())), options);
+  return new Database(dialect, serialize({ ...prismaDriver(checkOpen(open)()), guard: guardPrisma }), options);
 }
 
 /** @type {(runStatement: api.RunStatement<any>, options?: api.DatabaseOptions) => Database} */

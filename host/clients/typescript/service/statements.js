@@ -58,6 +58,14 @@ WHERE CASE WHEN current_setting('sprag.marker', true) = CAST(:marker AS text) TH
 ON CONFLICT (marker) DO UPDATE SET outcome = excluded.outcome
 WHERE old.dispatched = excluded.dispatched AND old.outcome IS NULL RETURNING 1 AS found`,
   ],
+  strict: [
+    `\
+SELECT 1 AS found WHERE current_setting('transaction_isolation') IN ('repeatable read', 'serializable')`,
+  ],
+  relax: [
+    `\
+SET TRANSACTION ISOLATION LEVEL READ COMMITTED`,
+  ],
   purge: [
     `\
 DELETE FROM sprag_markers WHERE marker = ANY (ARRAY(

@@ -10,6 +10,10 @@ internal sealed class SqliteConnection : FakeSqliteConnection
 
     public override void EnlistTransaction(Transaction? transaction) => throw new NotSupportedException();
 
+    /// <summary>It refuses commands after SQLite has rolled their transaction back.</summary>
+    public override bool Accepts(DbTransaction? transaction) =>
+        base.Accepts(transaction) && (transaction is null || IsInTransaction);
+
     protected override DbException CreateError(string message, int code) => new SqliteException(message, code);
 }
 

@@ -9,6 +9,12 @@ internal abstract class FakeSqliteConnection : FakeConnection
     private const string Library = "libsqlite3.so.0";
     private const int Ok = 0, Row = 100, Done = 101, CopyValue = -1;
     private nint handle;
+    // The field keeps it from being collected.
+    private CommitHook? commitHook;
+
+    private delegate int CommitHook(nint state);
+
+    protected bool IsInTransaction => sqlite3_get_autocommit(handle) == 0;
 
     protected override DbProviderFactory DbProviderFactory => new Factory(GetType());
 
@@ -44,7 +50,13 @@ internal abstract class FakeSqliteConnection : FakeConnection
     protected override string BeginStatement(IsolationLevel level) =>
         level == IsolationLevel.ReadUncommitted ? "BEGIN" : "BEGIN IMMEDIATE";
 
-    protected override void Connect() => Check(sqlite3_open(ConnectionString, out handle));
+    protected virtual bool RefusesCommit() => false;
+
+    protected override void Connect()
+    {
+        Check(sqlite3_open(ConnectionString, out handle));
+        sqlite3_commit_hook(handle, commitHook = _ => RefusesCommit() ? 1 : 0, 0);
+    }
 
     protected override void Disconnect() => Check(sqlite3_close(handle));
 
@@ -55,6 +67,8 @@ internal abstract class FakeSqliteConnection : FakeConnection
     [DllImport(Library)] private static extern int sqlite3_open(string path, out nint connection);
     [DllImport(Library)] private static extern int sqlite3_close(nint connection);
     [DllImport(Library)] private static extern nint sqlite3_errmsg(nint connection);
+    [DllImport(Library)] private static extern int sqlite3_get_autocommit(nint connection);
+    [DllImport(Library)] private static extern nint sqlite3_commit_hook(nint connection, CommitHook hook, nint state);
     [DllImport(Library)] private static extern int sqlite3_busy_timeout(nint connection, int milliseconds);
     [DllImport(Library)] private static extern int sqlite3_bind_parameter_index(nint statement, string name);
     [DllImport(Library)] private static extern int sqlite3_bind_int64(nint statement, int index, long value);

@@ -78,6 +78,8 @@ class Transaction:
     """Writes an ORM's pending changes."""
     find_deferred_work: Callable[[], str | None] = lambda: None
     """Describes a function that the job has registered to run after the commit."""
+    guard: Callable[[], AbstractContextManager[object]] = nullcontext
+    """Refuses the job's statements after SQLite has rolled back, because each would commit without the marker."""
 
     def run(self, name: str, parameters: Parameters) -> Rows:
         (statement,) = find_statements(self.dialect, name)
@@ -102,6 +104,10 @@ class Transaction:
             self.execute(f"PRAGMA busy_timeout = {timeout:d}", {})
 
 
+#: Begins a transaction, and commits it at the end.
+Begin = Callable[[], AbstractContextManager[Transaction]]
+
+
 class Database(ABC):
     """The base of the adapters for `once`.
 
@@ -115,8 +121,8 @@ class Database(ABC):
     @abstractmethod
     def _transaction(self) -> AbstractContextManager[Transaction]: ...
 
-    def _create_reader(self) -> Execute:
-        """Returns a function that reads committed rows, even after the joined connection is closed or reused."""
+    def _detach(self) -> Begin:
+        """Returns a function for transactions after the joined one, even if its connection is closed or reused."""
         raise TypeError(f"{type(self).__name__} cannot join a transaction")
 
     @abstractmethod
@@ -150,7 +156,7 @@ class AsyncDatabase(ABC):
 
     @abstractmethod
     async def _call(self, function: Callable[[], T]) -> T:
-        """Calls a synchronous function that uses that database's reader."""
+        """Calls a synchronous function that uses the result of that database's `_detach`."""
 
     @abstractmethod
     async def _close(self) -> None:

@@ -187,7 +187,9 @@ class Delivery(Event):
 
         self._effects.extend(run_once(database, self, self._marker, collect_effects, find_problem, self._purge))
         if database._join:
-            self._check_commit = prepare_commit_check(database, self)
+            self._check_commit = prepare_commit_check(database, self, self._marker.late_purge)
+        elif self._marker.late_purge:
+            self._marker.late_purge(database._transaction)
 
     def _add(self, effects: Effects) -> None:
         self._check_unfinished()

@@ -1,7 +1,8 @@
 """Runs a job in one transaction with its marker."""
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from ._database import Database, Parameters, Transaction
@@ -18,7 +19,7 @@ from ._failures import (
     transaction_ended,
     transient,
 )
-from ._tables import has_tables
+from ._tables import LatePurge, has_tables
 from ._text import split_object
 
 _UNDEFINED_TABLE = "42P01"
@@ -33,6 +34,8 @@ class Marker:
     """An earlier delivery has committed it."""
     is_written: bool = False
     """This delivery has committed it, may have done so, or has left the commit to the application."""
+    late_purge: LatePurge | None = None
+    """A purge that must wait for its commit."""
 
 
 def run_once(
@@ -41,7 +44,7 @@ def run_once(
     marker: Marker,
     job: Callable[[Transaction], Effects],
     find_problem: Callable[[Effects], str | None],
-    purge: Callable[[Transaction], None],
+    purge: Callable[[Transaction], LatePurge | None],
 ) -> Effects:
     """Returns the effects of the job, or those that its earlier run has stored."""
     parameters = _to_parameters(event)
@@ -53,7 +56,8 @@ def run_once(
                 raise transient("a later delivery of this session has committed, so this one must not")
             if state == "repeat":
                 return _read_outcome(transaction, event, marker)
-            effects = job(transaction)
+            with transaction.guard():
+                effects = job(transaction)
             _finish(transaction, {**parameters, "outcome": effects.to_outcome(event.digest)})
             if work := transaction.find_deferred_work():
                 raise once_refused(
@@ -63,7 +67,7 @@ def run_once(
             if problem := find_problem(effects):
                 raise once_refused(problem)
             # Last, so that the locks on old fences are not held while the job runs.
-            purge(transaction)
+            marker.late_purge = purge(transaction)
             marker.is_written = True
             return effects
     except Exception as error:
@@ -83,19 +87,30 @@ def _may_have_marker(database: Database, parameters: Parameters) -> bool:
         return True
 
 
-def prepare_commit_check(database: Database, event: Event) -> Callable[[], None]:
-    """Returns a function that raises unless the application has committed the transaction that `once` joined."""
+def prepare_commit_check(database: Database, event: Event, late_purge: LatePurge | None) -> Callable[[], None]:
+    """Returns a function that raises unless the application has committed the joined transaction, and then purges."""
     with database._transaction() as transaction:
         # Another connection may have another search path.
         schema = "main" if transaction.dialect == "sqlite" else transaction.execute(_FIND_SCHEMA, {})[0][0]
-        read = database._create_reader()
+        begin = database._detach()
+
+    @contextmanager
+    def begin_in_schema() -> Iterator[Transaction]:
+        with begin() as transaction:
+            transaction.execute(f"SET LOCAL search_path = {schema}", {})
+            yield transaction
 
     def check_commit() -> None:
-        if not read(f"SELECT 1 FROM {schema}.sprag_markers WHERE marker = :marker", {"marker": event.key}):
+        with begin() as transaction:
+            statement = f"SELECT 1 FROM {schema}.sprag_markers WHERE marker = :marker"
+            rows = transaction.execute(statement, {"marker": event.key})
+        if not rows:
             raise once_aborted(
                 "the transaction that once joined did not commit. Commit it before the handler returns, and put a "
                 "statement whose error you catch in a savepoint",
             )
+        if late_purge:
+            late_purge(begin_in_schema)
 
     return check_commit
 

@@ -2,11 +2,15 @@
 
 import threading
 import time
+from collections.abc import Callable
 from datetime import timedelta
+from functools import partial
 
 from ._arguments import to_milliseconds
-from ._database import PURGE_BATCH, Database, Transaction, find_statements
+from ._database import PURGE_BATCH, Begin, Database, Transaction, find_statements
+from ._log import log
 
+LatePurge = Callable[[Begin], None]
 RETENTION = timedelta(days=30)
 _PURGE_INTERVAL_SECONDS = 60
 _COUNT_TABLE = {
@@ -50,12 +54,14 @@ def _has_table(transaction: Transaction, name: str) -> bool:
 def purge(database: Database, retention: timedelta = RETENTION) -> int:
     """Deletes the markers and fences that are older than `retention`, in batches. Returns the number of rows.
 
-    Unlike a worker's own purge, this does not spare the markers of unresolved events.
+    This also deletes the markers of unresolved events, which only the host knows. `retention` must exceed their age.
     """
     cutoff = time.time_ns() // 1_000_000 - _check_retention(retention)
     total = 0
     while True:
         with database._transaction() as transaction:
+            if transaction.dialect == "postgresql" and not database._join:
+                transaction.run("relax", {})
             counts = transaction.purge_batch(cutoff)
         total += sum(counts)
         if max(counts) < PURGE_BATCH:
@@ -76,14 +82,33 @@ class Purger:
         self._lock = threading.Lock()
         self._due = time.monotonic()
 
-    def purge_if_due(self, transaction: Transaction, dispatched: int, keep_since: int | None) -> None:
-        """`keep_since` is the time of the endpoint's oldest unresolved event, which may still be resubmitted."""
+    def purge_if_due(self, transaction: Transaction, dispatched: int, keep_since: int | None) -> LatePurge | None:
+        """`keep_since` is the time of the endpoint's oldest unresolved event, which may still be resubmitted.
+
+        If the isolation level of the job's transaction forbids a purge, returns one to run after the commit.
+        """
         with self._lock:
             now = time.monotonic()
             if now < self._due:
-                return
+                return None
             self._due = now + _PURGE_INTERVAL_SECONDS
-        cutoff = dispatched - self._retention
-        if max(transaction.purge_batch(cutoff if keep_since is None else min(cutoff, keep_since))) >= PURGE_BATCH:
+        expiry = dispatched - self._retention
+        cutoff = expiry if keep_since is None else min(expiry, keep_since)
+        if transaction.dialect == "postgresql" and transaction.run("strict", {}):
+            return partial(self._purge_separately, cutoff)
+        self._purge_batch(transaction, cutoff)
+        return None
+
+    def _purge_separately(self, cutoff: int, begin: Begin) -> None:
+        try:
+            with begin() as transaction:
+                transaction.run("relax", {})
+                self._purge_batch(transaction, cutoff)
+        except Exception:
+            # The job has committed, so this error must not change its result.
+            log.warning("cannot purge expired markers", exc_info=True)
+
+    def _purge_batch(self, transaction: Transaction, cutoff: int) -> None:
+        if max(transaction.purge_batch(cutoff)) >= PURGE_BATCH:
             with self._lock:
-                self._due = now
+                self._due = time.monotonic()

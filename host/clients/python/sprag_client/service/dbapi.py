@@ -1,13 +1,14 @@
 """Adapters for `once` with a connection of psycopg 3, psycopg2 or sqlite3. The connection may be in autocommit mode."""
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
 
 from ._database import (
+    Begin,
     Database,
-    Execute,
     Parameters,
     Rows,
     Transaction,
@@ -22,18 +23,13 @@ __all__ = ["Psycopg", "Psycopg2", "Sqlite"]
 
 # libpq's PQTRANS_IDLE.
 _IDLE = 0
+_COMMIT = re.compile(r"\s*(COMMIT|END)\b", re.IGNORECASE)
 
 
-def _read_postgresql(connect: Callable[[], Any], statement: str, parameters: Parameters) -> Rows:
-    with closing(connect()) as connection:
-        return fetch(connection.cursor(), to_pyformat(statement), parameters)
-
-
-def _read_sqlite(path: str, statement: str, parameters: Parameters) -> Rows:
-    import sqlite3
-
-    with closing(sqlite3.connect(path)) as connection:
-        return fetch(connection.cursor(), statement, parameters)
+@contextmanager
+def _begin_on_new(adapter: type["_Connection"], connect: Callable[[], Any]) -> Iterator[Transaction]:
+    with closing(connect()) as connection, adapter(connection)._transaction() as transaction:
+        yield transaction
 
 
 class _Connection(Database):
@@ -78,11 +74,11 @@ class Psycopg(_Connection):
         with without_preparing(self._connection):
             return fetch(self._connection.cursor(row_factory=tuple_row), to_pyformat(statement), parameters)
 
-    def _create_reader(self) -> Execute:
+    def _detach(self) -> Begin:
         import psycopg
 
         info = self._connection.info
-        return partial(_read_postgresql, partial(psycopg.connect, info.dsn, password=info.password or None))
+        return partial(_begin_on_new, Psycopg, partial(psycopg.connect, info.dsn, password=info.password or None))
 
     @contextmanager
     def _roll_back_on_error(self) -> Iterator[None]:
@@ -129,11 +125,13 @@ class Psycopg2(_Connection):
             if suspends_autocommit and not connection.closed:
                 connection.autocommit = True
 
-    def _create_reader(self) -> Execute:
+    def _detach(self) -> Begin:
         import psycopg2
 
         info = self._connection.info
-        return partial(_read_postgresql, partial(psycopg2.connect, **info.dsn_parameters, password=info.password))
+        return partial(
+            _begin_on_new, Psycopg2, partial(psycopg2.connect, **info.dsn_parameters, password=info.password)
+        )
 
 
 class Sqlite(_Connection):
@@ -145,7 +143,7 @@ class Sqlite(_Connection):
         # With Python 3.12's `autocommit=False`, a transaction is always open.
         if getattr(connection, "autocommit", None) is not False:
             self._check_state(connection.in_transaction)
-        # Otherwise, statements after a job's own `rollback()` would each commit.
+        # Otherwise, statements after a job's own `commit()` would each commit.
         suspends_autocommit = connection.isolation_level is None and not self._join
         if suspends_autocommit:
             connection.isolation_level = "DEFERRED"
@@ -153,7 +151,7 @@ class Sqlite(_Connection):
             if not connection.in_transaction:
                 connection.execute("BEGIN")
             with report_loss(self._is_closed):
-                yield Transaction("sqlite", self._execute)
+                yield Transaction("sqlite", self._execute, guard=self._guard)
             if not self._join:
                 self._end(connection.commit, "COMMIT")
         except BaseException:
@@ -174,14 +172,40 @@ class Sqlite(_Connection):
             return True
         return False
 
-    def _create_reader(self) -> Execute:
-        path = self._sqlite_path()
-        return partial(_read_sqlite, path) if path else self._read_in_memory
+    def _detach(self) -> Begin:
+        import sqlite3
 
-    def _read_in_memory(self, statement: str, parameters: Parameters) -> Rows:
-        """No other connection can open an in-memory database."""
-        with Sqlite(self._connection)._transaction() as transaction:
-            return transaction.execute(statement, parameters)
+        if path := self._sqlite_path():
+            return partial(_begin_on_new, Sqlite, partial(sqlite3.connect, path))
+        # No other connection can open an in-memory database.
+        return Sqlite(self._connection)._transaction
+
+    @contextmanager
+    def _guard(self) -> Iterator[None]:
+        """Only the trace callback sees each execution of a cached statement. sqlite3 cannot return an earlier one."""
+        import sqlite3
+
+        connection = self._connection
+        has_committed = has_rolled_back = False
+
+        def check(statement: str) -> None:
+            nonlocal has_committed, has_rolled_back
+            has_rolled_back |= not (connection.in_transaction or has_committed)
+            if has_rolled_back:
+                connection.interrupt()
+            # The job's own commit includes the marker.
+            has_committed |= bool(_COMMIT.match(statement))
+
+        connection.set_trace_callback(check)
+        try:
+            yield
+        except sqlite3.OperationalError as error:
+            if has_rolled_back:
+                raise transaction_ended() from error
+            raise
+        finally:
+            if not self._is_closed():
+                connection.set_trace_callback(None)
 
     def _sqlite_path(self) -> str:
         return self._execute("PRAGMA database_list", {})[0][2]

@@ -1,6 +1,6 @@
 """The adapter for `once`, for Django 4.2 or later."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from typing import Any
@@ -8,8 +8,8 @@ from typing import Any
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.transaction import atomic
 
-from ._database import Database, Execute, Parameters, Rows, Transaction, report_loss, to_pyformat, without_preparing
-from ._failures import connection_lost
+from ._database import Begin, Database, Parameters, Rows, Transaction, report_loss, to_pyformat, without_preparing
+from ._failures import connection_lost, transaction_ended
 from ._shadow import shadow
 
 __all__ = ["Django"]
@@ -26,6 +26,8 @@ class Django(Database):
     def _transaction(self) -> Iterator[Transaction]:
         connection = connections[self._alias]
         transaction = Transaction(connection.vendor, partial(_execute, connection))
+        if connection.vendor == "sqlite":
+            transaction.guard = partial(connection.execute_wrapper, _require_transaction)
         with ExitStack() as stack:
             if self._join:
                 self._check_state(connection.in_atomic_block)
@@ -47,13 +49,9 @@ class Django(Database):
     def _close(self) -> None:
         """Django manages its connections."""
 
-    def _create_reader(self) -> Execute:
-        def read(statement: str, parameters: Parameters) -> Rows:
-            # This refuses a connection that is still in the joined transaction.
-            with Django(self._alias)._transaction() as transaction:
-                return transaction.execute(statement, parameters)
-
-        return read
+    def _detach(self) -> Begin:
+        # This refuses a connection that is still in the joined transaction.
+        return Django(self._alias)._transaction
 
     def _sqlite_path(self) -> str | None:
         connection = connections[self._alias]
@@ -72,6 +70,12 @@ def _is_lost(connection: Any) -> bool:
 
 def _refuse_connection() -> None:
     raise connection_lost()
+
+
+def _require_transaction(execute: Callable[..., Any], sql: str, parameters: Any, many: bool, context: Any) -> Any:
+    if not context["connection"].connection.in_transaction:
+        raise transaction_ended()
+    return execute(sql, parameters, many, context)
 
 
 def _find_hook(connection: Any, earlier: int) -> str | None:

@@ -9,14 +9,14 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cache, partial
 from typing import Any
 
-from sqlalchemy import text, util
+from sqlalchemy import event, text, util
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.orm import Session, scoped_session
 
 from ._database import (
     AsyncDatabase,
+    Begin,
     Database,
-    Execute,
     Parameters,
     Resolve,
     Rows,
@@ -27,7 +27,7 @@ from ._database import (
     to_pyformat,
     without_preparing,
 )
-from ._failures import transient
+from ._failures import transaction_ended, transient
 from ._shadow import shadow
 from ._sqlalchemy_pool import Watch
 
@@ -64,20 +64,16 @@ class SQLAlchemy(Database):
             if _is_autocommit(connection):
                 raise RuntimeError("once needs a transaction; use an isolation_level other than AUTOCOMMIT")
             transaction = Transaction(connection.dialect.name, partial(_execute, connection))
+            if transaction.dialect == "sqlite":
+                transaction.guard = partial(_require_transaction, connection)
             if isinstance(target, Session):
                 transaction.flush = target.flush
                 transaction.find_deferred_work = partial(_find_hook, target, _list_hooks(target))
             with watch.guard(connection):
                 yield transaction
 
-    def _create_reader(self) -> Execute:
-        engine = self._engine()
-
-        def read(statement: str, parameters: Parameters) -> Rows:
-            with engine.connect() as connection:
-                return _execute(connection, statement, parameters)
-
-        return read
+    def _detach(self) -> Begin:
+        return partial(_begin_on_new, self._engine())
 
     def _close(self) -> None:
         self._target.close()
@@ -135,6 +131,27 @@ def _begin(target: Any) -> Iterator[None]:
     transaction = target.transaction or target.begin()
     yield
     transaction.commit()
+
+
+@contextmanager
+def _begin_on_new(engine: Engine) -> Iterator[Transaction]:
+    with engine.begin() as connection:
+        yield Transaction(engine.dialect.name, partial(_execute, connection))
+
+
+@contextmanager
+def _require_transaction(connection: Connection) -> Iterator[None]:
+    driver = _find_driver_connection(connection)
+
+    def check(*_: object) -> None:
+        if not driver.in_transaction:
+            raise transaction_ended()
+
+    event.listen(connection, "before_cursor_execute", check)
+    try:
+        yield
+    finally:
+        event.remove(connection, "before_cursor_execute", check)
 
 
 @contextmanager
