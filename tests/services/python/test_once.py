@@ -7,14 +7,15 @@ import socket
 import sqlite3
 import tempfile
 import threading
-import time
 import unittest
+from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, nullcontext, suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import django.db
 import psycopg
@@ -22,15 +23,18 @@ import psycopg2.extras
 from drivers import configure_django, to_sqlalchemy_url
 from sprag_client import Message
 from sprag_client.service import Database, Delivery, Service, create_tables, purge, schema
+from sprag_client.service._sqlite_queue import _queues
 from sprag_client.service.dbapi import Psycopg, Psycopg2, Sqlite
 from sprag_client.service.django import Django
-from sprag_client.service.sqlalchemy import AsyncSQLAlchemy, SQLAlchemy
+from sprag_client.service.sqlalchemy import AsyncSQLAlchemy, SQLAlchemy, _InGreenlet
 from sqlalchemy import create_engine, event, text
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 POSTGRESQL = os.environ["DATABASE_URL"]
 INSERT = "INSERT INTO writes VALUES (1)"
+BACKLOG = 40
 
 
 class Base(DeclarativeBase):
@@ -62,6 +66,27 @@ def once(database: Database, *steps: Callable[[], object]) -> str:
     """Returns the kind of the failure, or else the result."""
     result = handle(lambda delivery: delivery.once(database, lambda: [step() for step in steps]))
     return result.get("kind", result["result"])
+
+
+@contextmanager
+def observe_queue(adapter: type[Database]) -> Iterator[Callable[[], None]]:
+    """Yields a function that returns once all other jobs of the backlog are in the queue for SQLite.
+
+    They wait there without a limit, because a busy machine can stall the running job for any length of time.
+    """
+    wait, waiting, is_full = adapter._wait, [], threading.Event()
+
+    def wait_without_limit(database: Database, turn: Future[None], _: float) -> None:
+        waiting.append(turn)
+        if len(waiting) >= BACKLOG - 1:
+            is_full.set()
+        wait(database, turn, None)
+
+    def await_backlog() -> None:
+        assert is_full.wait(60), f"only {len(waiting)} jobs have waited for their turn"
+
+    with patch.object(adapter, "_wait", wait_without_limit):
+        yield await_backlog
 
 
 class Fixture(unittest.TestCase):
@@ -246,6 +271,20 @@ class WithSqlite(Adapter, Fixture):
         self.execute = self.connection.execute
         return lambda **options: Sqlite(self.connection, **options)
 
+    def test_cached_statement_does_not_commit_after_a_caught_rollback(self) -> None:
+        def insert_each() -> None:
+            for n in (1, 1, 2):
+                with suppress(sqlite3.IntegrityError):
+                    self.execute("INSERT OR ROLLBACK INTO writes VALUES (?)", [n])
+
+        def join(delivery: Delivery) -> None:
+            self.execute("BEGIN")
+            delivery.once(self.adapter(join=True), insert_each)
+
+        self.observer.execute("CREATE UNIQUE INDEX numbers ON writes (n)")
+        self.assertEqual([once(self.adapter(), insert_each), handle(join)["kind"]], ["once-aborted"] * 2)
+        self.assertEqual(self.count(), 0)
+
     def close(self) -> None:
         self.tearDown()
         self.connection.close()
@@ -360,6 +399,18 @@ class CommitCheck(Fixture):
         self.addCleanup(self.observer.execute, 'DROP SCHEMA IF EXISTS "Tenant" CASCADE')
         self.assertEqual(handle(join), {"result": "done"})
 
+    def test_search_path_of_a_purge_after_the_commit(self) -> None:
+        def join(delivery: Delivery) -> None:
+            with psycopg.connect(self.url) as connection:
+                connection.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+                connection.execute('CREATE SCHEMA "Tenant"; SET LOCAL search_path = "Tenant"')
+                create_tables(Psycopg(connection, join=True))
+                connection.execute("INSERT INTO sprag_fences VALUES ('expired', 1)")
+                delivery.once(Psycopg(connection, join=True), lambda: None)
+
+        self.addCleanup(self.observer.execute, 'DROP SCHEMA IF EXISTS "Tenant" CASCADE')
+        self.assertEqual((handle(join), self.count('"Tenant".sprag_fences')), ({"result": "done"}, 1))
+
     def test_unreadable_marker_is_not_a_success(self) -> None:
         def join(delivery: Delivery) -> None:
             with psycopg.connect(self.url) as connection, connection.transaction():
@@ -445,17 +496,34 @@ class SqliteQueue(Fixture):
     is_sqlite = True
 
     def drain(self, connect: Callable[[], Any], adapter: Callable[[Any], Database]) -> None:
-        """The jobs take two seconds together, which is twice the limit of the wait for SQLite's lock."""
-        service = Service()
+        service, await_backlog = Service(), self.enterContext(observe_queue(Database))
 
         @service.on("Test")
         def handler(delivery: Delivery) -> None:
             with closing(connect()) as connection:
-                delivery.once(adapter(connection), lambda: time.sleep(0.05))
+                delivery.once(adapter(connection), await_backlog)
 
-        with ThreadPoolExecutor(40) as threads:
-            results = list(threads.map(lambda _: service.invoke(Message("Test"))["result"], range(40)))
-        self.assertEqual(results, ["done"] * 40)
+        with ThreadPoolExecutor(BACKLOG) as threads:
+            results = list(threads.map(lambda _: service.invoke(Message("Test")), range(BACKLOG)))
+        self.assertEqual(results, [{"result": "done"}] * BACKLOG)
+
+    def test_limit_starts_again_whenever_the_queue_moves(self) -> None:
+        self.assertEqual(self.run_behind_three_jobs(finishing=3), ("done", [1, 1, 1]))
+        self.assertEqual(self.run_behind_three_jobs(finishing=1), ("wait", [1, 1]))
+
+    def run_behind_three_jobs(self, finishing: int) -> tuple[str, list[float]]:
+        """Each wait uses up its limit, and one job finishes meanwhile. Returns the result and the limits."""
+        queue, limits = deque(Future() for _ in range(3)), []
+
+        def wait(_: Database, turn: Future[None], seconds: float) -> None:
+            limits.append(seconds)
+            if len(limits) <= finishing:
+                queue.popleft()
+                queue[0].set_result(None)
+
+        database = Sqlite(self.observer)
+        with patch.dict(_queues, {database._sqlite_path(): queue}), patch.object(Database, "_wait", wait):
+            return once(database), limits
 
     def test_backlog_with_sqlite3(self) -> None:
         self.drain(lambda: sqlite3.connect(self.path), Sqlite)
@@ -656,10 +724,29 @@ class WithAiosqlite(WithAsyncpg):
     driver = "aiosqlite"
 
     async def test_backlog(self) -> None:
+        await_backlog = self.enterContext(observe_queue(_InGreenlet))
+
         @self.service.on("Test")
         async def handler(delivery: Delivery) -> None:
             async with AsyncSession(self.async_engine) as session:
-                await delivery.once_async(AsyncSQLAlchemy(session), lambda: asyncio.sleep(0.05))
+                await delivery.once_async(AsyncSQLAlchemy(session), lambda: asyncio.to_thread(await_backlog))
 
-        results = await asyncio.gather(*(self.service.invoke_async(Message("Test")) for _ in range(40)))
-        self.assertEqual([it["result"] for it in results], ["done"] * 40)
+        results = await asyncio.gather(*(self.service.invoke_async(Message("Test")) for _ in range(BACKLOG)))
+        self.assertEqual(results, [{"result": "done"}] * BACKLOG)
+
+    async def test_nothing_commits_after_a_caught_rollback(self) -> None:
+        self.observer.execute("CREATE UNIQUE INDEX numbers ON writes (n)")
+
+        @self.service.on("Test")
+        async def handler(delivery: Delivery) -> None:
+            async def job() -> None:
+                with suppress(IntegrityError):
+                    await session.execute(text("INSERT OR ROLLBACK INTO writes VALUES (1), (1)"))
+                await session.execute(text(f"WITH unused AS (SELECT 1) {INSERT}"))
+
+            async with AsyncSession(self.async_engine) as session:
+                await delivery.once_async(AsyncSQLAlchemy(session), job)
+
+        self.assertEqual(
+            ((await self.service.invoke_async(Message("Test")))["kind"], self.count()), ("once-aborted", 0)
+        )
