@@ -21,15 +21,15 @@ def text(size: int) -> dict[str, str]:
 
 
 class BeforeTheCommit(ServiceTestCase):
-    def assert_commits(self, service: Service, *steps: Step, **attributes: str) -> None:
+    def assert_commits(self, service: Service, *steps: Step, **attributes: str | None) -> None:
         row = Row(service.database)
         self.assert_result(service.run(once(row.insert, *steps), **attributes), "done")
         self.assertEqual(row.count, 1)
 
-    def assert_refused(self, service: Service, named: str, *steps: Step) -> None:
+    def assert_refused(self, service: Service, named: str, *steps: Step, **attributes: str | None) -> None:
         """The error's text must match `named`."""
         row, key = Row(service.database), new_key()
-        result = service.run(once(row.insert, *steps), spragkey=key)
+        result = service.run(once(row.insert, *steps), spragkey=key, **attributes)
         self.assert_result(result, "failed", kind="once-refused", cause="refused")
         self.assertRegex(result["text"], named)
         self.assertEqual((row.count, service.read_outcomes(key)), (0, []))
@@ -77,6 +77,31 @@ class BeforeTheCommit(ServiceTestCase):
         for limit, fitting, excessive in cases:
             self.assert_commits(service, *fitting)
             self.assert_refused(service, limit, *excessive)
+
+    @each_client
+    def test_an_id_or_a_property_that_the_host_refuses_rolls_back(self, shared: Service) -> None:
+        rules = DESTINATIONS["billing"] | {"reserved_properties": ["RetryCount"]}
+        service = self.new_service(shared.combination, host=FakeHost({"billing": rules}))
+        for name, limit in (("id", 512), ("session", 128), ("correlation_id", 128), ("content_type", 128)):
+            self.assert_commits(service, publish("A", **{name: "\N{PACKAGE}" * (limit // 2)}))
+            for bad in ("\N{PACKAGE}" * (limit // 2) + "x", " ", "two\nlines"):
+                self.assert_refused(service, name, publish("A", **{name: bad}))
+        self.assert_refused(service, "name", set_timer("t" * 129))
+        self.assert_refused(service, "256", publish("A", properties={"x" * 257: 1}))
+        reserved = publish("A", properties={"RetryCount": 1})
+        self.assert_refused(service, "RetryCount", reserved)
+        self.assert_commits(service, reserved, spragproperties='{"RetryCount":1}')
+
+    @each_client
+    def test_a_missing_session_or_namespace_rolls_back(self, shared: Service) -> None:
+        rules = DESTINATIONS["billing"] | {"needs_session": ["billing"], "needs_namespace": True}
+        service = self.new_service(shared.combination, host=FakeHost({"billing": rules}))
+        for step in (publish("Shop.A", "billing"), set_timer("t")):
+            self.assert_refused(service, "session", step, spragsession=None)
+            self.assert_commits(service, step)
+        harmless = [publish("Shop.A", "billing", session="s"), publish("Shop.A"), cancel_timer("t"), reply("A")]
+        self.assert_commits(service, *harmless, spragsession=None)
+        self.assert_refused(service, "namespace", publish("A"))
 
     @each_client
     def test_the_latest_welcome_decides(self, shared: Service) -> None:

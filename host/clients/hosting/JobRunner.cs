@@ -60,7 +60,7 @@ internal sealed class JobRunner(SpragHandlers handlers, IServiceProvider service
         // A repeat's frame is slightly longer, and must fit too.
         var result = HandlerResult.From(effects);
         result.IsRepeat = true;
-        return latest.Destinations?.GetValueOrDefault(message.Endpoint)?.FindRefusal(effects)
+        return latest.Destinations?.GetValueOrDefault(message.Endpoint)?.FindRefusal(effects, message)
             ?? ResultFrame.Create(job.Id, result).FindExcess(latest);
     }
 

@@ -91,11 +91,12 @@ export class Database {
   /** Empties the sessions' markers, and returns their number. @param {string[]} sessions @param {string} scope */
   async erase(sessions, scope) {
     let erased = 0;
-    await this.driver.transact(async (_, query) => {
-      for (const session of sessions.map(toStoredSession)) {
+    // Each session needs a scan of the table, and Prisma limits the time of a transaction.
+    for (const session of sessions.map(toStoredSession)) {
+      await this.driver.transact(async (_, query) => {
         erased += (await execute(query, this.dialect.statements.erase[0], { session, scope })).length;
-      }
-    });
+      });
+    }
     return erased;
   }
 

@@ -208,7 +208,7 @@ export class Effects {
     const { destinations = {} } = limits;
     const { endpoint } = event.attributes;
     if (Object.hasOwn(destinations, endpoint)) {
-      const problem = findDestinationProblem(this.#effects, destinations[endpoint]);
+      const problem = findDestinationProblem(this.#effects, event, destinations[endpoint]);
       if (problem) return problem;
     }
     // A repeat has the longer frame, and must fit as well.

@@ -1,5 +1,8 @@
 // Checks a result and its messages against the limits that the host has announced.
 
+import { findHeaderProblem } from "./headers.js";
+
+/** @import { ServiceEvent } from "./event.js" */
 /** @import { Effect } from "./effects.js" */
 /** @import { JobResult } from "./results.js" */
 /**
@@ -9,6 +12,9 @@
  * @property {number} max_message_bytes
  * @property {number} max_total_bytes
  * @property {number} [timer_bytes]
+ * @property {string[]} [needs_session]
+ * @property {boolean} [needs_namespace]
+ * @property {string[]} [reserved_properties]
  */
 /** @typedef {{ max_result_bytes: number, max_messages: number, destinations?: Record<string, Destinations> }} Limits */
 
@@ -51,11 +57,11 @@ function findMessageProblem({ member, entity, size }, { entities, unchecked, max
   return bytes > max_message_bytes ? describe(max_message_bytes, "limits.body") : undefined;
 }
 
-/** @type {(effects: Effect[], destinations: Destinations) => string | undefined} */
-export function findDestinationProblem(effects, destinations) {
+/** @type {(effects: Effect[], event: ServiceEvent, destinations: Destinations) => string | undefined} */
+export function findDestinationProblem(effects, event, destinations) {
   let total = 0;
   for (const effect of effects) {
-    const problem = findMessageProblem(effect, destinations);
+    const problem = findMessageProblem(effect, destinations) ?? findHeaderProblem(effect, event, destinations);
     if (problem) return problem;
     total += effect.size?.body ?? 0;
   }

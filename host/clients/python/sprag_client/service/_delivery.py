@@ -34,7 +34,7 @@ class Delivery(Event):
         fields: dict[str, Any],
         purger: Purger,
         keep_since: int | None = None,
-        find_problem: Callable[[str, Effects], str | None] = lambda endpoint, effects: None,
+        find_problem: Callable[[Event, Effects], str | None] = lambda event, effects: None,
     ) -> None:
         """@private"""
         super().__init__(**fields)
@@ -183,7 +183,7 @@ class Delivery(Event):
             effects = Effects()
             effects.extend(self._effects)
             effects.extend(job_effects)
-            return self._find_problem(self.endpoint, effects)
+            return self._find_problem(self, effects)
 
         self._effects.extend(run_once(database, self, self._marker, collect_effects, find_problem, self._purge))
         if database._join:

@@ -62,19 +62,19 @@ class Outgoing:
 
     def __init__(self, text: str) -> None:
         self._members = split_object(text)
-        self.entity = self._read("entity")
+        self.entity = self.read("entity")
         self.is_timer = "name" in self._members
-        body = self._read("text") or self._members.get("data", "")
-        self._body = base64.b64decode(self._read("data_base64") or "") or body.encode()
+        body = self.read("text") or self._members.get("data", "")
+        self._body = base64.b64decode(self.read("data_base64") or "") or body.encode()
         self.body_bytes = len(self._body)
         self.size = self.body_bytes + len(self._members.get("properties", "").encode())
 
     def __str__(self) -> str:
         if "cancel" in self._members:
-            return f"the cancellation of the timer {self._read('name')}"
+            return f"the cancellation of the timer {self.read('name')}"
         if self.is_timer:
-            return f"the timer {self._read('name')} of type {self._read('type')}"
-        type = self._read("type")
+            return f"the timer {self.read('name')} of type {self.read('type')}"
+        type = self.read("type")
         return f"the reply {type}" if self.entity is None else f"the message {type} to {self.entity}"
 
     def describe(self) -> str:
@@ -82,7 +82,8 @@ class Outgoing:
         body = self._body[:_SHOWN_BYTES].decode(errors="replace") + ("..." if self.body_bytes > _SHOWN_BYTES else "")
         return f"{self}: {body}" if body else str(self)
 
-    def _read(self, name: str) -> str | None:
+    def read(self, name: str) -> Any:
+        """Returns None for an absent member."""
         return json.loads(self._members[name]) if name in self._members else None
 
 

@@ -9,7 +9,7 @@ from functools import partial
 from ._delivery import Delivery
 from ._effects import Effects
 from ._erasure import ERASURE_TYPE
-from ._event import read_event
+from ._event import Event, read_event
 from ._executor import Executor
 from ._failures import report_refused
 from ._handlers import Handler, find_handler
@@ -108,8 +108,8 @@ class Runs:
         timer = loop.call_later(deadline - time.monotonic(), partial(job.cancel, Cancellation.DEADLINE))
         self._running[run] = _Running(job, deadline, timer)
 
-    def _find_problem(self, run: str, endpoint: str, effects: Effects) -> str | None:
-        return self.limits.find_problem(run, endpoint, effects) if self.limits else None
+    def _find_problem(self, run: str, event: Event, effects: Effects) -> str | None:
+        return self.limits.find_problem(run, event, effects) if self.limits else None
 
     def _end(self, run: str, result: Result) -> None:
         self._running.pop(run).timer.cancel()
