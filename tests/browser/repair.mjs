@@ -6,6 +6,23 @@ import { readFileSync } from "node:fs";
 import { close, confirm, event, press, toast } from "./actions.mjs";
 import { Host, QUICK_REFRESH, go, tab, test, until } from "./host.mjs";
 
+// Holds the request that starts a group's job, and fakes its progress. The result waits for `text`, then lets it go on.
+async function holdJob(page, progress, text) {
+  let release;
+  const released = new Promise((resolve) => (release = resolve));
+  let isHeld = true;
+  await page.route("**/api/groups/**", async (route) => {
+    if (route.request().postDataJSON()?.until) await released;
+    await route.fallback();
+  });
+  await page.route("**/api/jobs/**", (route) => (isHeld ? route.fulfill({ json: progress }) : route.fallback()));
+  return async () => {
+    await page.getByRole("dialog").getByText(text).waitFor();
+    isHeld = false;
+    release();
+  };
+}
+
 export function repair(world) {
   test("numbers survive display, editing, export and import", async () => {
     const { host } = world;
@@ -87,7 +104,9 @@ export function repair(world) {
     const page = await tab(world.browser, host, QUICK_REFRESH);
     await go(page, host, "groups");
     await page.getByRole("button", { name: "Resubmit group 2 event types at jobs" }).click();
+    const progressShown = await holdJob(page, { done: 35, total: 70 }, "35 of 70 events");
     await confirm(page, "Resubmit 70 events");
+    await progressShown();
     await toast(page, "70 applied");
     await page
       .locator("tr", { has: page.getByText("New", { exact: true }) })

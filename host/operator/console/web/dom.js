@@ -29,7 +29,7 @@ const name = (element) => `${element.tagName} ${element.getAttribute("aria-label
 export function redraw(place, ...content) {
   const at = place.contains(document.activeElement) ? document.activeElement : null;
   const was = at && name(at);
-  const children = content.flat(2).filter(Boolean);
+  const children = content.flat(2).filter(Boolean).map((child) => (child instanceof Node ? child : new Text(child)));
   // An element that stays is not detached, because that would reset its scroll position.
   for (const child of [...place.childNodes]) if (!children.includes(child)) child.remove();
   children.forEach((child, index) => {
