@@ -60,6 +60,26 @@ pub fn until<T>(what: &str, patience: Duration, mut look: impl FnMut() -> Option
     }
 }
 
+/// Like [`until`], for work whose duration depends on the machine. It fails once `progress`, such as a count of runs,
+/// has not changed for [`PATIENCE`].
+#[track_caller]
+pub fn until_unless_stalled<T>(what: &str, progress: impl Fn() -> usize, mut look: impl FnMut() -> Option<T>) -> T {
+    let (mut since, mut last) = (Instant::now(), None);
+    loop {
+        let looked = Instant::now();
+        if let Some(found) = look() {
+            return found;
+        }
+        pass_after(looked.elapsed(), since.elapsed());
+        // Most waits end at once, and need not ask for the progress.
+        if last.is_none() && since.elapsed() > Duration::from_secs(1) || since.elapsed() > PATIENCE {
+            let now = Some(progress());
+            assert_ne!(now, last, "no progress for {PATIENCE:?}: {what}");
+            (since, last) = (Instant::now(), now);
+        }
+    }
+}
+
 /// Waits until nothing is left of work that gets less. However much it is, and however slow the machine: only a standstill fails, and `state` says then
 /// how things are.
 #[track_caller]

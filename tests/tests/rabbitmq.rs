@@ -27,6 +27,10 @@ const POSTGRES: &str = "engine = 'db'\n[store.db]\nkind = 'postgres'\nurl = 'fil
 const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tls");
 const PREFETCH: usize = 8;
 const MAX_BACKLOG: usize = 10;
+/// Another application's declarations, which differ from those that `sprag topology apply` would make.
+const DECLARE_QUORUM_QUEUE: &str = "\
+    channel.queue_declare('work', durable=True, arguments={'x-queue-type': 'quorum', 'x-max-length': 9999})\n\
+    channel.exchange_declare('out', 'fanout', durable=True)";
 
 /// One endpoint per queue. The body `publish-id X` makes the handler publish a message with the id X to `out`.
 fn project(engine: &str, url: &str, broker_keys: &str, queues: &[&str]) -> Place {
@@ -260,10 +264,7 @@ fn the_embedded_engine_consumes_and_publishes_over_tls() {
     let place = trusting("root", &url);
     let check = place.sprag(&["check"]);
     assert!(check.code == Some(1) && check.stderr.contains("queue work does not exist"), "{check:?}");
-    server.pika(
-        "channel.queue_declare('work', durable=True, arguments={'x-queue-type': 'quorum', 'x-max-length': 9999})\n\
-         channel.exchange_declare('out', 'fanout', durable=True)",
-    );
+    server.pika(DECLARE_QUORUM_QUEUE);
     let diff = place.sprag(&["topology", "diff", "--json"]);
     let missing: Value =
         diff.json()["main"]["changes"].as_array().unwrap().iter().map(|it| it["entity"].clone()).collect();
@@ -291,16 +292,8 @@ fn the_embedded_engine_consumes_and_publishes_over_tls() {
     await_health(&host, "connector work", None);
     assert!(!place.sprag(&["check"]).done().stderr.contains("SPR0506"));
 
-    backlog_limit_pauses_consuming(&server, &place, &host);
-    unreadable_messages_become_dead_letters(&server, &place, &host);
-    undeliverable_messages_wait_in_the_outbox(&server, &place, &host);
     produce(&server, "send('large', 'a', 'ok ' + 'x' * 9_000_000)");
     host.outcome("large", "completed");
-    oversized_messages_move_to_a_side_queue(&server, &host);
-    assert!(!host.log().contains("different priorities"));
-    produce(&server, "send('urgent', 'a', 'ok', priority=9)");
-    host.outcome("urgent", "completed");
-    until("the host warns about priorities", PATIENCE, || host.log().contains("different priorities").then_some(()));
 
     server.ctl(&["close_all_connections", "test"]);
     round_trip(&server, 0..10);
@@ -318,6 +311,32 @@ fn the_embedded_engine_consumes_and_publishes_over_tls() {
     assert!(!host.log().contains(PASSWORD));
     assert_eq!(host.stop(), Some(0));
     until("all messages are acknowledged", PATIENCE, || (counts(&server, "work") == (0, 0)).then_some(()));
+}
+
+#[test]
+fn backlogs_and_bad_messages_lose_nothing() {
+    let server = RabbitMq::start(Setup::default());
+    server.pika(DECLARE_QUORUM_QUEUE);
+    let place = project(EMBEDDED, &server.url(), "", &["work"]);
+    apply_topology(&server, &place);
+    let host = place.run();
+    await_health(&host, "connector work", None);
+    backlog_limit_pauses_consuming(&server, &place, &host);
+    unreadable_messages_become_dead_letters(&server, &place, &host);
+    undeliverable_messages_wait_in_the_outbox(&server, &place, &host);
+    oversized_messages_move_to_a_side_queue(&server, &host);
+    assert!(!host.log().contains("different priorities"));
+    produce(&server, "send('urgent', 'a', 'ok', priority=9)");
+    host.outcome("urgent", "completed");
+    until("the host warns about priorities", PATIENCE, || host.log().contains("different priorities").then_some(()));
+
+    assert_eq!(host.stop(), Some(0));
+    until("all messages are acknowledged", PATIENCE, || (counts(&server, "work") == (0, 0)).then_some(()));
+}
+
+#[test]
+fn signals_and_the_requests_of_frameworks_arrive() {
+    let server = RabbitMq::start(Setup::default());
     timeouts::check_quorum_queue_on_the_embedded_engine(&server);
     frameworks::check(&server);
 }

@@ -222,16 +222,31 @@ fn two_hosts_hand_over_on_postgresql(server: &RabbitMq) {
 
 #[test]
 fn another_consumer_continues_where_sprag_stopped() {
-    let server = RabbitMq::start(Setup::default());
+    let server = start_server_with_topology();
     let place = project_with_backlog(EMBEDDED, &server);
-    apply_topology(&server, &place);
     let host = a_hand_over_survives_a_kill(&server, &place);
     a_seek_resumes_reading(&server, &place);
     a_reconnect_is_not_another_consumer(&server, &host);
     a_hand_over_lists_failures_and_delayed_messages(&server, &place, &host);
     assert_eq!(host.stop(), Some(0));
+}
+
+fn start_server_with_topology() -> RabbitMq {
+    let server = RabbitMq::start(Setup::default());
+    apply_topology(&server, &project_with_backlog(EMBEDDED, &server));
+    server
+}
+
+#[test]
+fn running_hosts_hand_over() {
+    let server = start_server_with_topology();
     a_running_endpoint_is_handed_over_midway(&server);
-    a_concurrency_of_one_publishes_in_order(&server);
     two_hosts_hand_over_on_postgresql(&server);
+}
+
+#[test]
+fn messages_keep_their_order_for_other_consumers() {
+    let server = start_server_with_topology();
+    a_concurrency_of_one_publishes_in_order(&server);
     an_ordered_source_yields_to_another_consumer(&server);
 }

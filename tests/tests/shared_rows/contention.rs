@@ -27,7 +27,7 @@ macro_rules! on_both_engines {
 }
 
 on_both_engines!(
-    three_hundred_updates_of_one_row_need_at_most_900_runs,
+    updates_of_one_row_need_at_most_three_runs_each,
     a_request_between_a_read_and_an_update_loses_nothing,
     five_seats_are_sold_once,
     only_one_of_two_runs_finds_the_state_key_of_the_other_absent,
@@ -52,11 +52,16 @@ fn write_back(id: usize) -> Value {
     json!({ "write": ["UPDATE accounts SET paid = $1 WHERE id = $2", ["next", id]] })
 }
 
-fn three_hundred_updates_of_one_row_need_at_most_900_runs(setup: Setup) {
-    let shop = Shop::start(setup, &accounts(0));
-    let runs = shop.run(repeat_n(json!([read(0), write_back(0)]), 300));
-    assert_eq!(shop.number(SHARED_ROW), 300);
-    assert!((300..=900).contains(&runs), "{runs} runs");
+/// The number of sessions that compete for the shared row.
+fn competitors() -> usize {
+    if is_soak() { 300 } else { 75 }
+}
+
+fn updates_of_one_row_need_at_most_three_runs_each(setup: Setup) {
+    let (shop, updates) = (Shop::start(setup, &accounts(0)), competitors());
+    let runs = shop.run(repeat_n(json!([read(0), write_back(0)]), updates));
+    assert_eq!(shop.number(SHARED_ROW), updates as i64);
+    assert!((updates..=3 * updates).contains(&runs), "{runs} runs");
 }
 
 fn a_request_between_a_read_and_an_update_loses_nothing(setup: Setup) {
@@ -143,13 +148,15 @@ fn get_or_create_completes_in_every_run(setup: Setup) {
 }
 
 fn updates_in_one_statement_are_not_repeated(setup: Setup) {
-    let shop = Shop::start(setup, &accounts(100));
+    let (updates, readers) = (competitors(), competitors() / 3);
+    let shop = Shop::start(setup, &accounts(readers));
     let increment = json!({ "write": ["UPDATE accounts SET paid = paid + 1 WHERE id = $1", [0]] });
-    let runs = shop.run(repeat_n(json!([increment]), 300));
-    assert_eq!((shop.number(SHARED_ROW), runs), (300, 300));
+    let runs = shop.run(repeat_n(json!([increment]), updates));
+    assert_eq!((shop.number(SHARED_ROW), runs), (updates as i64, updates));
 
-    let runs = shop.run((1..=100).map(|own| json!([read(own), increment])));
-    assert_eq!((shop.number(SHARED_ROW), runs), (400, 100), "after each run has read its own row");
+    let runs = shop.run((1..=readers).map(|own| json!([read(own), increment])));
+    let total = (updates + readers) as i64;
+    assert_eq!((shop.number(SHARED_ROW), runs), (total, readers), "after each run has read its own row");
 }
 
 /// The host has fewer than 64 connections, so the runs must also return theirs. In the second round, the host knows

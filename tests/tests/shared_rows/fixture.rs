@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use sprag_testkit::databases::{Client, Database, migrated_database};
 use sprag_tests::{
     flow,
-    host::{Host, PATIENCE, Place, until},
+    host::{Host, Place, until_unless_stalled},
 };
 use tokio::{net::TcpListener, runtime::Runtime, sync::watch};
 
@@ -138,11 +138,12 @@ impl Shop {
     /// Returns how the session's event or workflow has ended, and its record.
     pub(super) fn wait_for_end(&self, session: &str) -> (Value, Value) {
         let (listing, key) = if self.uses_steps { ("workflows", "status") } else { ("events", "outcome") };
-        until(&format!("the session {session} has ended"), PATIENCE, || {
+        let find_end = || {
             let record = self.hosts[0].items(&format!("/api/{listing}?session={session}")).pop()?;
             let is_unfinished = ["pending", "running", "waiting"].iter().any(|status| record[key] == *status);
             (!is_unfinished).then(|| (record[key].clone(), record))
-        })
+        };
+        until_unless_stalled(&format!("the session {session} has ended"), || self.runs(), find_end)
     }
 
     fn runs(&self) -> usize {

@@ -56,11 +56,11 @@ struct Load {
 }
 
 impl Load {
-    const FULL: Self = Self { writers: 40, senders: 20, orders: 200 };
-
-    /// For the tests that repeat the first two in another setting.
-    fn short() -> Self {
-        if is_soak() { Self::FULL } else { Self { writers: 16, senders: 12, orders: 12 } }
+    fn of_this_run() -> Self {
+        match is_soak() {
+            true => Self { writers: 40, senders: 20, orders: 200 },
+            false => Self { writers: 16, senders: 8, orders: 12 },
+        }
     }
 }
 
@@ -165,12 +165,13 @@ fn append_to_ledger(shop: &Shop, shape: Shape, sessions: usize) -> i64 {
     shop.number(&format!("SELECT balance FROM {ledger} ORDER BY id DESC LIMIT 1"))
 }
 
-fn start(setup: Setup, shapes: &[Shape], load: Load) -> Shop {
-    let tables: String = shapes.iter().map(|shape| create_tables(*shape, load.orders)).collect();
+fn start(setup: Setup, shapes: &[Shape]) -> Shop {
+    let tables: String = shapes.iter().map(|shape| create_tables(*shape, Load::of_this_run().orders)).collect();
     Shop::start(setup, &format!("{BRANCHES}{tables}"))
 }
 
-fn check_books(shop: &Shop, shape: Shape, load: Load) {
+fn check_books(shop: &Shop, shape: Shape) {
+    let load = Load::of_this_run();
     let paid = pay_one_invoice(shop, shape, load.writers);
     let payouts = redeem_one_gift_card(shop, shape, load.senders);
     let invoice_numbers = number_invoices(shop, shape, load.senders);
@@ -191,28 +192,28 @@ fn check_books(shop: &Shop, shape: Shape, load: Load) {
 
 #[test]
 fn the_books_are_right_on_the_embedded_engine() {
-    check_books(&start(Setup::Embedded, &[Shape::Table], Load::FULL), Shape::Table, Load::FULL);
+    check_books(&start(Setup::Embedded, &[Shape::Table]), Shape::Table);
 }
 
 #[test]
 fn the_books_are_right_on_postgresql() {
-    check_books(&start(Setup::Postgres, &[Shape::Table], Load::FULL), Shape::Table, Load::FULL);
+    check_books(&start(Setup::Postgres, &[Shape::Table]), Shape::Table);
 }
 
 #[test]
 fn the_books_are_right_on_two_hosts() {
-    let shop = start(Setup::TwoHosts, &[Shape::Table], Load::short());
-    check_books(&shop, Shape::Table, Load::short());
+    let shop = start(Setup::TwoHosts, &[Shape::Table]);
+    check_books(&shop, Shape::Table);
     assert!(shop.hosts.iter().all(|host| host.metric("sprag_runs_total") > 0.0), "both hosts have taken part");
 }
 
 #[test]
 fn the_books_are_right_on_a_separate_store() {
-    check_books(&start(Setup::SeparateStore, &[Shape::Table], Load::short()), Shape::Table, Load::short());
+    check_books(&start(Setup::SeparateStore, &[Shape::Table]), Shape::Table);
 }
 
 fn check_steps(setup: Setup) {
-    check_books(&start(setup, &[Shape::Table], Load::short()).with_steps(), Shape::Table, Load::short());
+    check_books(&start(setup, &[Shape::Table]).with_steps(), Shape::Table);
 }
 
 #[test]
@@ -221,15 +222,10 @@ fn the_books_are_right_in_steps_on_postgresql() {
 }
 
 fn check_other_shapes(setup: Setup) {
-    let shop = start(setup, &OTHER_SHAPES, Load::short());
+    let shop = start(setup, &OTHER_SHAPES);
     for shape in OTHER_SHAPES {
-        check_books(&shop, shape, Load::short());
+        check_books(&shop, shape);
     }
-}
-
-#[test]
-fn the_books_are_right_with_joins_on_the_embedded_engine() {
-    check_other_shapes(Setup::Embedded);
 }
 
 #[test]
@@ -239,7 +235,7 @@ fn the_books_are_right_with_joins_on_postgresql() {
 
 /// The queries' texts differ, so on PostgreSQL only the lock on the row keeps their runs apart.
 fn check_different_queries(setup: Setup) {
-    let shop = start(setup, &[Shape::Table], Load::short());
+    let shop = start(setup, &[Shape::Table]);
     let invoices = Shape::Table.table("invoices");
     let shapes = [Shape::Table].into_iter().chain(OTHER_SHAPES).cycle();
     shop.run(shapes.take(60).map(|shape| pay_invoice(shape, &invoices)));
@@ -262,5 +258,10 @@ mod variants {
     #[test]
     fn the_books_are_right_in_steps_on_the_embedded_engine() {
         check_steps(Setup::Embedded);
+    }
+
+    #[test]
+    fn the_books_are_right_with_joins_on_the_embedded_engine() {
+        check_other_shapes(Setup::Embedded);
     }
 }

@@ -1,8 +1,9 @@
 //! A loop that catches every error and retries its step fails soon after its cancellation, in each language.
 
 use serde_json::{Value, json};
+use sprag_tests::host::until_unless_stalled;
 
-use super::fixture::{Engine, JAVASCRIPT, PYTHON, Project, RUST, answer, count, go, sprag, start, until_status};
+use super::fixture::{Engine, JAVASCRIPT, PYTHON, Project, RUST, answer, count, go, sprag, start};
 
 /// Waits, then ignores the errors of this many steps, and finally compensates.
 fn ignore_errors(rounds: u32) -> Value {
@@ -19,8 +20,9 @@ fn only_an_endless_loop_fails(engine: Engine, component: &str) {
         sprag(&project, &format!("workflows cancel --session {session} --reason test --yes")).done();
     }
     assert_eq!(answer(&host, "finite").status, 200);
-    until_status(&host, "endless", "failed");
-    let error = &host.items("/api/workflows?session=endless")[0]["error"];
+    let runs = || host.metric("sprag_runs_total") as usize;
+    let find_failure = || host.items("/api/workflows?session=endless&status=failed").pop();
+    let error = &until_unless_stalled("the endless loop has failed", runs, find_failure)["error"];
     assert_eq!(error["kind"], "workflow-limit");
     let text = error["text"].as_str().expect("an error has a text");
     assert!(text.contains("after 1000 cancelled operations in a row, it opened `step pay`"), "{text}");

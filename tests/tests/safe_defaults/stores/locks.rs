@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sprag_tests::{
     flow,
-    host::{Host, PATIENCE, Place, until},
+    host::{Host, PATIENCE, Place, until, until_none_is_left},
 };
 use tokio::{net::TcpListener, sync::watch};
 
@@ -130,7 +130,8 @@ impl Fixture {
     fn finish(&self, orders: i64) -> BTreeMap<String, Vec<usize>> {
         self.is_open.send_replace(true);
         let completed = "SELECT count(*) FROM sprag_event WHERE outcome = 'completed'";
-        until("all orders have completed", PATIENCE, || (self.postgres.number(completed) == orders).then_some(()));
+        let left = || usize::try_from(orders - self.postgres.number(completed)).expect("no order completes twice");
+        until_none_is_left("all orders have completed", left, || format!("{:?}", self.numbers.lock()));
         self.numbers.lock().clone()
     }
 
