@@ -11,10 +11,11 @@ usage() {
       --all-languages         also add the shop's JavaScript and Python handlers
       --sprag PROGRAM         use an installed sprag instead of building the host
 ./x test                      Run the core tests: the state machine, handlers and workflows on both engines, compatibility
-./x test extended             Run the rest of what CI runs, which is these parts:
+./x test extended             Run all other tests that are not long forms, which are these parts:
       builds                  `sprag new`, `sprag build`, `sprag dev` and the tutorial, with the real compilers
       unit                    `cargo test`, and the unit tests that need PostgreSQL
-      crates                  storage, Service Bus, the runtime, Python and C handlers, and operators' commands
+      crates                  storage, Service Bus, the worker, the runtime, and Python and C handlers
+      process                 the real process: operators' commands, safe defaults, migrations and shared rows
       services                Rust tests with RabbitMQ, other servers, several hosts and the samples
       short-soak              one short part of the soak, chosen from the commit
       kafka                   a build with the `kafka` feature, against Apache Kafka and its Java client
@@ -31,7 +32,8 @@ usage() {
       deploy                  the systemd unit, the Kubernetes manifests, the wheel and the npm package
       site                    the links of the manual's site
       lint                    formatting, linters, type checks, and the licences and sources of dependencies
-./x test PART...              Run only those parts; `rust` is `core builds unit crates services`
+./x test ci                   Run unit, crates, site, lint and one group of the other parts, chosen from the commit
+./x test PART...              Run only those parts; `rust` is `core builds unit crates process services`
 ./x test FILTER...            Run the Rust tests whose names match, of any tier; options go to cargo nextest
 ./x check                     The same as ./x test lint
 ./x soak                      Run the checks that are too long for CI, which are these parts:

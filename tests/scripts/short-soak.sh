@@ -1,4 +1,4 @@
-# The short parts of the soak. Each CI run has one of them, so that the tests outside CI keep running.
+# The short parts of the soak. `./x test short-soak` runs one of them, so that these tests run between releases.
 
 # The first parts divide the tier `variants` between them, without long forms and without the tests that compile.
 variant_slices=16

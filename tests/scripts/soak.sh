@@ -2,6 +2,7 @@
 
 # The part NAME is the function soak_NAME. `planted-bugs` is last, because the next build has to undo its edits.
 soak_descriptions='
+suites        the parts of ./x test extended that no other part includes, because CI runs them only in turns
 simulation    thousands of seeds of the fault simulation
 model         20,000 generated workflows under faults, against the reference model
 engines       long forms of the tests of the worker, the engines, the runtime and the other crates
@@ -69,6 +70,8 @@ postgresql_tests="(
 
 # run_long_forms FILTER [NEXTEST ARGUMENT...]
 run_long_forms() { SPRAG_SOAK=$soak_factor nextest soak -E "$@"; }
+
+soak_suites() { ./x test kafka guests azure clients browser ingress deploy oidc; }
 
 soak_simulation() {
   prepare_needs handlers

@@ -1,10 +1,20 @@
 # `./x test`, `./x check` and `./x screenshots`.
 
 # These parts run their tests in parallel and have deadlines, so each runs alone.
-parallel_parts=(builds unit crates services short-soak azure)
+parallel_parts=(builds unit crates process services short-soak azure)
 # These run one test at a time, so several run at once. The longest start first.
 serial_parts=(kafka libraries receivers guests browser clients demo api ingress deploy oidc site)
 extended_parts=("${parallel_parts[@]}" "${serial_parts[@]}" lint)
+# On a slow machine, all of them would take longer than CI allows. It runs the first list, and one group of the second.
+ci_parts=(unit crates site lint)
+ci_groups=(
+  'process'
+  'services'
+  'builds short-soak'
+  'kafka azure clients api ingress deploy oidc'
+  'receivers browser demo'
+  'guests libraries'
+)
 # With SPRAG_PREPARE_ONLY, these parts only install their packages, and `guests` also compiles its tests.
 parts_with_packages=(kafka receivers browser clients api ingress deploy oidc)
 
@@ -13,6 +23,7 @@ declare -A tools_of=(
   [core]="$nextest postgresql util-linux curl"
   [unit]="$nextest postgresql util-linux"
   [crates]="$nextest postgresql util-linux curl"
+  [process]="$nextest postgresql util-linux curl"
   [services]="$nextest postgresql util-linux curl libfaketime rabbitmq pgbouncer tinyproxy collector groff systemd-analyze"
   [builds]="$nextest postgresql util-linux curl"
   [guests]='make'
@@ -57,6 +68,7 @@ test_unit() {
 }
 
 test_crates() { nextest crates "${test_programs[@]}" -E "$crate_tests"; }
+test_process() { nextest process --test process -E "$process_tests"; }
 test_builds() { nextest builds "${test_programs[@]}" -E "$build_tests"; }
 
 test_services() {
@@ -151,7 +163,7 @@ announce_build() {
     log "  test programs: up to 3 GB more"
     log "  handlers in four languages, with compilers and test tools from several registries: up to 3 GB in $work"
   fi
-  if [[ " $* " =~ \ (core|unit|crates|services|builds|short-soak)\  ]] && ! have cargo-nextest && ! have micromamba; then
+  if [[ " $* " =~ \ (core|unit|crates|process|services|builds|short-soak)\  ]] && ! have cargo-nextest && ! have micromamba; then
     log "  cargo-nextest, from source; with micromamba installed, it is downloaded instead"
   fi
 }
@@ -171,7 +183,7 @@ prepare() {
   rust_handlers=$!
   compile_sprag
   # Installing tools and building handlers mostly use one core, or wait for downloads.
-  if [[ $wanted =~ \ (unit|crates|services|builds|short-soak)\  ]]; then
+  if [[ $wanted =~ \ (unit|crates|process|services|builds|short-soak)\  ]]; then
     start_step --idle 'Compile the tests' compile_tests
   elif [[ $wanted == *' core '* ]]; then
     start_step --idle 'Compile the tests' compile_core_tests
@@ -232,6 +244,7 @@ run_parts() {
   [[ $wanted != *' builds '* ]] || try_step 'Test: builds' test_builds
   [[ $wanted != *' unit '* ]] || try_step 'Test: unit' test_unit
   [[ $wanted != *' crates '* ]] || try_step 'Test: crates' test_crates
+  [[ $wanted != *' process '* ]] || try_step 'Test: process' test_process
   [[ $wanted != *' services '* ]] || try_step 'Test: services' test_services
   [[ $wanted != *' short-soak '* ]] || try_step 'Test: short-soak' test_short_soak
   # This part mostly waits, which lets the lint catch up.
@@ -246,18 +259,31 @@ run_parts() {
   finish_steps
 }
 
+# The short part of the soak depends on other digits of the commit's id.
+choose_ci_group() {
+  local commit group
+  commit=$(git rev-parse HEAD)
+  group=${ci_groups[16#${commit:8:8} % ${#ci_groups[@]}]}
+  log "Repeat it with: ./x test ${ci_parts[*]} $group (commit ${commit:0:8}; ./x test extended runs all groups)"
+  echo "$group"
+}
+
 run_test() {
-  local parts=()
+  local parts=() group
   while [ $# -gt 0 ]; do
     case $1 in
       extended) parts+=("${extended_parts[@]}") ;;
-      rust) parts+=(core builds unit crates services) ;;
+      ci)
+        group=$(choose_ci_group)
+        read -ra parts <<<"${parts[*]} ${ci_parts[*]} $group"
+        ;;
+      rust) parts+=(core builds unit crates process services) ;;
       *) [[ " ${!tools_of[*]} " == *" $1 "* ]] || break; parts+=("$1") ;;
     esac
     shift
   done
   if [ $# -gt 0 ]; then
-    [[ ${parts[*]} =~ ^(|core builds unit crates services)$ ]] || die "test: unknown part '$1'; see ./x help"
+    [[ ${parts[*]} =~ ^(|core builds unit crates process services)$ ]] || die "test: unknown part '$1'; see ./x help"
     run_filtered_tests "$@"
     return
   fi

@@ -1,7 +1,8 @@
 # The tiers of the Rust tests, as nextest filters. A test's tier follows from where it is:
 #
 # - A test in a crate's `src` is a unit test, which `cargo test` runs.
-# - An integration test belongs to the innermost module around it that is named after a tier, or else to `crates`.
+# - An integration test belongs to the innermost module around it that is named after a tier.
+# - Without such a module, it belongs to `process` if it is in that test program, and otherwise to `crates`.
 #
 # CONTRIBUTING.md says what belongs in each tier.
 tier_modules='core|builds|services|variants|stress'
@@ -22,7 +23,9 @@ core_tests="(
   (binary(worker) + binary(guests) + binary(process)) & $(in_tier core)
   + binary(explorer) - $(in_module "$tier_modules")
 )"
-crate_tests="(kind(test) - $core_tests - $build_tests - $service_tests - $variant_tests - $stress_tests)"
+other_tests="(kind(test) - $core_tests - $build_tests - $service_tests - $variant_tests - $stress_tests)"
+process_tests="($other_tests & binary(process))"
+crate_tests="($other_tests - binary(process))"
 
 # Every test program has `test = false`, so that `cargo test` leaves it out.
 test_programs=(--test '*')

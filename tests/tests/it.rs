@@ -39,11 +39,10 @@ mod stalls;
 mod state;
 mod storage;
 mod telemetry;
-mod tidy;
 mod tokens;
 mod upgrade;
 
-// These modules are tiers, which CONTRIBUTING.md explains. The files above belong to `crates`.
+// These modules are tiers, which CONTRIBUTING.md explains. The files above belong to `process`.
 #[path = "."]
 mod core {
     pub(crate) mod calls;
@@ -51,6 +50,7 @@ mod core {
     pub(crate) mod crash;
     pub(crate) mod platforms;
     pub(crate) mod reload;
+    pub(crate) mod tidy;
     pub(crate) mod walk;
 }
 
