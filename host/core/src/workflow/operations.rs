@@ -1,9 +1,6 @@
 //! Follows a function's commands, and records how its operations end.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     agenda::{Due, Source},
@@ -59,17 +56,17 @@ impl Turn {
     pub fn check(&self, commands: &[Command], ending: Option<OperationId>) -> Result<(), Failure> {
         let workflow = &self.workflow;
         self.check_scopes(commands, ending)?;
-        let awaited = workflow.operations.iter().filter(|(id, it)| Some(**id) != ending && !it.is_abandoned());
-        let mut awaited: BTreeSet<OperationId> = awaited.map(|(id, _)| *id).collect();
+        // For each operation that the response changes, whether the function awaits it afterwards.
+        let mut changed = BTreeMap::from_iter(ending.map(|id| (id, false)));
         let mut operations = workflow.journal.operations;
         for (index, command) in commands.iter().enumerate() {
             match command {
                 Command::Open(id, operation) => {
                     self.check_operation(operation)?;
                     operations += 1;
-                    awaited.insert(*id);
+                    changed.insert(*id, true);
                 }
-                Command::Abandon(id) => _ = awaited.remove(id),
+                Command::Abandon(id) => _ = changed.insert(*id, false),
                 Command::SetStatus(Some(status)) if status.body.0.len() > MAX_STATUS => {
                     let text = format!("the status has {} bytes; the limit is {MAX_STATUS}", status.body.0.len());
                     return Err(Failure::new(kind::LIMIT, text));
@@ -81,7 +78,9 @@ impl Turn {
         }
         // A workflow that has failed at a limit needs room for its compensation.
         let room: u8 = if workflow.cancellation.is_some() { 2 } else { 1 };
-        let exceeded = if awaited.len() > MAX_OPEN {
+        let opened = changed.values().filter(|is_awaited| **is_awaited).count();
+        let others = workflow.operations.iter().filter(|(id, it)| !changed.contains_key(id) && !it.is_abandoned());
+        let exceeded = if opened + workflow.operations.len() > MAX_OPEN && opened + others.count() > MAX_OPEN {
             format!("at most {MAX_OPEN} operations can be open at a time; start them in groups")
         } else if operations > MAX_OPERATIONS * u32::from(room) {
             format!("a journal holds at most {MAX_OPERATIONS} operations; restart the workflow before it has that many")
@@ -141,6 +140,7 @@ impl Turn {
         let mut opened = Vec::new();
         // A later command of the same response can cancel them.
         let mut calls = Vec::new();
+        let mut changed = Vec::new();
         for command in commands {
             match command {
                 Command::Open(id, operation) => {
@@ -148,12 +148,12 @@ impl Turn {
                     calls.extend(self.open(id, operation).map(|call| (id, call)));
                 }
                 Command::Abandon(id) => self.abandon(id),
-                Command::Join(..) | Command::Close { .. } | Command::Cancel(_) => {}
+                Command::Join(id, _) | Command::Close { id, .. } | Command::Cancel(id) => changed.push(id),
                 Command::SetStatus(status) => self.workflow.status = status,
                 Command::End(ending) => return Some(ending),
             }
         }
-        self.workflow.adopt_scopes(history);
+        self.workflow.adopt_standings(&changed, history);
         self.report_unshielded(&opened);
         for (id, call) in calls {
             self.send_call(id, &call, history.call_token(&self.workflow, id), None, routes);

@@ -8,7 +8,7 @@ use super::{
     calls::CallAnswer,
     journal::{Details, Entry},
     protocol::{Command, Document, OperationId, Resolution},
-    record::{CallWait, OpenOperation, StepWait, Wait, Workflow},
+    record::{CallWait, StepWait, Wait, Workflow},
     turn::Turn,
 };
 use crate::{problem::Problem, time::Timestamp};
@@ -40,9 +40,9 @@ impl Workflow {
         self.operations.get(&id).is_some_and(|it| !it.is_abandoned())
     }
 
-    fn running_steps(&self) -> impl Iterator<Item = (OperationId, &OpenOperation, &StepWait)> {
+    fn running_steps(&self) -> impl Iterator<Item = (OperationId, &StepWait)> {
         self.operations.iter().filter_map(|(id, operation)| match &operation.wait {
-            Wait::Step(step) if step.is_running => Some((*id, operation, step)),
+            Wait::Step(step) if step.is_running => Some((*id, step)),
             _ => None,
         })
     }
@@ -51,12 +51,18 @@ impl Workflow {
         self.running_steps().next().is_some()
     }
 
-    /// In the order in which they were due.
-    pub(super) fn running_tries(&self) -> Vec<Due> {
-        let mut tries = Vec::from_iter(self.running_steps().map(|(id, operation, step)| match &step.retry {
+    /// `None` unless this step is running.
+    pub(super) fn running_try(&self, id: OperationId) -> Option<Due> {
+        let operation = self.operations.get(&id)?;
+        Some(match &self.step(id).filter(|step| step.is_running)?.retry {
             Some(retry) => Due::new(id, operation, retry.next_try_at, Source::Retry),
             None => Due::new(id, operation, operation.opened_at, Source::FirstTry),
-        }));
+        })
+    }
+
+    /// In the order in which they were due.
+    pub(super) fn running_tries(&self) -> Vec<Due> {
+        let mut tries = Vec::from_iter(self.running_steps().filter_map(|(id, _)| self.running_try(id)));
         tries.sort_by_key(Due::order);
         tries
     }
@@ -73,7 +79,7 @@ impl Workflow {
 
     /// Whether a step's failure has to wait. A step that the function has dropped does not delay it.
     fn holds_failures(&self) -> bool {
-        self.running_steps().any(|(_, _, step)| !step.is_abandoned)
+        self.running_steps().any(|(_, step)| !step.is_abandoned)
     }
 
     /// The next outcome while steps are running. Timers and signals pass a failure that waits for those.

@@ -1,6 +1,6 @@
 //! What scopes and cancellations make due. Signals, answers and timers keep the order that `agenda` gives them.
 
-use std::collections::BTreeSet;
+use std::{cell::OnceCell, collections::BTreeSet};
 
 use super::{
     agenda::{Due, Source},
@@ -10,7 +10,8 @@ use super::{
 
 impl Workflow {
     pub(super) fn all_due(&self) -> Vec<Due> {
-        let occupied = self.occupied_scopes();
+        // Only a closed scope needs them.
+        let occupied = OnceCell::new();
         let due = |(id, operation): (&OperationId, &OpenOperation)| self.due_in_scope(*id, operation, &occupied);
         let mut all = Vec::from_iter(self.operations.iter().filter_map(due));
         // An error waits for the running tries, and no further try begins meanwhile.
@@ -31,12 +32,14 @@ impl Workflow {
         &self,
         id: OperationId,
         operation: &OpenOperation,
-        occupied: &BTreeSet<OperationId>,
+        occupied: &OnceCell<BTreeSet<OperationId>>,
     ) -> Option<Due> {
         let at_once = |source| Some(Due::new(id, operation, operation.opened_at, source));
         let is_cancelled = self.cancellation_of(operation).is_some();
         match &operation.wait {
-            Wait::Scope(scope) if scope.is_closed => at_once(Source::ScopeEnd).filter(|_| !occupied.contains(&id)),
+            Wait::Scope(scope) if scope.is_closed => {
+                at_once(Source::ScopeEnd).filter(|_| !occupied.get_or_init(|| self.occupied_scopes()).contains(&id))
+            }
             Wait::Scope(scope) if scope.has_timed_out || is_cancelled => None,
             Wait::Scope(scope) => Some(Due::new(id, operation, scope.until?, Source::Timer)),
             Wait::Step(step) if step.is_running || step.failure.is_some() => Self::due(id, operation),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    history::History,
+    history::{History, Standing},
     journal::Entry,
     protocol::{Command, Membership, Operation, OperationId, Resolution, WORKFLOW_SCOPE, kind},
     record::{OpenOperation, ScopeWait, Wait, Workflow},
@@ -24,6 +24,15 @@ impl OpenOperation {
         match &self.wait {
             Wait::Scope(scope) => Some(scope),
             _ => None,
+        }
+    }
+
+    fn adopt_standing(&mut self, standing: Option<Standing>) {
+        let Some(standing) = standing else { return };
+        self.membership = standing.membership;
+        self.is_cancel_requested = standing.is_cancel_requested;
+        if let Wait::Scope(scope) = &mut self.wait {
+            scope.is_closed = standing.is_closed;
         }
     }
 
@@ -155,18 +164,23 @@ impl Workflow {
 
     /// Takes from the function's commands what the journal does not record, so that a new version can change it.
     pub(super) fn adopt_scopes(&mut self, history: &History) {
+        self.adopt_standings(&[], history);
+        for (id, operation) in &mut self.operations {
+            operation.adopt_standing(history.standing(*id));
+        }
+    }
+
+    /// The same for the workflow's own scope and these operations.
+    pub(super) fn adopt_standings(&mut self, ids: &[OperationId], history: &History) {
         if history.operation(WORKFLOW_SCOPE).is_none() {
             self.operations.remove(&WORKFLOW_SCOPE);
         } else if !self.operations.contains_key(&WORKFLOW_SCOPE) {
             let scope = Wait::Scope(ScopeWait::default());
             self.operations.insert(WORKFLOW_SCOPE, OpenOperation::new("scope".to_owned(), self.clock, scope));
         }
-        for (id, operation) in &mut self.operations {
-            let Some(standing) = history.standing(*id) else { continue };
-            operation.membership = standing.membership;
-            operation.is_cancel_requested = standing.is_cancel_requested;
-            if let Wait::Scope(scope) = &mut operation.wait {
-                scope.is_closed = standing.is_closed;
+        for id in ids.iter().chain([&WORKFLOW_SCOPE]) {
+            if let Some(operation) = self.operations.get_mut(id) {
+                operation.adopt_standing(history.standing(*id));
             }
         }
     }
@@ -176,38 +190,56 @@ impl Workflow {
     }
 }
 
+/// What can be open in a scope.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Member {
+    Operation,
+    OpenScope,
+    ClosedScope,
+}
+
+impl Member {
+    fn of(operation: &OpenOperation) -> Self {
+        match operation.scope() {
+            None => Self::Operation,
+            Some(scope) if scope.is_closed => Self::ClosedScope,
+            Some(_) => Self::OpenScope,
+        }
+    }
+}
+
 impl Turn {
     /// Whether the commands leave a tree of scopes in which something can still happen.
     pub(super) fn check_scopes(&self, commands: &[Command], ending: Option<OperationId>) -> Result<(), Failure> {
         let invalid = |text: String| Err(Failure::new(kind::INVALID, text));
-        let open = self.workflow.operations.iter().filter(|(id, _)| Some(**id) != ending);
-        // For a scope, whether it is closed.
-        let mut members = BTreeMap::from_iter(open.map(|(id, it)| (*id, it.scope().map(|scope| scope.is_closed))));
+        let stored = &self.workflow.operations;
+        // The members that differ from the record's. `None` is one that has ended.
+        let mut changed = BTreeMap::from_iter(ending.map(|id| (id, None)));
         for command in commands {
-            match command {
-                Command::Open(id, _) if members.contains_key(id) => {
+            let member = |id| changed.get(id).copied().unwrap_or_else(|| stored.get(id).map(Member::of));
+            let is_scope = |id| member(id).is_some_and(|member| member != Member::Operation);
+            let (id, member) = match command {
+                Command::Open(id, _) if member(id).is_some() => {
                     return invalid(format!("operation {id} is already open"));
                 }
-                Command::Open(id, Operation::Scope { .. }) => _ = members.insert(*id, Some(false)),
-                Command::Open(id, _) => _ = members.insert(*id, None),
+                Command::Open(id, Operation::Scope { .. }) => (id, Some(Member::OpenScope)),
+                Command::Open(id, _) => (id, Some(Member::Operation)),
                 Command::Join(id, membership) if membership.scope >= *id => {
                     return invalid(format!("operation {id} must have a higher id than its scope"));
                 }
-                Command::Close { id, .. } if *id == WORKFLOW_SCOPE || members.get(id).is_some_and(Option::is_some) => {
-                    members.insert(*id, Some(true));
-                }
+                Command::Close { id, .. } if *id == WORKFLOW_SCOPE || is_scope(id) => (id, Some(Member::ClosedScope)),
                 Command::Close { id, .. } => return invalid(format!("operation {id} is not an open scope")),
-                Command::Abandon(id) if members.get(id).is_some_and(Option::is_some) => {
+                Command::Abandon(id) if is_scope(id) => {
                     return invalid(format!("scope {id} cannot be dropped; close it"));
                 }
-                Command::Abandon(id) if !self.workflow.operations.get(id).is_some_and(is_in_flight) => {
-                    members.remove(id);
-                }
+                Command::Abandon(id) if !stored.get(id).is_some_and(is_in_flight) => (id, None),
                 Command::End(_) => return Ok(()),
-                _ => {}
-            }
+                _ => continue,
+            };
+            changed.insert(*id, member);
         }
-        if members.values().all(|is_closed| *is_closed == Some(false)) {
+        let unchanged = stored.iter().rev().filter(|(id, _)| !changed.contains_key(id)).map(|(_, it)| Member::of(it));
+        if changed.values().flatten().copied().chain(unchanged).all(|member| member == Member::OpenScope) {
             return invalid(HUNG.to_owned());
         }
         Ok(())

@@ -96,7 +96,7 @@ impl TurnRun {
 
     /// A turn with changes waits for nothing.
     fn take_ready_result(&self, context: &dyn TurnContext) -> Stage {
-        let running = |id| self.turn.workflow.running_tries().into_iter().find(|due| due.id == id);
+        let running = |id| self.turn.workflow.running_try(id);
         let Some(due) = context.ready_result().and_then(running) else { return Stage::Close };
         let tickets = vec![self.ticket(due)];
         Stage::AwaitSteps(RunningSteps { tickets, until: None, awaits_messages: false })
