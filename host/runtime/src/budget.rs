@@ -144,6 +144,21 @@ impl Budget {
         self.state.lock().ledger.is_short()
     }
 
+    /// Charges memory that is in use already. Runs wait while the budget is overdrawn.
+    pub(crate) fn charge_now(&'static self, bytes: usize) -> Charge {
+        self.state.lock().ledger.add_charge(bytes);
+        Charge { budget: self, bytes }
+    }
+
+    /// Charges memory that the host can do without. `None` if that would take a part of the runs' margin.
+    pub(crate) fn try_charge(&'static self, bytes: usize) -> Option<Charge> {
+        let ledger = &mut self.measured().ledger;
+        (bytes <= ledger.free_for_all()).then(|| {
+            ledger.add_charge(bytes);
+            Charge { budget: self, bytes }
+        })
+    }
+
     /// A charge of nothing.
     pub(crate) fn empty_charge(&'static self) -> Charge {
         Charge { budget: self, bytes: 0 }

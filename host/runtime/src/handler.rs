@@ -9,6 +9,7 @@ mod reconfigure;
 mod restore;
 mod service;
 mod undo;
+mod workflow_checkpoint;
 mod workflow_instance;
 mod workflow_tasks;
 
@@ -295,6 +296,8 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
             linker.allow_shadowing(true);
             crate::snapshot::resources::add_to_linker(&mut linker, RunState::is_pinned)?;
             cli::environment::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+            cli::stdout::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+            cli::stderr::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
             clocks::wall_clock::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
             clocks::monotonic_clock::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
             random::random::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
@@ -528,7 +531,7 @@ impl Handler {
         let mut table = ResourceTable::new();
         table.set_max_capacity(MAX_HANDLES);
         let http = self.shared.http.is_some().then(|| Http::new(self.shared.clone(), sink.clone(), refusals.clone()));
-        Ok(Wasi { ctx: builder.build(), table, http, pinned: Vec::new(), had_resources: false })
+        Ok(Wasi { ctx: builder.build(), table, http, pinned: Vec::new(), had_resources: false, stderr_streams: Default::default() })
     }
 
     fn describe(&self) -> Result<Info, LoadError> {

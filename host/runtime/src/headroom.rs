@@ -85,6 +85,10 @@ pub(crate) fn try_park(bytes: usize) -> Option<Parked> {
     let count = PARKED.get();
     // On a busy host, many instances are idle only for the commit between two steps.
     let max_count = if BUDGET.is_short() { MIN_PARKED } else { MAX_PARKED.max(INSTANCES.get() / 2) };
-    let max_bytes = memory_size().map_or(MAX_PARKED_BYTES, |size| MAX_PARKED_BYTES.min(size.total / 8));
-    (count <= max_count && PARKED_BYTES.get() <= max_bytes).then_some(parked)
+    (count <= max_count && PARKED_BYTES.get() <= max_parked_bytes()).then_some(parked)
+}
+
+/// The memory that all idle workflow instances can have together.
+pub(crate) fn max_parked_bytes() -> usize {
+    memory_size().map_or(MAX_PARKED_BYTES, |size| MAX_PARKED_BYTES.min(size.total / 8))
 }

@@ -55,6 +55,7 @@ mod sql;
 mod sql_address;
 mod sql_text;
 mod stand_in;
+mod stdio;
 mod suspension;
 mod time_zone;
 pub mod waiting;

@@ -1,7 +1,7 @@
 //! What the host holds for one instance while it runs: its limits, the run's input and what the run has asked for so far.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
     time::Duration,
 };
@@ -86,6 +86,8 @@ pub(crate) struct Wasi {
     pub(crate) pinned: Vec<u32>,
     /// The table has replaced one with a step's resources, whose aborted tasks may still be running.
     pub(crate) had_resources: bool,
+    /// The indices at which the last standard stream was standard error.
+    pub(crate) stderr_streams: BTreeSet<u32>,
 }
 
 /// The parts of an instance that a restore needs. It lives in the instance's store.

@@ -22,7 +22,7 @@ use wasmparser::{
 };
 use wasmtime::{Result, bail, ensure};
 
-pub(crate) use self::reset::{LOAD_GLOBALS, RESET, RESET_WASI, SAVE_GLOBALS, START};
+pub(crate) use self::reset::{EXPORT_GLOBALS, IMPORT_GLOBALS, LOAD_GLOBALS, RESET, RESET_WASI, SAVE_GLOBALS, START};
 use self::{
     binary::{WASM_PAGE, constant, custom_section, memory_type, sections},
     reset::CoreModule,
@@ -137,6 +137,8 @@ pub(crate) struct Split<'a> {
     pub(crate) data: Data<'a>,
     /// Whether instantiation ends with a start function, which a restored instance must run again.
     pub(crate) has_start: bool,
+    /// The bytes that [`EXPORT_GLOBALS`] writes.
+    pub(crate) globals_size: usize,
 }
 
 impl<'a> Split<'a> {
@@ -169,7 +171,13 @@ impl<'a> Split<'a> {
         let start = instances.iter().position(|(_, module)| module.start.is_some());
         ensure!(start.is_none_or(|start| start + 1 == instances.len()), "a start function precedes another module");
         reset::append_functions(&mut code, types.as_ref(), &instances);
-        Ok(Self { code, declared_size, data, has_start: start.is_some() })
+        Ok(Self {
+            code,
+            declared_size,
+            data,
+            has_start: start.is_some(),
+            globals_size: reset::globals_size(&instances),
+        })
     }
 
     /// Whether the component has as much data as an interpreter.

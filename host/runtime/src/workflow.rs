@@ -14,4 +14,4 @@ mod tasks;
 
 pub use sprag_core::workflow::FunctionError;
 
-pub use self::function::{Moment, Response, Signal, StepResult, WorkflowFunction};
+pub use self::function::{FunctionCheckpoint, Moment, Response, Signal, StepResult, WorkflowFunction};

@@ -70,7 +70,7 @@ impl Handler {
     }
 
     /// Returns the size of its private pages, or `None` if the instance is not worth restoring.
-    async fn reset(&self, store: &mut Store<RunState>, faults: PageFaults) -> Result<Option<usize>> {
+    pub(super) async fn reset(&self, store: &mut Store<RunState>, faults: PageFaults) -> Result<Option<usize>> {
         let state = store.data_mut();
         let (Some(image), Some(snapshot)) = (&self.image, &state.snapshot) else { return Ok(None) };
         let resources = state.wasi.as_mut().map_or(0, |wasi| peak_resources(&mut wasi.table));

@@ -20,31 +20,39 @@ use crate::{
 
 /// The state of a function that waits. Its memory and its instance hold the saved pages and globals.
 pub(super) struct Checkpoint {
-    instance: Instance,
+    pub(super) instance: Instance,
     globals: GlobalsFunctions,
-    memory: Arc<GuestMemory>,
-    handles: HandleList,
+    pub(super) memory: Arc<GuestMemory>,
+    pub(super) handles: HandleList,
 }
 
 impl Checkpoint {
-    /// `None` if a step's changes to this instance cannot be undone.
-    pub(super) async fn save(store: &mut Store<RunState>) -> Result<Option<Self>> {
+    /// Has saved nothing yet. `None` if the instance has no snapshot.
+    pub(super) fn empty(store: &mut Store<RunState>) -> Result<Option<Self>> {
         let Some(snapshot) = &store.data().snapshot else { return Ok(None) };
         let instance = snapshot.instance;
         let memory = Arc::clone(&snapshot.memory);
         let globals = snapshot.globals.map_or_else(|| find_globals_functions(store, instance), Ok)?;
-        let mut checkpoint = Self { instance, globals, memory, handles: HandleList::default() };
-        suspend_deadline(store);
-        globals.save.call_async(&mut *store, ()).await?;
-        if !checkpoint.save_handles(store).await? {
-            return Ok(None);
-        }
+        Ok(Some(Self { instance, globals, memory, handles: HandleList::default() }))
+    }
+
+    /// `None` if a step's changes to this instance cannot be undone.
+    pub(super) async fn save(store: &mut Store<RunState>) -> Result<Option<Self>> {
+        let Some(checkpoint) = Self::save_globals_and_handles(store).await? else { return Ok(None) };
         #[expect(unsafe_code, reason = "reads the guest's memory")]
         // SAFETY: the store is borrowed exclusively.
         unsafe {
             checkpoint.memory.save_checkpoint();
         }
         Ok(Some(checkpoint))
+    }
+
+    /// As [`Self::save`], but leaves the memory to the caller.
+    pub(super) async fn save_globals_and_handles(store: &mut Store<RunState>) -> Result<Option<Self>> {
+        let Some(mut checkpoint) = Self::empty(store)? else { return Ok(None) };
+        suspend_deadline(store);
+        checkpoint.globals.save.call_async(&mut *store, ()).await?;
+        Ok(checkpoint.save_handles(store).await?.then_some(checkpoint))
     }
 
     /// Returns false if the function has a resource that a step could modify, such as the headers of a request.
@@ -106,11 +114,15 @@ impl Checkpoint {
         self.memory.discard_checkpoint();
     }
 
-    async fn load_globals_and_remove_handles(&self, store: &mut Store<RunState>, peak: u32) -> Result<HandleList> {
+    pub(super) async fn load_globals_and_remove_handles(
+        &self,
+        store: &mut Store<RunState>,
+        peak: u32,
+    ) -> Result<HandleList> {
         Ok(self.globals.load.call_async(store, (HandleRange::for_resources(peak),)).await?.0)
     }
 
-    async fn insert_handles(&self, store: &mut Store<RunState>) -> Result<()> {
+    pub(super) async fn insert_handles(&self, store: &mut Store<RunState>) -> Result<()> {
         if self.handles.resources().next().is_none() {
             return Ok(());
         }

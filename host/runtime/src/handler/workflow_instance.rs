@@ -61,32 +61,44 @@ pub(super) struct WorkflowInstance {
     pub(super) runs: u32,
 }
 
+/// A scan for modified pages costs more than a short task, and is needed only after a page fault.
+pub(super) fn note_faults(instance: &WorkflowInstance, faults: PageFaults) {
+    if let Some(snapshot) = &instance.store.data().snapshot {
+        snapshot.memory.note_faults(faults);
+    }
+}
+
 /// A failure that the function has not raised itself.
 pub(super) fn host_error(kind: &'static str, text: impl Into<String>) -> FunctionError {
     FunctionError { end: End::failed(kind, text.into()), log_tail: None, raised: None }
 }
 
 impl Handler {
-    /// Takes a restored instance or a new store, and prepares it for the function's start.
+    /// Takes a restored instance, or a new store.
+    pub(super) fn take_instance(
+        &self,
+        input: &Arc<RunInput>,
+        clock: &Arc<RunClock>,
+    ) -> Result<WorkflowInstance, FunctionError> {
+        if let Some(mut live) = self.image.as_ref().and_then(|_| self.restored.take()) {
+            live.store.data_mut().begin(Arc::clone(input), Arc::clone(clock));
+            live.store.set_epoch_deadline(1);
+            return Ok(WorkflowInstance { store: live.store, exports: Some(live.exports), runs: live.runs });
+        }
+        let store = self.store(Arc::clone(input), Arc::clone(clock));
+        let store = store.map_err(|stop| host_error(kind::HOST_CAPABILITY, stop.to_string()))?;
+        Ok(WorkflowInstance { store, exports: None, runs: 0 })
+    }
+
+    /// Prepares an instance for the function's start.
     pub(super) fn prepare_function(
         &self,
         moment: &Moment,
         seed: [u8; 32],
         random_bytes: RandomBytes,
-        clock: Arc<RunClock>,
+        clock: &Arc<RunClock>,
     ) -> Result<WorkflowInstance, FunctionError> {
-        let mut instance = match self.image.as_ref().and_then(|_| self.restored.take()) {
-            Some(mut live) => {
-                live.store.data_mut().begin(Arc::clone(&moment.input), clock);
-                live.store.set_epoch_deadline(1);
-                WorkflowInstance { store: live.store, exports: Some(live.exports), runs: live.runs }
-            }
-            None => {
-                let store = self.store(Arc::clone(&moment.input), clock);
-                let store = store.map_err(|stop| host_error(kind::HOST_CAPABILITY, stop.to_string()))?;
-                WorkflowInstance { store, exports: None, runs: 0 }
-            }
-        };
+        let mut instance = self.take_instance(&moment.input, clock)?;
         let mut settings = self.shared.settings.clone();
         if self.shared.hides_variable_reads {
             settings.note_read(workflow::Setting::WrittenVariables);

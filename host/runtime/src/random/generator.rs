@@ -10,6 +10,7 @@ pub(super) enum Stream {
     HashSeed,
 }
 
+#[derive(Clone)]
 pub(crate) struct Generator {
     pub(crate) seed: [u8; 32],
     calls: [u64; 3],

@@ -52,6 +52,15 @@ impl HandleList {
     pub(crate) fn resources(&self) -> impl Iterator<Item = u32> {
         self.0.iter().map(|handle| handle.resource)
     }
+
+    /// The same handles for other resources, which are given in the order of [`Self::resources`].
+    pub(crate) fn with_resources(&self, resources: Vec<u32>) -> Self {
+        Self(self.0.iter().zip(resources).map(|(handle, resource)| Handle { resource, ..*handle }).collect())
+    }
+
+    pub(crate) fn highest_number(&self) -> u32 {
+        self.0.first().map_or(0, |handle| handle.number)
+    }
 }
 
 /// The result for a [`HandleList`], which frees the gaps.

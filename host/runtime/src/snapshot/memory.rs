@@ -5,6 +5,7 @@
 mod checkpoint;
 mod expected_writes;
 mod lines;
+mod saved;
 
 use std::{
     fs::File,
@@ -23,6 +24,7 @@ use rustix::mm::{self, MapFlags, MprotectFlags, ProtFlags};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use wasmtime::{LinearMemory, MemoryCreator, MemoryType};
 
+pub(crate) use self::saved::{SavedMemories, SavedMemory};
 use self::{
     checkpoint::{Checkpoint, initial_block},
     expected_writes::ExpectedWrites,
@@ -96,6 +98,7 @@ pub(crate) struct Image {
     pub(crate) size: usize,
     pub(crate) declared_size: usize,
     pub(crate) has_start: bool,
+    pub(crate) globals_size: usize,
     file: File,
     original: Mapping,
     /// The offsets of the blocks in which `original` differs from the file. Each instance gets a copy of them.
@@ -111,12 +114,13 @@ impl Image {
         let size = split.data.size;
         let (file, _usage) = write_file(&split.data, size)?;
         let original = Mapping::new(&file, size, size, ProtFlags::READ)?;
-        let Split { declared_size, has_start, .. } = *split;
+        let Split { declared_size, has_start, globals_size, .. } = *split;
         let private_blocks = Vec::new();
         Ok(Arc::new(Self {
             size,
             declared_size,
             has_start,
+            globals_size,
             file,
             original,
             private_blocks,
@@ -387,7 +391,7 @@ impl GuestMemory {
         // SAFETY: the caller rules out writes.
         let contents = unsafe { self.contents() };
         let modified = self.find_modified(contents);
-        *self.checkpoint.lock() = Some(Checkpoint::new(contents, modified, self.image.contents()));
+        *self.checkpoint.lock() = Some(Checkpoint::new(contents, &modified, self.image.contents()));
     }
 
     pub(crate) fn checkpoint_bytes(&self) -> usize {
@@ -410,11 +414,51 @@ impl GuestMemory {
         // SAFETY: this many bytes are writable, and the caller rules out other access.
         let contents: &mut [u8] = unsafe { std::slice::from_raw_parts_mut(self.mapping().at(0), checkpoint.size) };
         let modified = self.find_modified(contents);
-        checkpoint.write_back(contents, modified, self.image.contents());
+        checkpoint.write_back(contents, &modified, self.image.contents());
         if checkpoint.has_lost_pages {
             *self.modified.lock() = None;
         }
         Ok(checkpoint.size)
+    }
+
+    /// Adds a copy of the contents to the earlier ones. `None` if there is no room for it.
+    ///
+    /// # Safety
+    /// The instance must not be running.
+    pub(crate) unsafe fn save(&self, earlier: &mut SavedMemories) -> Option<Arc<SavedMemory>> {
+        // SAFETY: the caller rules out writes.
+        let contents = unsafe { self.contents() };
+        earlier.add(contents, &self.find_modified(contents), self.image.contents())
+    }
+
+    /// Gives a restored memory the size and the contents that were saved from another one of the same image.
+    ///
+    /// # Safety
+    /// As for [`Self::roll_back`].
+    pub(crate) unsafe fn load(&self, saved: &SavedMemory) -> wasmtime::Result<()> {
+        self.grow_to(saved.size)?;
+        // SAFETY: this many bytes are writable, and the caller rules out other access.
+        saved.write_to(unsafe { std::slice::from_raw_parts_mut(self.mapping().at(0), saved.size) });
+        Ok(())
+    }
+
+    /// Exchanges `bytes` with the beginning of the memory.
+    ///
+    /// # Safety
+    /// The instance must not be running, and its memory must not be borrowed.
+    pub(crate) unsafe fn swap_prefix(&self, bytes: &mut [u8]) {
+        assert!(bytes.len() <= self.size.load(Relaxed));
+        // SAFETY: this many bytes are writable, and the caller rules out other access.
+        bytes.swap_with_slice(unsafe { std::slice::from_raw_parts_mut(self.mapping().at(0), bytes.len()) });
+    }
+
+    fn grow_to(&self, size: usize) -> wasmtime::Result<()> {
+        let old = self.size.load(Relaxed);
+        wasmtime::ensure!((old..=self.mapping().capacity).contains(&size), "a memory cannot exceed its reservation");
+        // SAFETY: the range lies within the reservation.
+        unsafe { mm::mprotect(self.mapping().at(old), size - old, MprotectFlags::READ | MprotectFlags::WRITE)? };
+        self.size.store(size, Relaxed);
+        Ok(())
     }
 
     /// Ascending ranges that include every block that differs from its [`initial_block`].
@@ -526,12 +570,7 @@ unsafe impl LinearMemory for AttachedMemory {
     }
 
     fn grow_to(&mut self, size: usize) -> wasmtime::Result<()> {
-        let old = self.byte_size();
-        wasmtime::ensure!((old..=self.byte_capacity()).contains(&size), "a memory cannot exceed its reservation");
-        // SAFETY: the range lies within the reservation.
-        unsafe { mm::mprotect(self.0.mapping().at(old), size - old, MprotectFlags::READ | MprotectFlags::WRITE)? };
-        self.0.size.store(size, Relaxed);
-        Ok(())
+        self.0.grow_to(size)
     }
 
     fn as_ptr(&self) -> *mut u8 {

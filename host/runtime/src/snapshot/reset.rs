@@ -6,7 +6,7 @@ use wasm_encoder::{
     Alias, CanonicalFunctionSection, CodeSection, ComponentAliasSection, ComponentExportKind, ComponentExportSection,
     ComponentSection as _, ComponentTypeSection, ComponentValType, ConstExpr, Encode as _, EntityType, ExportKind,
     ExportSection, Function, FunctionSection, GlobalSection, GlobalType, ImportSection, InstanceSection, Instruction,
-    Module, ModuleArg, ModuleSection, RawSection, SectionId, TypeSection, ValType,
+    MemArg, Module, ModuleArg, ModuleSection, RawSection, SectionId, TypeSection, ValType,
 };
 use wasmparser::{BinaryReader, Operator, Parser, Payload, TypeRef, types::TypesRef};
 use wasmtime::{Result, bail};
@@ -20,13 +20,26 @@ pub(crate) const RESET: &str = "sprag-reset";
 pub(crate) const SAVE_GLOBALS: &str = "sprag-save-globals";
 /// As [`RESET`], but with the values that [`SAVE_GLOBALS`] has copied.
 pub(crate) const LOAD_GLOBALS: &str = "sprag-load-globals";
+/// Writes the spare globals to the beginning of the memory, which is the host's only way to read them.
+pub(crate) const EXPORT_GLOBALS: &str = "sprag-export-globals";
+/// Reads the spare globals from there.
+pub(crate) const IMPORT_GLOBALS: &str = "sprag-import-globals";
+/// The bytes that each global takes there.
+const GLOBAL_SIZE: usize = size_of::<u64>();
 /// Runs the start function, if there is one.
 pub(crate) const START: &str = "sprag-start";
 /// Makes wasi-libc and the preview 1 adapter forget their handles, which are not valid in another instance.
 pub(crate) const RESET_WASI: &str = "sprag-reset-wasi";
 /// The added functions in their order, each with whether it takes and returns a handle.
-const FUNCTIONS: [(&str, bool); 5] =
-    [(RESET, true), (RESET_WASI, false), (START, false), (SAVE_GLOBALS, false), (LOAD_GLOBALS, true)];
+const FUNCTIONS: [(&str, bool); 7] = [
+    (RESET, true),
+    (RESET_WASI, false),
+    (START, false),
+    (SAVE_GLOBALS, false),
+    (LOAD_GLOBALS, true),
+    (EXPORT_GLOBALS, false),
+    (IMPORT_GLOBALS, false),
+];
 const WASI_HOOKS: [&str; 2] = ["reset_adapter_state", "__wasilibc_reset_preopens"];
 const PLACEHOLDER: &str = "sprag-placeholder";
 const MEMORY_EXPORT: &str = "sprag:memory";
@@ -153,12 +166,19 @@ pub(super) fn append_functions(component: &mut Vec<u8>, types: TypesRef<'_>, ins
     exports.append_to_component(component);
 }
 
+/// The bytes that [`EXPORT_GLOBALS`] writes.
+pub(super) fn globals_size(instances: &[(u32, &CoreModule<'_>)]) -> usize {
+    instances.iter().map(|(_, module)| module.globals.len() * GLOBAL_SIZE).sum()
+}
+
 fn reset_module(instances: &[(u32, &CoreModule<'_>)]) -> Module {
     let mut imports = ImportSection::new();
     let (mut reset, mut reset_wasi, mut start) = (Function::new([]), Function::new([]), Function::new([]));
     let (mut globals, mut functions) = (0, 0);
     let mut save = Function::new([]);
     let mut load = Function::new([]);
+    let mut export = Function::new([]);
+    let mut import = Function::new([]);
     let mut spares = GlobalSection::new();
     // The module's own globals are numbered after the imported ones.
     let first_spare = instances.iter().map(|(_, module)| module.globals.len() as u32).sum::<u32>();
@@ -171,6 +191,15 @@ fn reset_module(instances: &[(u32, &CoreModule<'_>)]) -> Module {
             spares.global(global_type, &ConstExpr::extended([global.initial.clone()]));
             save.instructions().global_get(globals).global_set(first_spare + globals);
             load.instructions().global_get(first_spare + globals).global_set(globals);
+            let spare = first_spare + globals;
+            let slot = MemArg { offset: u64::from(globals) * GLOBAL_SIZE as u64, align: 0, memory_index: 0 };
+            if global.val_type == ValType::I32 {
+                export.instructions().i32_const(0).global_get(spare).i32_store(slot);
+                import.instructions().i32_const(0).i32_load(slot).global_set(spare);
+            } else {
+                export.instructions().i32_const(0).global_get(spare).i64_store(slot);
+                import.instructions().i32_const(0).i64_load(slot).global_set(spare);
+            }
             globals += 1;
         }
         if module.defines_memory {
@@ -198,7 +227,7 @@ fn reset_module(instances: &[(u32, &CoreModule<'_>)]) -> Module {
     types.ty().function([], []);
     types.ty().function([ValType::I32], [ValType::I32]);
     let mut signatures = FunctionSection::new();
-    let bodies = [reset, reset_wasi, start, save, load];
+    let bodies = [reset, reset_wasi, start, save, load, export, import];
     for (index, ((name, has_handle), mut body)) in (functions..).zip(FUNCTIONS.into_iter().zip(bodies)) {
         signatures.function(has_handle.into());
         exports.export(name, ExportKind::Func, index);

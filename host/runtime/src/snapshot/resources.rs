@@ -26,6 +26,15 @@ pub(crate) fn peak_resources(table: &mut ResourceTable) -> u32 {
     u32::try_from(peak).unwrap_or(u32::MAX)
 }
 
+/// Makes [`peak_resources`] return at least `peak`.
+pub(crate) fn raise_peak(table: &mut ResourceTable, peak: u32) -> Result<()> {
+    let fillers: Result<Vec<_>, _> = (0..peak).map(|_| table.push(())).collect();
+    for filler in fillers?.into_iter().rev() {
+        table.delete(filler)?;
+    }
+    Ok(())
+}
+
 /// The indices of the table's resources.
 pub(crate) fn list_resources(table: &mut ResourceTable, peak: u32) -> Vec<u32> {
     (0..peak).filter(|index| table.get_any_mut(*index).is_ok()).collect()

@@ -246,6 +246,31 @@ async fn a_checkpoint_restores_the_globals() {
 }
 
 #[tokio::test]
+async fn the_globals_can_move_to_another_instance() {
+    let component = component(&vec![1; WASM_PAGE], &[GlobalGet(0), LocalGet(0), GlobalSet(0)]);
+    let split = Split::new(&component).unwrap();
+    let image = Image::new(&split).unwrap();
+    let mut globals = vec![0; image.globals_size];
+    let mut exchange = |guest: &mut Guest, name| {
+        let function = guest.instance.get_typed_func::<(), ()>(&mut guest.store, name).unwrap();
+        // SAFETY: no call is in progress.
+        unsafe { guest.memory.swap_prefix(&mut globals) };
+        function.call(&mut guest.store, ()).unwrap();
+        // SAFETY: the call has returned.
+        unsafe { guest.memory.swap_prefix(&mut globals) };
+    };
+    let mut first = Guest::new(&split, &image).await;
+    first.run(8).unwrap();
+    first.save_checkpoint();
+    exchange(&mut first, EXPORT_GLOBALS);
+    let mut second = Guest::new(&split, &image).await;
+    second.save_checkpoint();
+    exchange(&mut second, IMPORT_GLOBALS);
+    second.roll_back(faults::PageFaults::Possible);
+    assert_eq!(second.run(9).unwrap(), 8);
+}
+
+#[tokio::test]
 async fn a_checkpoint_restores_the_contents_and_the_size() {
     // Increments the addressed byte, after growing until the memory has it.
     let has_byte = [LocalGet(0), I32Const(16), I32ShrU, MemorySize(0), I32LtU, BrIf(1)];

@@ -55,6 +55,13 @@ impl StepResult {
     }
 }
 
+/// A function's state after one of its responses. The steps which that response has opened start from it.
+#[async_trait]
+pub trait FunctionCheckpoint: Send + Sync {
+    /// A new instance in that state, which serves one call of [`WorkflowFunction::run_step`] with this input.
+    async fn copy(&self, input: Arc<RunInput>) -> Result<Box<dyn WorkflowFunction>, FunctionError>;
+}
+
 /// One instance of a workflow's function. Call [`Self::start`] first.
 #[async_trait]
 pub trait WorkflowFunction: Send {
@@ -70,6 +77,12 @@ pub trait WorkflowFunction: Send {
     /// [speculative](RunInput::speculative) try before either takes effect.
     fn was_try_local(&self) -> bool {
         false
+    }
+
+    /// Saves its state after its last response. `None` if that state cannot be copied, or if there is no room for it
+    /// beside its other checkpoints.
+    async fn checkpoint(&mut self) -> Result<Option<Arc<dyn FunctionCheckpoint>>, FunctionError> {
+        Ok(None)
     }
 
     /// Lets the function draw random bytes although its component restricts that. Precedes [`Self::start`].

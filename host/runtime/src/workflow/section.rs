@@ -37,6 +37,7 @@ pub(crate) enum RandomBytes {
     Refused,
 }
 
+#[derive(Clone)]
 pub(crate) struct WorkflowState {
     /// Of the component, for recordings.
     pub(crate) digest: Digest,
@@ -56,7 +57,7 @@ pub(crate) struct WorkflowState {
 }
 
 /// The input and the output of the current call of `handle`.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct TaskCall {
     pub(crate) task: Option<wit::Task>,
     pub(crate) commands: Option<Vec<Command>>,

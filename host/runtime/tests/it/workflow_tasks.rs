@@ -8,7 +8,7 @@ use sprag_core::{
 };
 use sprag_runtime::{
     Handler, HandlerConfig, Limits, RunInput, Runtime,
-    workflow::{Moment, Response, StepResult, WorkflowFunction},
+    workflow::{FunctionCheckpoint, Moment, Response, StepResult, WorkflowFunction},
 };
 
 use crate::{http, support::*};
@@ -50,6 +50,14 @@ impl Function {
         status(self.0.resume(moment(""), 1, Resolution::Cancelled(commands.into())).await)
     }
 
+    async fn checkpoint(&mut self) -> Arc<dyn FunctionCheckpoint> {
+        self.0.checkpoint().await.unwrap().expect("the function can be copied")
+    }
+
+    async fn copy(checkpoint: &Arc<dyn FunctionCheckpoint>) -> Self {
+        Self(checkpoint.copy(Arc::new(input(""))).await.unwrap())
+    }
+
     async fn step(&mut self, commands: &str) -> String {
         match self.0.run_step(RunInput { attempt: 1, ..input("") }, Timestamp(0), 1, commands.into()).await {
             StepResult::Returned { value, .. } => text(value.as_ref()),
@@ -74,6 +82,44 @@ async fn neither_the_function_nor_a_later_try_sees_a_steps_writes() {
         assert_eq!(handler.restored_instances(), 1);
         assert_eq!(Function::start(&handler, "").await.resume("count").await, "1");
     }
+}
+
+#[tokio::test]
+async fn a_copy_has_the_memory_of_its_response_after_the_function_has_continued() {
+    let handler = handler();
+    let mut function = Function::start(&handler, "").await;
+    let mut checkpoints = Vec::new();
+    for commands in ["count size", "count grow size", "count size", "count grow size", "count size"] {
+        checkpoints.push((function.resume(commands).await, function.checkpoint().await));
+        function.step("count").await;
+    }
+    function.0.close().await;
+    for (seen, checkpoint) in checkpoints.iter().rev().chain(&checkpoints) {
+        let (count, size) = seen.split_once(' ').unwrap();
+        let expected = format!("{} {size}", count.parse::<u32>().unwrap() + 1);
+        // One is a restored instance, and at first the other is a new one.
+        for mut copy in [Function::copy(checkpoint).await, Function::copy(checkpoint).await] {
+            assert_eq!(copy.step("count size grow").await, expected);
+        }
+    }
+    assert_eq!(handler.restored_instances(), 2);
+    assert_eq!(Function::start(&handler, "").await.resume("count").await, "1");
+}
+
+#[tokio::test]
+async fn a_copy_has_the_functions_streams() {
+    let log = log();
+    let handler = handler();
+    let mut function = Function::start(&handler, "open").await;
+    let checkpoint = function.checkpoint().await;
+    let handles = function.step("leak").await;
+    for _ in 0..3 {
+        assert_eq!(Function::copy(&checkpoint).await.step("print leak close").await, handles);
+        assert_eq!(handler.restored_instances(), 1);
+    }
+    function.resume("print close headers").await;
+    assert_eq!(log.lines_with("printed").len(), 4);
+    assert!(function.0.checkpoint().await.unwrap().is_none(), "a step could change the headers");
 }
 
 #[tokio::test]

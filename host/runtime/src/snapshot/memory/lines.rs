@@ -5,6 +5,20 @@ pub(super) const BLOCK: usize = 4 << 10;
 pub(super) const LINE: usize = WORD * u32::BITS as usize;
 const WORD: usize = size_of::<u32>();
 
+/// Compares inline. `==` would call `memcmp` for each line, which costs more than the comparison.
+#[inline]
+pub(super) fn is_same_line(line: &[u8; LINE], other: &[u8; LINE]) -> bool {
+    let (words, others) = (line.as_chunks::<16>().0, other.as_chunks::<16>().0);
+    let mut difference = 0;
+    let mut index = 0;
+    // Iterator adapters would be slow in an unoptimised build.
+    while index < LINE / 16 {
+        difference |= u128::from_ne_bytes(words[index]) ^ u128::from_ne_bytes(others[index]);
+        index += 1;
+    }
+    difference == 0
+}
+
 /// Appends the line's offset, a bit mask of its modified words, and those words.
 pub(super) fn encode_line(encoded: &mut Vec<u32>, offset: usize, line: &[u8], original: &[u8]) {
     encoded.extend([offset as u32, 0]);
