@@ -42,7 +42,7 @@ pub mod upgrade;
 pub use self::{
     agenda::{Due, Source},
     arguments::ArgumentCheck,
-    calls::{CallAnswer, CallRoutes},
+    calls::{ALREADY_ANSWERED, CallAnswer, CallRoutes},
     cancellation::CancelRequest,
     history::History,
     journal::{Details, Entry, Journal, Mismatch, ReplayCheck, SentCall, StepTry},

@@ -15,6 +15,7 @@ mod messages;
 mod moves;
 mod prefetch;
 mod publishing;
+mod queued_answers;
 pub(crate) mod queued_input;
 mod records;
 mod replay;

@@ -31,6 +31,9 @@ const MAX_HOPS: i64 = 32;
 /// They say nothing about the callee's work, so they are no answer.
 const HOST_FAILURES: [&str; 3] = [outcome::kind::HOST_ENDED, outcome::kind::STORE_ERROR, call::kind::OUTCOME_UNKNOWN];
 
+/// The note of an answer that changes nothing.
+pub const ALREADY_ANSWERED: &str = "the call has its final answer already";
+
 /// Where the calls among a function's commands go.
 pub struct CallRoutes<'a> {
     pub seal: &'a Seal,
@@ -57,6 +60,15 @@ impl Workflow {
             Wait::Call(call) => Some(call),
             _ => None,
         }
+    }
+
+    fn has_final_answer(&self, id: OperationId) -> bool {
+        self.call(id).is_some_and(|call| call.answered_at.is_some() && !call.is_repairable())
+    }
+
+    /// Whether the event answers an open call whose answer nothing can replace any more.
+    pub fn has_final_answer_to(&self, event_id: &str) -> bool {
+        self.call_answered_by(event_id).is_some_and(|id| self.has_final_answer(id))
     }
 }
 
@@ -164,8 +176,8 @@ impl Turn {
 
     /// Keeps an answer until the function receives it. It replaces an earlier one, which a repair has outdated.
     pub fn keep_answer(&mut self, id: OperationId, result: Result<Option<Document>, CallFailure>, at: Timestamp) {
-        if self.workflow.call(id).is_some_and(|call| call.answered_at.is_some() && !call.is_repairable()) {
-            return self.note("the call has its final answer already".to_owned());
+        if self.workflow.has_final_answer(id) {
+            return self.note(ALREADY_ANSWERED.to_owned());
         }
         let at = at.min(self.now);
         let key = self.workflow.data_keys().answer(id);

@@ -2,6 +2,7 @@
 
 use sprag_core::{
     ids::{MessageId, SessionId},
+    message::Message,
     time::Timestamp,
     workflow::InputBacklog,
 };
@@ -12,8 +13,12 @@ use crate::config::EndpointConfig;
 
 /// When the message was first both stored and due. The enqueue time caps it, because a producer's clock may be ahead.
 pub(crate) fn durable_at(delivery: &RunInput) -> Timestamp {
-    let stored_and_due = delivery.message.first_stored_at.max(delivery.message.scheduled_for);
-    stored_and_due.map_or(delivery.enqueued_at, |at| at.min(delivery.enqueued_at))
+    first_durable_at(&delivery.message, delivery.enqueued_at)
+}
+
+/// The same for a message that has not been delivered.
+pub(super) fn first_durable_at(message: &Message, enqueued_at: Timestamp) -> Timestamp {
+    message.first_stored_at.max(message.scheduled_for).map_or(enqueued_at, |at| at.min(enqueued_at))
 }
 
 /// Looks for input that timers up to `until` have to wait for. The caller holds the session and its unsettled wake.

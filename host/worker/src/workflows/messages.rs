@@ -6,7 +6,9 @@ use sprag_core::{
     ids::{EventType, MessageId},
     outcome::kind,
     run::{End, UnitOfWork},
-    workflow::{CANCEL_TYPE, CancelRequest, OperationId, StoredWorkflow, Turn, Workflow, control::CallFailure},
+    workflow::{
+        ALREADY_ANSWERED, CANCEL_TYPE, CancelRequest, OperationId, StoredWorkflow, Turn, Workflow, control::CallFailure,
+    },
 };
 use sprag_runtime::RunInput;
 
@@ -59,18 +61,30 @@ impl WorkflowServices {
         Ok(Ok(unit))
     }
 
-    pub(super) fn keep_answer(
+    /// With `may_take_queued`, no parked message precedes those in the session's queue.
+    pub(super) async fn keep_answer(
         &self,
         stored: &StoredWorkflow,
         failure: Option<CallFailure>,
         delivery: &RunInput,
-    ) -> Stored {
-        let (mut turn, id) = self.answered_call(stored, delivery)?;
+        may_take_queued: bool,
+    ) -> Result<Stored, WorkflowError> {
+        let mut unit = UnitOfWork::default();
+        if stored.workflow.as_ref().is_some_and(|it| it.has_final_answer_to(delivery.event_id.as_str())) {
+            unit.workflow.get_or_insert_default().notes.push(ALREADY_ANSWERED.to_owned());
+            return Ok(Ok(unit));
+        }
+        let (mut turn, id) = match self.answered_call(stored, delivery) {
+            Ok(answered) => answered,
+            Err(end) => return Ok(Err(end)),
+        };
         turn.keep_answer(id, failure.map_or(Ok(inputs::data_of(&delivery.message)), Err), durable_at(delivery));
         turn.dismiss_obstacles(&self.seal);
-        let mut unit = UnitOfWork::default();
+        if may_take_queued {
+            self.keep_queued_answers(&mut turn, delivery).await?;
+        }
         turn.finish(&mut unit);
-        Ok(unit)
+        Ok(Ok(unit))
     }
 
     pub(super) fn withdraw_answer(&self, stored: &StoredWorkflow, delivery: &RunInput) -> Stored {

@@ -6,7 +6,7 @@ use sprag_core::{
     ids::{SequenceNumber, SessionId},
     message::Message,
 };
-use sprag_transport::{Error, Part};
+use sprag_transport::{Error, Part, Peeked};
 
 use crate::config::EndpointConfig;
 
@@ -49,6 +49,15 @@ pub(crate) async fn read_messages(
     session: &SessionId,
     after: &mut QueuePosition,
 ) -> Result<Vec<Message>, Error> {
+    Ok(peek_messages(config, session, after).await?.into_iter().map(|peeked| peeked.message).collect())
+}
+
+/// The same with what the broker knows about each message.
+pub(super) async fn peek_messages(
+    config: &EndpointConfig,
+    session: &SessionId,
+    after: &mut QueuePosition,
+) -> Result<Vec<Peeked>, Error> {
     let Some(support) = config.transport.step_support() else { return Ok(Vec::new()) };
     let Some(from) = support.next_queued(&config.source, session, SequenceNumber(after.next)).await? else {
         return Ok(Vec::new());
@@ -57,5 +66,5 @@ pub(crate) async fn read_messages(
     if let Some(last) = page.last() {
         *after = QueuePosition { next: last.sequence.0 + 1, may_have_more: true };
     }
-    Ok(page.into_iter().map(|peeked| peeked.message).collect())
+    Ok(page)
 }
