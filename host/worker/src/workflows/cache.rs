@@ -13,7 +13,7 @@ use sprag_core::ids::EndpointName;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    replay::IdleInstances,
+    replay::{IdleInstance, Instance},
     tries::{ClaimTries, Tries},
 };
 
@@ -28,7 +28,7 @@ type Key = (EndpointName, String);
 
 #[derive(Default)]
 pub(crate) struct WorkflowCache {
-    instances: Mutex<ByAge<IdleInstances>>,
+    instances: Mutex<ByAge<IdleInstance>>,
     /// Of sessions that were released before a wake could take the results.
     tries: Mutex<ByAge<Tries>>,
 }
@@ -61,29 +61,28 @@ impl<T> ByAge<T> {
 }
 
 impl WorkflowCache {
-    pub(super) fn take(&self, endpoint: &EndpointName, key: &str) -> (IdleInstances, Option<Tries>) {
+    pub(super) fn take(&self, endpoint: &EndpointName, key: &str) -> (IdleInstance, Option<Tries>) {
         let key = (endpoint.clone(), key.to_owned());
         let idle = self.instances.lock().take(&key).unwrap_or_default();
         (idle, self.tries.lock().take(&key))
     }
 
-    /// Only the first instance displaces those of other workflows.
-    pub(super) async fn keep(&self, endpoint: &EndpointName, key: &str, mut idle: IdleInstances) {
-        let Some(first) = idle.instances.first_mut() else { return };
+    /// Displaces the instances of other workflows if it has to.
+    pub(super) async fn keep(&self, endpoint: &EndpointName, key: &str, mut idle: IdleInstance) {
+        let Some(Instance { function, .. }) = &mut idle.instance else { return };
         for _ in 0..MAX_EVICTIONS {
-            if first.function.park() {
+            if function.park() {
                 break;
             }
             let Some(oldest) = self.instances.lock().take_oldest(Duration::ZERO) else { break };
-            for instance in oldest.instances {
+            if let Some(instance) = oldest.instance {
                 instance.function.close().await;
             }
         }
-        if let Some(refused) = idle.instances.iter_mut().position(|instance| !instance.function.park()) {
-            idle.truncate(refused);
-        }
-        if !idle.instances.is_empty() {
+        if function.park() {
             self.instances.lock().put((endpoint.clone(), key.to_owned()), idle);
+        } else {
+            idle.close();
         }
     }
 

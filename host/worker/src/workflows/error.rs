@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprag_core::{
-    outcome::Failure,
+    outcome::{self, Failure},
     run::End,
     workflow::{Mismatch, kind},
 };
@@ -28,6 +28,11 @@ pub enum WorkflowError {
     Interrupted { text: String, store_failed: bool },
     #[error("the host had no memory for a step")]
     LackedMemory,
+    /// The function has passed this part of its journal before, so the cause is the host's load or its limits.
+    #[error("the workflow could not be replayed within the handler's limits: {0}")]
+    ReplayLimit(String),
+    #[error("the function's memory could not be copied for a step: {0}")]
+    NotCopied(String),
     /// The function has failed, or its commands cannot be followed.
     #[error("{}", describe(&.0.end))]
     Function(Box<FunctionError>),
@@ -63,6 +68,7 @@ impl WorkflowError {
         match self {
             Self::Store(_) | Self::Transport(_) => RunOutput { store_failed: true, ..not_run(End::transient(text)) },
             Self::Interrupted { store_failed, .. } => RunOutput { store_failed, ..not_run(End::transient(text)) },
+            Self::ReplayLimit(_) | Self::NotCopied(_) => not_run(End::transient(text)),
             Self::LackedMemory => RunOutput::without_memory(Duration::ZERO, true),
             Self::Unreadable { .. } | Self::Missing(_) | Self::Message(_) => {
                 not_run(End::failed(kind::UNAVAILABLE, text))
@@ -74,6 +80,12 @@ impl WorkflowError {
             }
         }
     }
+}
+
+/// Whether the host has stopped the function for lack of time or memory.
+pub(super) fn is_beyond_limits(error: &FunctionError) -> bool {
+    let is_limit = |failure: Failure| [outcome::kind::TIMEOUT, outcome::kind::MEMORY_LIMIT].contains(&&*failure.kind);
+    error.raised.is_none() && error.failure().is_some_and(is_limit)
 }
 
 pub(super) fn describe(end: &End) -> String {

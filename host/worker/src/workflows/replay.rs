@@ -1,20 +1,20 @@
 //! Brings an instance of a function to the end of its journal: a new one from the start, a kept one from its position.
 
-use std::{ops::ControlFlow, sync::Arc};
+use std::{collections::BTreeMap, mem::take, ops::ControlFlow, sync::Arc};
 
 use sprag_core::{
     format::FormatConfig,
     ids::Digest,
     run::End,
-    workflow::{Entry, History, JournalPosition, Mismatch, OperationId, ReplayCheck, Workflow},
+    workflow::{Command, Entry, History, JournalPosition, Mismatch, Operation, OperationId, ReplayCheck, Workflow},
 };
 use sprag_runtime::{
     RunInput,
-    workflow::{Moment, Response, WorkflowFunction},
+    workflow::{FunctionCheckpoint, Moment, Response, WorkflowFunction},
 };
 
 use super::{
-    error::{WorkflowError, describe},
+    error::{WorkflowError, describe, is_beyond_limits},
     inputs,
     records::{JournalReader, WorkflowRecords, number_entries},
 };
@@ -27,10 +27,14 @@ pub(super) struct Instance {
     pub(super) history: History,
     /// The function's response to the last entry, if the journal does not have it yet.
     pub(super) unrecorded: Option<Response>,
-    /// How many entries it has seen.
-    pub(super) seen: u64,
-    /// A journal that is known to begin with those. `None` if the instance cannot be used in another turn.
-    pub(super) position: Option<JournalPosition>,
+    /// The journal that it has seen. `None` if the instance cannot be used in another turn.
+    position: Option<JournalPosition>,
+    /// The steps that its last response has opened, until they have a checkpoint.
+    new_steps: Vec<OperationId>,
+    /// For each open step, the function's state after the response that opened it.
+    pub(super) checkpoints: BTreeMap<OperationId, Arc<dyn FunctionCheckpoint>>,
+    /// It has got no checkpoint for some steps while it held others.
+    pub(super) has_lacked_room: bool,
 }
 
 /// Whether the function's log is shown once it has passed what the journal records.
@@ -39,7 +43,7 @@ pub(super) enum Purpose<'a> {
     Continue,
     /// Optionally with another entry at one position.
     Check(Option<&'a (u64, Entry)>),
-    /// It can stop early, at a point where this step is open.
+    /// It stops after the response that opens this step, which has no checkpoint.
     Step(OperationId),
 }
 
@@ -88,26 +92,64 @@ pub(super) async fn replay_tail(
 }
 
 impl Instance {
-    fn new(function: Box<dyn WorkflowFunction>) -> Self {
-        Self { function, input: Arc::default(), history: History::default(), unrecorded: None, seen: 0, position: None }
+    pub(super) fn new(function: Box<dyn WorkflowFunction>) -> Self {
+        Self {
+            function,
+            input: Arc::default(),
+            history: History::default(),
+            unrecorded: None,
+            position: None,
+            new_steps: Vec::new(),
+            checkpoints: BTreeMap::new(),
+            has_lacked_room: false,
+        }
     }
 
     /// Notes that the instance has seen all of this journal.
     pub(super) fn set_position(&mut self, workflow: &Workflow) {
-        self.seen = workflow.journal.entries;
         self.position = Some(JournalPosition::of(workflow));
+        self.checkpoints.retain(|id, _| workflow.step(*id).is_some());
     }
 
-    /// Makes a kept instance fit for the purpose. `None` if that takes a replay from the start.
+    /// Gives a checkpoint to the steps of the last response that can still be tried.
+    pub(super) async fn save_checkpoint(&mut self, workflow: &Workflow) -> Result<(), WorkflowError> {
+        let mut steps = take(&mut self.new_steps);
+        steps.retain(|id| workflow.step(*id).is_some());
+        if steps.is_empty() {
+            return Ok(());
+        }
+        match self.function.checkpoint().await? {
+            Some(checkpoint) => self.checkpoints.extend(steps.into_iter().map(|id| (id, Arc::clone(&checkpoint)))),
+            None => self.has_lacked_room |= !self.checkpoints.is_empty(),
+        }
+        Ok(())
+    }
+
+    /// Precedes the outcome of operation `id`, after which the function's memory no longer serves the other steps.
+    pub(super) async fn prepare_outcome(&mut self, id: OperationId, workflow: &Workflow) -> Result<(), WorkflowError> {
+        self.new_steps.retain(|other| *other != id);
+        self.checkpoints.remove(&id);
+        self.save_checkpoint(workflow).await
+    }
+
+    pub(super) fn note_response(&mut self, response: &Response) {
+        self.new_steps.clear();
+        for command in response.iter().flatten() {
+            if let Command::Open(id, Operation::Step { .. }) = command {
+                self.new_steps.push(*id);
+            }
+        }
+    }
+
+    /// Brings a kept instance to the end of the journal. `None` if that takes a replay from the start.
     pub(super) async fn catch_up(
         mut self,
         records: WorkflowRecords<'_>,
         workflow: &Workflow,
         delivery: &RunInput,
-        purpose: Purpose<'_>,
     ) -> Result<Option<Self>, WorkflowError> {
         self.input = Arc::new(inputs::for_delivery(&self.input, delivery));
-        if self.follow_rest(records, workflow, delivery, purpose).await? {
+        if self.follow_rest(records, workflow, delivery).await? {
             return Ok(Some(self));
         }
         self.function.close().await;
@@ -119,36 +161,20 @@ impl Instance {
         records: WorkflowRecords<'_>,
         workflow: &Workflow,
         delivery: &RunInput,
-        purpose: Purpose<'_>,
     ) -> Result<bool, WorkflowError> {
-        let Some(position) = self.position.take() else { return Ok(false) };
-        // Every try sees the variables as they were after the step's opening.
-        let has_step = matches!(purpose, Purpose::Step(id) if self.history.has_just_opened(id));
-        if !self.function.can_continue() {
+        let Some(position) = self.position.take().filter(|_| self.function.can_continue()) else { return Ok(false) };
+        let Some(entries) = records.entries_after(workflow, position.entries).await? else { return Ok(false) };
+        if !position.leads_to(&entries, workflow) {
             return Ok(false);
-        }
-        let known = if has_step { position.entries } else { self.seen };
-        let Some(entries) = records.entries_after(workflow, known).await? else { return Ok(false) };
-        let unverified = entries.get((position.entries - known) as usize..);
-        if !unverified.is_some_and(|later| position.leads_to(later, workflow)) {
-            return Ok(false);
-        }
-        if has_step {
-            self.position = Some(JournalPosition::of(workflow));
-            return Ok(true);
         }
         let mut check = ReplayCheck::default();
-        let entries = (known + 1..).zip(entries).collect();
-        match self.follow(entries, &mut check, &records.0.formats, workflow, delivery, purpose).await? {
+        let entries = (position.entries + 1..).zip(entries).collect();
+        match self.follow(entries, &mut check, &records.0.formats, workflow, delivery, Purpose::Continue).await? {
             Ok(ControlFlow::Break(())) => {}
-            Ok(ControlFlow::Continue(())) if check.finish().is_ok() => self.set_position(workflow),
+            Ok(ControlFlow::Continue(())) if check.finish().is_ok() => {}
             _ => return Ok(false),
         }
-        Ok(self.function.can_continue()
-            && match purpose {
-                Purpose::Step(id) => self.history.has_just_opened(id),
-                Purpose::Continue | Purpose::Check(_) => true,
-            })
+        Ok(self.function.can_continue())
     }
 
     async fn follow_all(
@@ -166,7 +192,6 @@ impl Instance {
                 ended => return Ok(ended.map(drop)),
             }
         }
-        self.set_position(workflow);
         Ok(check.finish())
     }
 
@@ -188,15 +213,12 @@ impl Instance {
                 return Ok(Err(mismatch));
             }
             let is_new = workflow.journal.is_behind && position == workflow.journal.entries;
-            if let (Purpose::Step(id), Entry::Finished { .. }) = (purpose, &entry)
-                && self.history.operation(id).is_some()
-                && (is_new || workflow.step(id).is_some())
-            {
-                self.seen = position - 1;
-                // A catch-up does not skip retracted entries.
-                let can_catch_up = workflow.journal.retracted.range(position..).next().is_none();
-                self.position = can_catch_up.then(|| JournalPosition::of(workflow));
-                return Ok(Ok(ControlFlow::Break(())));
+            match (purpose, &entry) {
+                (Purpose::Step(id), Entry::Finished { .. }) if self.history.operation(id).is_some() => {
+                    return Ok(Ok(ControlFlow::Break(())));
+                }
+                (Purpose::Continue, Entry::Finished { id, .. }) => self.prepare_outcome(*id, workflow).await?,
+                _ => {}
             }
             self.history.note_entry(position, &entry);
             let is_replay = !is_new || purpose != Purpose::Continue || workflow.is_draining;
@@ -217,6 +239,7 @@ impl Instance {
                     self.function.resume(moment, id, resolution).await
                 }
             };
+            self.note_response(&response);
             match response {
                 Err(error) if matches!(error.end, End::Transient { .. }) => return Err(error.into()),
                 response if is_new => {
@@ -227,6 +250,7 @@ impl Instance {
                     self.history.note_commands(&commands);
                     check.respond(commands);
                 }
+                Err(error) if is_beyond_limits(&error) => return Err(WorkflowError::ReplayLimit(describe(&error.end))),
                 Err(error) => return Ok(Err(check.failed(&describe(&error.end)))),
             }
         }
@@ -234,42 +258,26 @@ impl Instance {
     }
 }
 
-/// A workflow's instances that nothing is using. They all belong to one load of one version.
+/// The instance that a workflow keeps between its turns.
 #[derive(Default)]
-pub(super) struct IdleInstances {
-    pub(super) origin: Option<Origin>,
-    pub(super) instances: Vec<Instance>,
+pub(super) struct IdleInstance {
+    /// The component's digest, and the [`WorkflowFunction::load_id`].
+    origin: Option<(Digest, usize)>,
+    pub(super) instance: Option<Instance>,
 }
 
-/// A component's digest and its [`WorkflowFunction::load_id`].
-pub(super) type Origin = (Digest, usize);
-
-impl IdleInstances {
-    /// Closes the instances unless they are this handler's.
+impl IdleInstance {
+    /// Closes the instance unless it is this handler's.
     pub(super) fn switch_to(&mut self, handler: &dyn Handler) {
         let origin = handler.workflow_function().map(|function| (handler.digest(), function.load_id()));
         if std::mem::replace(&mut self.origin, origin) != origin {
-            self.truncate(0);
+            self.close();
         }
     }
 
-    /// The one that needs the fewest entries to continue the function.
-    pub(super) fn take_latest(&mut self) -> Option<Instance> {
-        let usable = self.instances.iter().enumerate().filter(|(_, it)| it.function.can_continue());
-        let (index, _) = usable.max_by_key(|(_, it)| it.seen)?;
-        Some(self.instances.remove(index))
-    }
-
-    /// One that has not gone past the point at which it can try this step.
-    pub(super) fn take_for_step(&mut self, id: OperationId) -> Option<Instance> {
-        let is_usable = |it: &Instance| it.history.operation(id).is_none() || it.history.has_just_opened(id);
-        let index = self.instances.iter().rposition(is_usable)?;
-        Some(self.instances.remove(index))
-    }
-
-    /// Closes all but the first `count`, without delaying the turn's commit.
-    pub(super) fn truncate(&mut self, count: usize) {
-        for instance in self.instances.split_off(count.min(self.instances.len())) {
+    /// Does not delay the turn's commit.
+    pub(super) fn close(&mut self) {
+        if let Some(instance) = self.instance.take() {
             tokio::spawn(instance.function.close());
         }
     }

@@ -26,7 +26,6 @@ use tokio::{
 
 use super::{
     error::WorkflowError,
-    replay::{Instance, Origin},
     turn_access::{RunResources, TurnAccess},
 };
 
@@ -52,14 +51,12 @@ impl EndedTry {
 }
 
 /// An error means that no instance has reached the step.
-pub(super) type TaskResult = Result<(EndedTry, Option<Instance>), WorkflowError>;
+pub(super) type TaskResult = Result<EndedTry, WorkflowError>;
 
 pub(super) struct Try {
     pub(super) ticket: StepTicket,
     pub(super) input: Arc<RunInput>,
     pub(super) access: Arc<TurnAccess>,
-    /// Of its instance.
-    pub(super) origin: Option<Origin>,
     /// Of its workflow. A successor with the same start message has the same keys.
     pub(super) started_at: Timestamp,
 }
@@ -115,11 +112,17 @@ impl Tries {
         self.running.is_empty() && self.ended.is_empty()
     }
 
-    /// Whether this try is running or has ended. Any other try of its step is dropped.
-    pub(super) fn has(&mut self, ticket: &StepTicket) -> bool {
-        let is_same_step = |it: &Try| it.ticket.due.id == ticket.due.id;
-        self.retain(|it| !is_same_step(it) || (it.ticket.number == ticket.number && it.ticket.key == ticket.key));
-        self.running.iter().any(|(it, _)| is_same_step(it)) || self.ended.iter().any(|(it, _)| is_same_step(it))
+    /// The tickets whose tries are neither running nor have ended. Any other try of their steps is dropped.
+    pub(super) fn find_missing<'a>(&mut self, tickets: &'a [StepTicket]) -> Vec<&'a StepTicket> {
+        let mut missing = BTreeMap::from_iter(tickets.iter().map(|ticket| (ticket.due.id, ticket)));
+        self.retain(|Try { ticket, .. }| match missing.get(&ticket.due.id) {
+            Some(wanted) if wanted.number != ticket.number || wanted.key != ticket.key => false,
+            _ => {
+                missing.remove(&ticket.due.id);
+                true
+            }
+        });
+        tickets.iter().filter(|ticket| missing.contains_key(&ticket.due.id)).collect()
     }
 
     /// Drops the tries that the workflow does not wait for.
@@ -127,7 +130,7 @@ impl Tries {
         self.retain(|it| it.is_awaited_by(workflow));
     }
 
-    fn retain(&mut self, keeps: impl Fn(&Try) -> bool) {
+    fn retain(&mut self, mut keeps: impl FnMut(&Try) -> bool) {
         self.running.extract_if(.., |(it, _)| !keeps(it)).for_each(|(_, task)| task.abort());
         self.ended.retain(|(it, _)| keeps(it));
     }
@@ -165,7 +168,7 @@ impl Tries {
 
     /// The try that has ended first, if it has only returned a value.
     pub(super) fn next_value(&self) -> Option<OperationId> {
-        let (first, Ok((ended, _))) = self.ended.first()? else { return None };
+        let (first, Ok(ended)) = self.ended.first()? else { return None };
         (ended.is_only_value() && !first.access.is_released()).then_some(first.ticket.due.id)
     }
 
@@ -174,7 +177,7 @@ impl Tries {
     }
 
     pub(super) fn has_ended_by(&self, time: Timestamp) -> bool {
-        self.ended.first().is_some_and(|(_, result)| !matches!(result, Ok((tried, _)) if tried.ended > time))
+        self.ended.first().is_some_and(|(_, result)| !matches!(result, Ok(tried) if tried.ended > time))
     }
 
     /// Takes the adopted try once it has ended, or without one the try that has ended first.
@@ -185,7 +188,7 @@ impl Tries {
 
     pub(super) fn remember(&mut self, taken: Try, ended: &EndedTry) {
         if !taken.access.is_adopted() && !matches!(ended.result, StepResult::LackedMemory) {
-            self.taken.push((taken, Ok((ended.clone(), None))));
+            self.taken.push((taken, Ok(ended.clone())));
         }
     }
 
@@ -234,9 +237,6 @@ impl Tries {
     pub(super) async fn wait_until_idle(&mut self) {
         while self.running.iter().any(|(it, _)| it.access.requested_at().is_none()) {
             self.changed().await;
-        }
-        for (_, instance) in self.ended.iter_mut().filter_map(|(_, result)| result.as_mut().ok()) {
-            *instance = None;
         }
     }
 }

@@ -142,7 +142,7 @@ impl OldWorkflows<'_> {
             Ok(Ok((history, unrecorded))) => Ok(Replayed { version, history, unrecorded }),
             Ok(Err(mismatch)) => Err(mismatch.to_string()),
             // One function's error must not keep the store from being upgraded.
-            Err(error @ (WorkflowError::Function(_) | WorkflowError::Message(_))) => {
+            Err(error @ (WorkflowError::Function(_) | WorkflowError::ReplayLimit(_) | WorkflowError::Message(_))) => {
                 Err(format!("its replay has failed: {error}"))
             }
             Err(error) => return Err(error),

@@ -14,7 +14,7 @@ use sprag_store::workflows::{VersionMove, VersionMoves};
 use super::{
     error::WorkflowError,
     records::WorkflowRecords,
-    replay::{IdleInstances, Instance, Purpose, replay},
+    replay::{IdleInstance, Instance, Purpose, replay},
     services::WorkflowServices,
 };
 use crate::{
@@ -42,9 +42,10 @@ pub async fn check_fit(
     };
     let delivery =
         RunInput { endpoint: config.name.clone(), session: Some(workflow.session.clone()), ..RunInput::default() };
-    let instance = match replay(WorkflowRecords(config), workflow, function, &delivery, Purpose::Check(None)).await? {
+    let replayed = replay(WorkflowRecords(config), workflow, function, &delivery, Purpose::Check(None)).await;
+    let instance = match judge_candidate(replayed)? {
         Ok(instance) => instance,
-        Err(mismatch) => return Ok(Fit::Differs(mismatch.to_string())),
+        Err(difference) => return Ok(Fit::Differs(difference)),
     };
     instance.function.close().await;
     // Without a turn, nothing would send the wake for that operation.
@@ -58,6 +59,17 @@ pub async fn check_fit(
         return Ok(Fit::Differs(obstacle));
     }
     Ok(Fit::Fits(version))
+}
+
+/// The inner error says why a workflow cannot move to the replayed version. One that exceeds its limits is refused too:
+/// it may contain an endless loop, and must not hold up workflows that can continue on their own version.
+fn judge_candidate(
+    replayed: Result<Result<Instance, Mismatch>, WorkflowError>,
+) -> Result<Result<Instance, String>, WorkflowError> {
+    match replayed {
+        Err(error @ WorkflowError::ReplayLimit(_)) => Ok(Err(error.to_string())),
+        replayed => Ok(replayed?.map_err(|mismatch| mismatch.to_string())),
+    }
 }
 
 /// Why a replay that fits another version does not prove that its steps stand for the same work.
@@ -114,7 +126,7 @@ impl WorkflowServices {
     pub(super) async fn load(
         &self,
         workflow: &Workflow,
-        idle: &mut IdleInstances,
+        idle: &mut IdleInstance,
         repair: RepairNeed,
         delivery: &RunInput,
     ) -> Result<Loaded, WorkflowError> {
@@ -130,7 +142,7 @@ impl WorkflowServices {
                     instance.history.argument_mismatch(workflow).is_none()
                         && (repair == RepairNeed::Requested || doubt_about_move(&instance.history).is_none())
                 };
-                match self.replay_on(&*serving, workflow, delivery, Purpose::Continue).await {
+                match judge_candidate(self.replay_on(&*serving, workflow, delivery, Purpose::Continue).await) {
                     Ok(Ok(instance)) if is_proven(&instance) => {
                         return Ok(Loaded { handler: serving, version, instance: Ok(instance) });
                     }
@@ -175,7 +187,9 @@ impl WorkflowServices {
                 continue;
             }
             let Some((handler, mut version)) = moved_version(handlers, moved, workflow).await? else { continue };
-            if let Ok(instance) = self.replay_on(&*handler, workflow, delivery, Purpose::Continue).await? {
+            if let Ok(instance) =
+                judge_candidate(self.replay_on(&*handler, workflow, delivery, Purpose::Continue).await)?
+            {
                 let is_proven = instance.history.argument_mismatch(workflow).is_none()
                     && doubt_about_move(&instance.history).is_none();
                 if is_proven {
@@ -189,17 +203,17 @@ impl WorkflowServices {
         Ok(None)
     }
 
-    /// Continues on the version that wrote the journal, with an idle instance if one fits.
+    /// Continues on the version that wrote the journal, with the idle instance if that fits.
     pub(super) async fn replay_own(
         &self,
         handler: &dyn Handler,
         workflow: &Workflow,
-        idle: &mut IdleInstances,
+        idle: &mut IdleInstance,
         delivery: &RunInput,
     ) -> Result<Instance, WorkflowError> {
         idle.switch_to(handler);
-        if let Some(kept) = idle.take_latest()
-            && let Some(instance) = kept.catch_up(self.records(), workflow, delivery, Purpose::Continue).await?
+        if let Some(kept) = idle.instance.take()
+            && let Some(instance) = kept.catch_up(self.records(), workflow, delivery).await?
         {
             return Ok(instance);
         }

@@ -19,6 +19,7 @@ mod shared_sessions;
 mod signal_copies;
 mod unapplied;
 mod unshielded;
+mod wide;
 
 use std::{
     sync::{

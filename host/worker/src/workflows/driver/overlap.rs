@@ -2,23 +2,26 @@
 
 use std::{future::pending, pin::pin, sync::Arc};
 
-use sprag_core::{
-    time::Timestamp,
-    workflow::{Event, JournalPosition, RunningSteps, StepTicket, TurnContext as _, TurnRun, Workflow},
-};
-use sprag_runtime::RunInput;
+use sprag_core::workflow::{Event, RunningSteps, StepTicket, Turn, TurnContext as _, TurnRun, Workflow};
+use sprag_runtime::{RunInput, workflow::FunctionCheckpoint};
 use tokio::time::sleep;
 
 use super::{Driver, interruptions::QueueWatch, not_loaded};
 use crate::workflows::{
-    error::WorkflowError,
-    inputs,
+    error::{WorkflowError, describe},
     replay::{Instance, Purpose, replay},
     services::WorkflowServices,
     step_run,
     tries::{TaskResult, Try},
     turn_access::{MIN_TURN, TurnAccess},
 };
+
+/// Where a try gets the function's state from.
+enum Source {
+    Checkpoint(Arc<dyn FunctionCheckpoint>),
+    /// The state cannot be copied, so the try replays this journal.
+    Replay(Arc<Workflow>),
+}
 
 impl Driver<'_> {
     pub(super) async fn await_steps(&mut self, run: &TurnRun, steps: RunningSteps) -> Result<Event, WorkflowError> {
@@ -80,7 +83,7 @@ impl Driver<'_> {
 
     /// Those for which the host has no room are left to a later wake.
     async fn start_tries(&mut self, run: &TurnRun, tickets: &[StepTicket]) -> Result<(), WorkflowError> {
-        let mut missing = Vec::from_iter(tickets.iter().filter(|ticket| !self.tries.has(ticket)));
+        let mut missing = self.tries.find_missing(tickets);
         if missing.is_empty() {
             return Ok(());
         }
@@ -89,22 +92,31 @@ impl Driver<'_> {
         if let Some(gate) = &self.delivery.request_gate {
             gate.pass().await;
         }
-        let workflow = Arc::new(run.turn().workflow().clone());
-        let start = Arc::clone(&self.instance.as_ref().ok_or_else(not_loaded)?.input);
-        let is_only_step = matches!(tickets, [only] if run.history().has_just_opened(only.due.id));
-        // A scenario has the same events whether or not a crash has emptied the cache.
-        if is_only_step && self.idle.instances.is_empty() && !workflow.journal.is_behind && !self.is_scenario() {
-            // The function is most likely to continue with this step's result, so one instance does for both.
-            let mut instance = self.instance.take().ok_or_else(not_loaded)?;
-            instance.history = run.history().clone();
-            instance.set_position(&workflow);
-            self.idle.instances.push(instance);
-        }
+        let workflow = run.turn().workflow();
+        self.prepare_checkpoints(workflow, &missing).await?;
+        let mut record = None;
         for ticket in missing {
-            let input = RunInput { request_gate: None, ..step_run::input_for(ticket, &start, self.delivery) };
-            if !self.start_try(ticket.clone(), input, Arc::clone(&workflow), run.turn().now())? {
+            let instance = self.instance.as_ref().ok_or_else(not_loaded)?;
+            let source = match instance.checkpoints.get(&ticket.due.id) {
+                Some(checkpoint) => Source::Checkpoint(Arc::clone(checkpoint)),
+                None => Source::Replay(Arc::clone(record.get_or_insert_with(|| Arc::new(workflow.clone())))),
+            };
+            let input = RunInput { request_gate: None, ..step_run::input_for(ticket, &instance.input, self.delivery) };
+            if !self.start_try(ticket.clone(), input, source, run.turn())? {
                 break;
             }
+        }
+        Ok(())
+    }
+
+    /// If the instance had no room for the checkpoints of these steps, one replay saves those of the steps that remain.
+    async fn prepare_checkpoints(&mut self, workflow: &Workflow, tickets: &[&StepTicket]) -> Result<(), WorkflowError> {
+        let instance = self.instance.as_mut().ok_or_else(not_loaded)?;
+        instance.save_checkpoint(workflow).await?;
+        let lacks_one = tickets.iter().any(|ticket| !instance.checkpoints.contains_key(&ticket.due.id));
+        if lacks_one && instance.has_lacked_room && !workflow.journal.is_behind {
+            self.replay(workflow).await?;
+            self.instance.as_mut().ok_or_else(not_loaded)?.save_checkpoint(workflow).await?;
         }
         Ok(())
     }
@@ -114,8 +126,8 @@ impl Driver<'_> {
         &mut self,
         ticket: StepTicket,
         mut input: RunInput,
-        workflow: Arc<Workflow>,
-        earliest: Timestamp,
+        source: Source,
+        turn: &Turn,
     ) -> Result<bool, WorkflowError> {
         let mut function =
             self.summary.version.as_ref().and_then(|it| it.workflow_function()).ok_or_else(not_loaded)?;
@@ -132,53 +144,47 @@ impl Driver<'_> {
         if has_permit {
             self.summary.use_permit();
         }
-        let kept = self.idle.take_for_step(ticket.due.id);
         input.detach_memo();
         let access = TurnAccess::attach(&mut input, Arc::clone(&self.tries.turn_requests));
         let input = Arc::new(input);
-        let new = Try {
-            ticket: ticket.clone(),
-            input: Arc::clone(&input),
-            access,
-            origin: self.idle.origin,
-            started_at: workflow.started_at,
-        };
+        let new =
+            Try { ticket: ticket.clone(), input: Arc::clone(&input), access, started_at: turn.workflow().started_at };
         let services = Arc::clone(self.services);
         let delivery = self.delivery.clone();
+        let limit_key = turn.workflow().limit_key.clone();
+        let earliest = turn.now();
         self.tries.spawn(new, async move {
             let _counted = counted;
-            let purpose = Purpose::Step(ticket.due.id);
-            let kept = match kept {
-                Some(kept) => kept.catch_up(services.records(), &workflow, &delivery, purpose).await?,
-                None => None,
-            };
-            let mut instance = match kept {
-                Some(instance) => {
+            let mut instance = match source {
+                Source::Checkpoint(checkpoint) => {
+                    let copied = checkpoint.copy(Arc::clone(&input)).await;
+                    // The copy takes the place that was reserved.
                     drop(function);
-                    instance
+                    let mut copy =
+                        Instance::new(copied.map_err(|error| WorkflowError::NotCopied(describe(&error.end)))?);
+                    copy.input = Arc::clone(&input);
+                    copy
                 }
-                None => replay(services.records(), &workflow, function, &delivery, purpose).await??,
+                Source::Replay(workflow) => {
+                    replay(services.records(), &workflow, function, &delivery, Purpose::Step(ticket.due.id)).await??
+                }
             };
-            let limit_key = workflow.limit_key.clone();
-            drop(workflow);
             if let Some(limiter) = services.config.limiter.as_ref().filter(|_| !has_permit) {
                 sprag_runtime::waiting::leave_gate();
                 limiter.wait_for_rates(limit_key).await;
             }
             let ended = step_run::run(&mut instance, &ticket, RunInput::clone(&input), &services, earliest).await;
-            Ok((ended, Some(instance)))
+            instance.function.close().await;
+            Ok(ended)
         });
         Ok(true)
     }
 
     async fn take_result(&mut self, run: &TurnRun, tried: Try, result: TaskResult) -> Result<Event, WorkflowError> {
-        let (mut ended, instance) = result?;
+        let mut ended = result?;
         if tried.access.is_released() {
             tried.access.adopt(self.delivery, self.resources);
             self.tries.adopted = Some(tried.ticket.due.id);
-        }
-        if let Some(instance) = instance.filter(|_| tried.origin == self.idle.origin) {
-            self.take_back(instance, run.turn().workflow()).await;
         }
         let ticket = tried.ticket.clone();
         let input = Arc::clone(&tried.input);
@@ -189,18 +195,5 @@ impl Driver<'_> {
         let kind = self.review(run.turn(), &ticket, &input, &mut ended, delay);
         self.accept_alone(&mut ended, kind).await;
         self.report(run.turn(), ticket, ended)
-    }
-
-    async fn take_back(&mut self, mut instance: Instance, workflow: &Workflow) {
-        let is_current =
-            instance.seen == workflow.journal.entries && instance.position == Some(JournalPosition::of(workflow));
-        if self.instance.is_none() && is_current {
-            instance.input = Arc::new(inputs::for_delivery(&instance.input, self.delivery));
-            self.instance = Some(instance);
-        } else if instance.position.is_some() && instance.function.can_continue() {
-            self.idle.instances.push(instance);
-        } else {
-            instance.function.close().await;
-        }
     }
 }

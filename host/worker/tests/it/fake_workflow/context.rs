@@ -37,7 +37,7 @@ pub(crate) enum Raised {
 type Finished = Result<Option<String>, Raised>;
 
 /// What a function and its instance pass to each other.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Exchange {
     /// Since the function last got an outcome.
     pub(super) commands: Vec<Command>,

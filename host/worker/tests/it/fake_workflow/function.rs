@@ -2,11 +2,12 @@
 
 use std::{
     mem::take,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{self, Poll, Waker},
 };
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use sprag_core::{
     run::End,
     time::Timestamp,
@@ -15,7 +16,7 @@ use sprag_core::{
 use sprag_macros::async_trait;
 use sprag_runtime::{
     RunInput,
-    workflow::{FunctionError, Moment, Response, Signal, StepResult, WorkflowFunction},
+    workflow::{FunctionCheckpoint, FunctionError, Moment, Response, Signal, StepResult, WorkflowFunction},
 };
 
 use super::{Context, Program, Raised, Seen, StepTry, body_of};
@@ -29,6 +30,7 @@ pub(super) struct FakeFunction {
     was_try_local: bool,
     /// The highest id before the last response.
     last_earlier_id: OperationId,
+    checkpoints: Vec<Weak<FakeCheckpoint>>,
 }
 
 impl FakeFunction {
@@ -40,6 +42,7 @@ impl FakeFunction {
             seen: Vec::new(),
             was_try_local: false,
             last_earlier_id: WORKFLOW_SCOPE,
+            checkpoints: Vec::new(),
         }
     }
 
@@ -51,6 +54,10 @@ impl FakeFunction {
     }
 
     fn advance(&mut self, seen: Seen, is_replay: bool) -> Response {
+        if is_replay && let Some(failure) = self.program.exceeded_limit(&self.context) {
+            self.future = None;
+            return Err(failure.into());
+        }
         self.context.exchange.lock().clock = seen.at;
         self.context.exchange.lock().is_replay = is_replay;
         self.seen.push(seen);
@@ -73,6 +80,26 @@ impl FakeFunction {
         };
         commands.push(Command::End(ending));
         Ok(commands)
+    }
+}
+
+/// A future cannot be copied, and a step needs only what the function has seen and captured.
+struct FakeCheckpoint {
+    program: Arc<dyn Program>,
+    context: Context,
+    seen: Vec<Seen>,
+    last_earlier_id: OperationId,
+}
+
+#[async_trait]
+impl FunctionCheckpoint for FakeCheckpoint {
+    async fn copy(&self, _input: Arc<RunInput>) -> Result<Box<dyn WorkflowFunction>, FunctionError> {
+        Ok(Box::new(FakeFunction {
+            context: self.context.clone(),
+            seen: self.seen.clone(),
+            last_earlier_id: self.last_earlier_id,
+            ..FakeFunction::new(Arc::clone(&self.program), self.context.version)
+        }))
     }
 }
 
@@ -119,6 +146,23 @@ impl WorkflowFunction for FakeFunction {
             self.future = None;
         }
         result
+    }
+
+    async fn checkpoint(&mut self) -> Result<Option<Arc<dyn FunctionCheckpoint>>, FunctionError> {
+        self.checkpoints.retain(|checkpoint| checkpoint.strong_count() > 0);
+        let has_room = self.checkpoints.len() < self.program.max_checkpoints();
+        if !has_room || !self.can_continue() || self.program.replays_after_steps(&self.context) {
+            return Ok(None);
+        }
+        let exchange = Arc::new(Mutex::new(self.context.exchange.lock().clone()));
+        let checkpoint = Arc::new(FakeCheckpoint {
+            program: Arc::clone(&self.program),
+            context: Context { exchange, ..self.context.clone() },
+            seen: self.seen.clone(),
+            last_earlier_id: self.last_earlier_id,
+        });
+        self.checkpoints.push(Arc::downgrade(&checkpoint));
+        Ok(Some(checkpoint))
     }
 
     fn settings(&self) -> Settings {

@@ -8,6 +8,7 @@ mod moves;
 use sprag_core::{
     identity,
     message::{Body, Message, Value, property},
+    outcome::Failure,
     run::{Outgoing, StateWrite, UnitOfWork},
     time::Timestamp,
     workflow::{Blob, Document, Ending, OperationId, Resolution},
@@ -53,7 +54,17 @@ pub(crate) trait Program: Send + Sync + 'static {
     /// Called before an instance continues with the last of `seen`.
     fn observe(&self, _context: &Context, _seen: &[Seen], _is_replay: bool) {}
 
-    /// Whether an instance ends when a step has returned, as it does if the runtime cannot undo the try.
+    /// The failure with which the runtime stops a section of a replay.
+    fn exceeded_limit(&self, _context: &Context) -> Option<Failure> {
+        None
+    }
+
+    /// How many checkpoints of one instance have room. It is small, so that simulations reach it.
+    fn max_checkpoints(&self) -> usize {
+        2
+    }
+
+    /// Whether an instance has no checkpoints and ends when a step has returned, as if the runtime could not undo tries.
     fn replays_after_steps(&self, _context: &Context) -> bool {
         false
     }

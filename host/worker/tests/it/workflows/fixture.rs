@@ -48,12 +48,19 @@ pub(super) const UNREACHABLE: &str = "unreachable";
 /// Steps whose names begin with this increment the state key of that name, after their request.
 pub(super) const COUNTER: &str = "count";
 
+/// Steps whose names begin with this have no effects.
+pub(super) const VALUE: &str = "value";
+
 type Function = Box<dyn Fn(Context) -> BoxFuture<'static, Result<Ending, Raised>> + Send + Sync>;
 
 /// A step publishes and returns its name.
 struct Recorder {
     function: Function,
     starts: AtomicUsize,
+    /// The version whose replays exceed a limit, with the kind of that failure.
+    exceeded_limit: Mutex<Option<(u8, &'static str)>>,
+    stopped_replays: AtomicUsize,
+    max_checkpoints: AtomicUsize,
     setting: Mutex<Option<u8>>,
     /// The name and the key of each try.
     tries: Mutex<Vec<(String, String)>>,
@@ -73,7 +80,7 @@ impl Recorder {
         if self.broken.lock().contains(name) {
             return Err(Failure::new(BROKEN, name));
         }
-        let mut unit = effects(input, name);
+        let mut unit = if name.starts_with(VALUE) { UnitOfWork::default() } else { effects(input, name) };
         if name.starts_with(COUNTER) {
             let (value, version) =
                 input.state.get(&input.endpoint, COUNTER).await.expect("the store answers").unwrap_or_default();
@@ -121,6 +128,16 @@ impl Program for Recorder {
 
     fn setting(&self) -> Option<u8> {
         *self.setting.lock()
+    }
+
+    fn exceeded_limit(&self, context: &Context) -> Option<Failure> {
+        let (_, kind) = self.exceeded_limit.lock().filter(|(version, _)| *version == context.version)?;
+        self.stopped_replays.fetch_add(1, Ordering::SeqCst);
+        Some(Failure::new(kind, "the host has stopped the function"))
+    }
+
+    fn max_checkpoints(&self) -> usize {
+        self.max_checkpoints.load(Ordering::SeqCst)
     }
 
     fn is_local(&self, _: &Context, name: &str) -> bool {
@@ -178,6 +195,9 @@ impl Fixture {
         let recorder = Arc::new(Recorder {
             function,
             starts: AtomicUsize::new(0),
+            exceeded_limit: Mutex::default(),
+            stopped_replays: AtomicUsize::new(0),
+            max_checkpoints: AtomicUsize::new(usize::MAX),
             setting: Mutex::default(),
             tries: Mutex::default(),
             broken: Mutex::default(),
@@ -214,6 +234,20 @@ impl Fixture {
 
     pub(super) fn set_setting(&self, value: u8) {
         *self.recorder.setting.lock() = Some(value);
+    }
+
+    /// Makes the replays of a version fail with this kind. `None` ends that.
+    pub(super) fn limit_replays(&self, limit: Option<(u8, &'static str)>) {
+        *self.recorder.exceeded_limit.lock() = limit;
+    }
+
+    pub(super) fn stopped_replays(&self) -> usize {
+        self.recorder.stopped_replays.load(Ordering::SeqCst)
+    }
+
+    /// How many checkpoints one instance of the function has room for.
+    pub(super) fn limit_checkpoints(&self, count: usize) {
+        self.recorder.max_checkpoints.store(count, Ordering::SeqCst);
     }
 
     /// The step fails until it is repaired.
