@@ -102,7 +102,7 @@ run_bench() {
   local embedded_only="end-to-end|latency|start|big-inbox|memory|$amqp|wasmtime|reload|restate|calls|idle-calls|steps"
   local tools=(compilers)
   [ "$profile" != dist ] || tools+=(make perl)
-  [[ $part =~ ^($embedded_only|backlog|scripts|requests|waiting-runs)$ ]] || tools+=(postgresql)
+  [[ $part =~ ^($embedded_only|backlog|scripts|requests|waiting-runs|wide)$ ]] || tools+=(postgresql)
   [[ ! $part =~ ^(rabbitmq|steady)$ ]] || tools+=(rabbitmq)
   [ "$part" != kafka ] || tools+=(java libssl make util-linux)
   [[ ! $part =~ ^(|$over_http|requests|postgres-requests|keyed-sends|install|aged|baseline)$ ]] || tools+=(wrk)
