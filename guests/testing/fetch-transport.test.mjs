@@ -5,13 +5,13 @@ import { test } from "node:test";
 
 const calls = [];
 const started = new Set();
-let beforeImport;
+const hooks = {};
 
 const part = (id) => ({ id, head: { status: 200, headers: "" }, body: Uint8Array.of(1), isLast: true });
 const fake =
   (name, respond = () => {}) =>
   (...values) => {
-    beforeImport?.();
+    hooks.beforeImport?.();
     calls.push(name);
     return respond(...values);
   };
@@ -24,7 +24,7 @@ const http = {
 globalThis[Symbol.for("sprag.runtime")] = {};
 globalThis[Symbol.for("sprag.host")] = {
   imports: { "sprag:handler/http": http },
-  setBeforeImport: (callback) => (beforeImport = callback),
+  hooks,
   engine: { hasJobs: () => false, hasTimers: () => false, isCalled: () => true },
 };
 const { HostExchange } = await import("../../host/build/tools/javascript/fetch/transport.mjs");

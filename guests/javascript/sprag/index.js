@@ -53,7 +53,7 @@ export function handler(functions, ...extra) {
   const workflows = new Map(Object.entries(functions).filter(([, value]) => value instanceof WorkflowDefinition));
   const signals = signalTypes(functions, workflows);
   const eventTypes = [...Object.keys(functions), ...signals];
-  return {
+  const exports = {
     describe() {
       for (const [eventType, workflow] of workflows) workflow.declare(eventType);
       return { eventTypes };
@@ -64,7 +64,7 @@ export function handler(functions, ...extra) {
       if (run instanceof WorkflowDefinition) return run.execute(() => beginMessage(raw), fail);
       const message = beginMessage(raw);
       try {
-        if (signals.has(message.eventType)) {
+        if (signals.size > 0 && signals.has(raw.eventType)) {
           throw failed('no-handler', `${message.eventType} is a workflow's signal, which needs an endpoint with sessions`);
         }
         if (run === undefined) throw failed('no-handler', `this handler does not claim ${message.eventType}`);
@@ -77,13 +77,17 @@ export function handler(functions, ...extra) {
       }
     },
   };
+  // With `sprag build`, `raw` then has only `eventType`, and the rest is decoded on use.
+  exports.handle.takesLazyRecord = true;
+  return exports;
 }
 
-/** @type {(raw: { sessionId?: string }) => Message} */
+/** @type {(raw: any) => Message} */
 function beginMessage(raw) {
   forgetReadNumbers();
-  enterSession(raw.sessionId);
-  return new Message(raw, envelope.payload());
+  const message = raw.toMessage?.(Message.prototype, setMembers) ?? new Message(raw, envelope.payload());
+  enterSession(message.sessionId);
+  return message;
 }
 
 /** @type {(error: unknown) => never} */
@@ -123,31 +127,39 @@ function signalTypes(functions, workflows) {
   return signals;
 }
 
+// The key under which a message has the host's record, until all its members have been decoded.
+const RECORD = Symbol.for('sprag.record');
+const PAYLOAD = Symbol('payload');
+const utf8Decoder = new TextDecoder('utf-8', { fatal: true });
+
+/** @type {(message: any, raw: any, payload?: Uint8Array) => void} */
+function setMembers(message, raw, payload) {
+  message.messageId = raw.messageId;
+  message.eventId = raw.eventId;
+  message.eventType = raw.eventType;
+  message.sessionId = raw.sessionId;
+  message.correlationId = raw.correlationId;
+  message.contentType = raw.contentType;
+  message.subject = raw.subject;
+  message.replyTo = raw.replyTo;
+  message.enqueuedAt = new Date(Number(raw.enqueuedAt));
+  // Each with its AMQP type: `[{ name, value: { tag, val } }]`. `property(name)` is simpler.
+  message.properties = raw.properties;
+  // The raw body, including any envelope.
+  message.body = raw.body;
+  message.bodyKind = raw.bodyKind;
+  if (payload !== undefined) Object.defineProperty(message, PAYLOAD, { value: payload });
+}
+
 // A message, as the handler sees it. Absent fields are undefined.
 export class Message {
-  #payload;
-
   constructor(raw, payload) {
-    this.#payload = payload;
-    this.messageId = raw.messageId;
-    this.eventId = raw.eventId;
-    this.eventType = raw.eventType;
-    this.sessionId = raw.sessionId;
-    this.correlationId = raw.correlationId;
-    this.contentType = raw.contentType;
-    this.subject = raw.subject;
-    this.replyTo = raw.replyTo;
-    this.enqueuedAt = new Date(Number(raw.enqueuedAt));
-    // Each with its AMQP type: `[{ name, value: { tag, val } }]`. `property(name)` is simpler.
-    this.properties = raw.properties;
-    // The raw body, including any envelope.
-    this.body = raw.body;
-    this.bodyKind = raw.bodyKind;
+    setMembers(this, raw, payload);
   }
 
   // The business payload, without its envelope.
   payload() {
-    return this.#payload ?? this.body;
+    return this[PAYLOAD] ?? this.body;
   }
 
   /**
@@ -162,7 +174,7 @@ export class Message {
   text(...extra) {
     check.noMoreArguments('message.text()', extra);
     try {
-      return new TextDecoder('utf-8', { fatal: true }).decode(this.payload());
+      return utf8Decoder.decode(this[RECORD]?.viewPayload() ?? this.payload());
     } catch (error) {
       throw attributeError(error, this);
     }
@@ -172,7 +184,7 @@ export class Message {
   json(...extra) {
     check.noMoreArguments('message.json()', extra);
     try {
-      return readJson(this.payload());
+      return readJson(this[RECORD]?.viewPayload() ?? this.payload());
     } catch (error) {
       throw attributeError(deadLetter('bad-body', `${this.eventType}: ${error.message}`), this);
     }
@@ -181,6 +193,9 @@ export class Message {
   // The application property of this name, as the nearest JavaScript value; integers past 2^53 are BigInts.
   property(name, ...extra) {
     check.noMoreArguments('message.property(name)', extra);
+    const record = this[RECORD];
+    const text = record !== undefined && typeof name === 'string' ? record.findTextProperty(name) : null;
+    if (text !== null) return text;
     const found = this.properties.find((property) => property.name === name);
     return found && plainValue(found.value);
   }
@@ -494,7 +509,7 @@ const warmUp = handler({
     lastPublishedId = undefined;
   },
 });
-runtime.warmUps?.push((raw) => warmUp.handle(Object.assign(raw, { body: check.toBody({ a: [1, 'b'] }) })));
+runtime.warmUps?.push(warmUp.handle);
 // The same for an `async` function.
 const asyncWarmUp = handler({ '*': async () => void (await undefined) });
 runtime.warmUps?.push(asyncWarmUp.handle);

@@ -46,6 +46,7 @@ const WORKFLOW_POLYFILLS = ["./workflow-scheduler.mjs", "./workflow-entropy.mjs"
 const EXTENSIONS = [
   // Polyfills are evaluated in this order. The scheduler needs the engine's own timers, which `node` may replace.
   { polyfills: (code) => (code.includes('"sprag:handler/workflow@') ? WORKFLOW_POLYFILLS : []) },
+  { polyfills: (code) => (/\bstructuredClone\b/.test(code) ? ["./cloned-messages.mjs"] : []) },
   { plugins: [promisePlugin, jsxPlugin(keepNodeEnv), prismaPlugin, zodPlugin] },
   intl,
   node,

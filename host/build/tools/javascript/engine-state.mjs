@@ -11,8 +11,13 @@ export const LAYOUT = {
   isFirstCall: 2384793,
   /** `Runtime.cx`, in the export `check_init`. */
   context: 2384796,
-  /** The object that `GetMemBuffer` returns. */
+  /** The end of `Runtime.free_list`, which has the blocks that `post_call` frees. */
+  freeListEnd: 2384844,
+  /** The object that `GetMemBuffer` returns, and `LAST_SBRK`, the size of the memory for which it has created that. */
   memoryBuffer: 2384868,
+  memoryBufferSize: 2384852,
+  /** The offset of the slot that has an ArrayBuffer's length. */
+  bufferLengthOffset: 24,
   /** `unhandledRejectedPromises`, in `rejection_tracker`, which prints the landmark. */
   rejectedPromises: 2391292,
   /** The start and end of `TaskQueue::tasks`, and `interest_cnt`, in `EventLoop::run_event_loop`. */
@@ -42,6 +47,9 @@ export const LAYOUT = {
 
 /**
  * @typedef {object} EngineState
+ * @property {ArrayBuffer} memory Covers all addresses, including those that the memory does not have yet.
+ * @property {(address: number) => number} keepBlock Stops the engine from freeing the block that the bindings have just
+ *   allocated, which it would do at the end of the host's call. Returns the address.
  * @property {Set<Promise<unknown>>} rejectedPromises The engine's own set of rejected promises without a handler.
  * @property {() => boolean} hasJobs Whether a promise job is queued.
  * @property {() => boolean} hasTimers Whether the event loop has a timer, or another task of a web API.
@@ -66,14 +74,22 @@ export function openEngineState(global, memory, layout) {
     if (!isValid) throw new Error(`engine-state.mjs does not match this engine (${name}); update its addresses`);
   }
 
-  // The engine never detaches a buffer of its memory, so these views survive growth.
-  const bytes = new Uint8Array(memory.buffer);
-  const words = new Uint32Array(memory.buffer, 0, bytes.length >>> 2);
   const { text, address } = layout.landmark;
-  check(String.fromCharCode(...bytes.subarray(address, address + text.length)) === text, "landmark");
+  check(String.fromCharCode(...new Uint8Array(memory.buffer, address, text.length)) === text, "landmark");
+
+  // The engine never detaches a buffer of its memory. With the largest length, one buffer survives all growth.
+  const bufferSlot = layout.memoryBuffer / 4;
+  const wholeMemory = memory.buffer;
+  const initialWords = new Uint32Array(wholeMemory, 0, wholeMemory.byteLength >>> 2);
+  const lengthSlot = (initialWords[bufferSlot] + layout.bufferLengthOffset) / 4;
+  check(initialWords[lengthSlot] === wholeMemory.byteLength, "bufferLengthOffset");
+  check(initialWords[layout.memoryBufferSize / 4] === wholeMemory.byteLength, "memoryBufferSize");
+  initialWords[lengthSlot] = 2 ** 31 - 8;
+  initialWords[layout.memoryBufferSize / 4] = 0;
+  const bytes = new Uint8Array(wholeMemory);
+  const words = new Uint32Array(wholeMemory);
 
   // Only the engine can turn an address into an object, so the set briefly takes the place of its cached buffer.
-  const bufferSlot = layout.memoryBuffer / 4;
   const setSlot = layout.rejectedPromises / 4;
   check(memory.buffer.byteLength > 0, "memoryBuffer");
   const bufferAddress = words[bufferSlot];
@@ -120,7 +136,15 @@ export function openEngineState(global, memory, layout) {
   allocateObject();
   check(words[nurseryPosition] !== positionBefore, "nurseryPositionOffset");
 
+  const freeListEnd = layout.freeListEnd / 4;
+
   return {
+    memory: wholeMemory,
+    keepBlock(block) {
+      const end = (words[freeListEnd] -= 4);
+      if (words[end >> 2] !== block) check(false, "freeListEnd");
+      return block;
+    },
     rejectedPromises,
     hasJobs: () => words[jobCount] !== 0,
     hasTimers: () => words[tasksStart] !== words[tasksEnd],

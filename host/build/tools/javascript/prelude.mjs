@@ -2,6 +2,7 @@
 
 /* global SPRAG_UTIL_SOURCE, spragSourceLines */
 
+import "./abi-message.mjs";
 import "./dates.mjs";
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 import { runHandler } from "./pending-work.mjs";

@@ -15,7 +15,7 @@ import { cancelTask, hasTasks, queueTask, turn } from "../event-loop.mjs";
  * @property {{ code: string, detail?: string } | undefined} error
  */
 
-const { imports, setBeforeImport } = Reflect.get(globalThis, Symbol.for("sprag.host"));
+const { imports, hooks } = Reflect.get(globalThis, Symbol.for("sprag.host"));
 const { start, startAndWait, wait, cancel, stageBody } = imports["sprag:handler/http"] ?? {};
 
 /** Whether the handler's world imports HTTP. */
@@ -55,13 +55,13 @@ function queueTurn() {
 function postpone(id, request) {
   startPostponed();
   postponed = { id, request };
-  setBeforeImport(startPostponed);
+  hooks.beforeImport = startPostponed;
 }
 
 function takePostponed() {
   const taken = postponed;
   postponed = undefined;
-  setBeforeImport(undefined);
+  hooks.beforeImport = undefined;
   return taken;
 }
 

@@ -81,14 +81,18 @@ export function deferFrom(bundle, line) {
     async function spragContinue(pauseLine) {
       spragPauseLine = pauseLine;
       spragReadExports = (await spragLoader.next()).value;
-      if (spragSkipped.length === 0) spragExports = spragReadExports?.();
+      if (spragSkipped.length === 0 && spragReadExports) spragBind();
+    }
+    function spragBind() {
+      spragExports = spragReadExports();
+      globalThis[Symbol.for("sprag.host")].chooseEntry(spragExports.handle);
     }
     async function spragLoad() {
       const spragHost = globalThis[Symbol.for("sprag.host")];
       spragHost.isRepeatingTopLevel = true;
       for (const run of spragSkipped) run();
       if (!spragReadExports) await spragContinue(Infinity);
-      spragExports = spragReadExports();
+      spragBind();
       // Promise callbacks that the top-level code has queued must run before the handler does.
       await new Promise((resolve) => setTimeout(resolve, 0));
       spragHost.isRepeatingTopLevel = false;

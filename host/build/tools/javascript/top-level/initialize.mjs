@@ -129,7 +129,7 @@ function installInitializer(global, rules, newTracker, lastLine, deferred) {
     if (message.eventType !== "$sprag/initialize" || host.imports["sprag:handler/context"].attempt() !== 0) {
       return handle(message);
     }
-    return initialize(JSON.parse(new TextDecoder().decode(message.body))).catch(fail);
+    return initialize(JSON.parse(new TextDecoder().decode((message.decode?.() ?? message).body))).catch(fail);
   };
 }
 
