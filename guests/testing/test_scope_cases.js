@@ -208,6 +208,17 @@ export function createCases({ failed, parseJson, stringifyJson, state, Cancelled
       await w.sleep(10);
       return stringifyJson(number);
     }),
+    "a step's result keeps its numbers and its text": completes([true, true, true, true], [], async (w) => {
+      const values = [parseJson("[9007199254740993, -0, 1e400]"), { id: "9007199254740993" }, "é".repeat(5000), null];
+      const results = await Promise.all(values.map((value) => w.step("echo", () => value)));
+      return results.map((result, index) => stringifyJson(result) === stringifyJson(values[index]));
+    }),
+    "a function that passes many jobs and a timer between its steps": completes(2, [], async (w) => {
+      const first = await w.step("first", () => 1);
+      for (let job = 0; job < 50; job++) await null;
+      await new Promise((resolve) => setTimeout(resolve, 0));
+      return w.step("second", () => first + 1);
+    }),
     "async functions and operations are native": completes([true, true], [], (w) => [
       `${async () => await null}`.startsWith("async"),
       Promise.resolve(w.sleep(10)).then === Promise.prototype.then &&

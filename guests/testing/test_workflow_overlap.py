@@ -1,6 +1,7 @@
 """Overlapping steps, their limits and progress, and long-lived instances. `run` copies this into a new project."""
 
 import asyncio
+import warnings
 import gc
 import random
 import urllib.request
@@ -193,9 +194,9 @@ async def send_mail(w: Workflow) -> None:
 @pytest.mark.parametrize(
     ("last", "names"),
     [
-        (lambda w: w.step("mail", str), ["step 'mail'"]),
-        (lambda w: asyncio.gather(w.step("mail", str), w.step("text", str)), ["step 'mail', step 'text'"]),
-        (lambda w: asyncio.create_task(send_mail(w)), ["step 'mail'"]),
+        (lambda w: w.step("mail", str), ["step mail"]),
+        (lambda w: asyncio.gather(w.step("mail", str), w.step("text", str)), ["step mail, step text"]),
+        (lambda w: asyncio.create_task(send_mail(w)), ["step mail"]),
         (lambda w: w.step("mail", str).cancel(), []),
         (lambda w: asyncio.create_task(send_mail(w)).cancel(), []),
     ],
@@ -208,8 +209,9 @@ def test_a_missing_await_before_the_end_is_reported_once(last: Any, names: list[
         last(w)
 
     host = define(function)
-    text = "the workflow has returned, so {} never ran. Is an `await` missing?"
-    assert host.deliver("Flow").logs == [("warn", text.format(name)) for name in names]
+    with warnings.catch_warnings(action="ignore"):
+        host.deliver("Flow")
+    assert host.warnings == [f"the workflow ended before these ran: {name}; is an await missing?" for name in names]
     assert [it.name for it in flow(host).tries] == ["pay", "audit"]
 
 
@@ -232,8 +234,8 @@ def test_each_try_reports_progress_until_the_last_attempt() -> None:
     ("mistake", "text"),
     [
         (lambda w: w.report_progress(1), "outside a step"),
-        (lambda w: w.step("a", str, max_attempts=0), "max_attempts must be between 1"),
-        (lambda w: w.step("a", str, timeout=timedelta(0)), "at least 1 millisecond"),
+        (lambda w: w.step("a", str, max_attempts=0), "greater than zero"),
+        (lambda w: w.step("a", str, timeout=timedelta(0)), "greater than zero"),
         (lambda w: w.step("a", str, timeout=30), "a timedelta"),
     ],
 )

@@ -376,6 +376,6 @@ def test_a_missing_await_before_the_end_is_reported() -> None:
         w.step("audit", nothing, cancellable=False)
 
     host = define(function)
-    warnings = [line.text for line in host.deliver("Flow").logs if line.level == "warn"]
-    assert warnings == ["the workflow has returned, so step 'mail' never ran. Is an `await` missing?"]
+    with pytest.warns(UserWarning, match="ended before these ran: step mail; is an await missing"):
+        host.deliver("Flow")
     assert (flow(host).phase, steps(host)) == ("completed", ["audit"])

@@ -45,12 +45,8 @@ test("a forgotten await is logged, unless the step is shielded", async () => {
     w.call("q", { type: "Ship" });
     w.step("shielded", () => null, { cancellable: false });
   });
-  const { logs } = await host.deliver("Flow", { sessionId: "s" });
-  const warnings = new Set(logs.map(({ text }) => text));
-  assert.deepEqual(
-    [...warnings],
-    ["the workflow ended before these ran: step forgotten, call Ship; is an await missing?"],
-  );
+  await host.deliver("Flow", { sessionId: "s" });
+  assert.deepEqual(host.warnings, ["the workflow ended before these ran: step forgotten, call Ship; is an await missing?"]);
   assert.deepEqual(
     host.workflow("Flow", "s").tries.map(({ name }) => name),
     ["shielded"],

@@ -322,7 +322,11 @@ test("mistakes are explained", async () => {
   assert.throws(() => handler({ "*": workflow(run) }), /its own event type/);
   assert.throws(() => workflow({ recieves: [] }, run), /unknown key recieves/);
   for (const [mistake, expected] of [
-    [(w) => w.receive("C"), /add it to the workflow's receives/],
+    [(w) => w.receive("C"), /add it to the workflow's `receives`/],
+    [(w) => w.receive([]), /needs a type/],
+    [(w) => w.step(" ", () => {}), /needs a name/],
+    [(w) => w.call(" ", { type: "T" }), /needs an entity/],
+    [(w) => w.call("q", { type: "T", session: "" }), /session of `call T at q` must not be blank/],
     [(w) => w.step("it"), /code must be a function/],
     [(w) => w.sleep("soon"), /milliseconds/],
     [(w) => w.call("q", {}), /type must be a string/],
@@ -332,6 +336,31 @@ test("mistakes are explained", async () => {
   ]) {
     assert.match((await start(mistake)).started.text, expected);
   }
+});
+
+test("a misplaced option is refused, and opens nothing", async () => {
+  const code = () => {};
+  const refused = /takes no further argument/;
+  assert.throws(() => workflow({}, code, { receives: ["A"] }), refused);
+  assert.throws(() => workflowProgress("Flow", { session: "other" }), refused);
+  const { flow, started } = await start((w) => {
+    for (const mistake of [
+      () => w.call("q", { type: "T" }, SHIELDED),
+      () => w.step("it", code, { args: [] }, SHIELDED),
+      () => w.step("it", code, undefined, SHIELDED),
+      () => w.sleep(1, {}, SHIELDED),
+      () => w.receive("A", { timeout: 1 }, SHIELDED),
+      () => w.scope(code, { timeout: 1 }, SHIELDED),
+      () => w.wait([], { timeout: 1 }, SHIELDED),
+      () => w.setStatus(1, SHIELDED),
+      () => w.reportProgress(1, SHIELDED),
+      () => w.restart(1, { session: "other" }),
+    ]) {
+      assert.throws(mistake, refused);
+    }
+    return w.receive("B");
+  });
+  assert.deepEqual(flow().waitingFor, ["receive B"], started.text);
 });
 
 test("a handler claims signals once, and explains one that reaches it", async () => {
@@ -556,6 +585,6 @@ test("only a step reports progress, and its limits must be positive", async () =
   assert.equal(large.flow().output, "output-limit");
   for (const options of [{ timeout: 0 }, { maxAttempts: 0 }, { maxAttempts: 1.5 }]) {
     const { started } = await start((w) => w.step("ask", () => 1, options));
-    assert.match(started.text, /(timeout|maxAttempts) must be/);
+    assert.match(started.text, /must be (greater than zero|an integer)/);
   }
 });

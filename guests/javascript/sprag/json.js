@@ -9,29 +9,14 @@ const utf8Decoder = new TextDecoder("utf-8", { fatal: true });
 // as 0, which nothing else adds.
 /** @type {Set<number | bigint>} */
 const readAsNumbers = new Set();
-/** @type {(number | bigint)[] | undefined} Those that the running step of a workflow has added. */
-let readInStep;
 /** @param {number | bigint} value */
-const remember = (value) => {
-  if (!readAsNumbers.has(value)) readInStep?.push(value);
-  readAsNumbers.add(value);
-};
+const remember = (value) => void readAsNumbers.add(value);
 /** @param {number | bigint} value */
 const wasRead = (value) => readAsNumbers.has(value);
 
 /** Call before each run: an instance can handle several messages. */
 export function forgetReadNumbers() {
   if (readAsNumbers.size > 0) readAsNumbers.clear();
-}
-
-export function trackStepNumbers() {
-  readInStep = [];
-}
-
-/** A replay runs no step, so later code must not depend on the numbers that a step has read. */
-export function forgetStepNumbers() {
-  if (readInStep?.length) readInStep.forEach((value) => readAsNumbers.delete(value));
-  readInStep = undefined;
 }
 
 /**

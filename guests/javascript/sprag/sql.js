@@ -30,7 +30,10 @@ export function database(name, ...extra) {
   };
 }
 
-export const json = (value) => new Json(value);
+export function json(value, ...extra) {
+  check.noMoreArguments('sql.json(value)', extra);
+  return new Json(value);
+}
 
 /**
  * If the run also uses `pg`, its driver keeps a transaction's rollback from undoing this statement.

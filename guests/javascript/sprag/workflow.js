@@ -1,4 +1,6 @@
 // Workflows: functions that continue across waits, crashes and deployments. workflow.d.ts documents this module.
+//
+// It checks the types of arguments, which only the language can see. The host checks their values.
 
 // @ts-expect-error: the host provides this module.
 import * as host from "sprag:handler/workflow@0.1.7";
@@ -8,37 +10,42 @@ import { Message, WorkflowDefinition, failed, handler } from "./index.js";
 import { parseJson, toInputJson, toStateJson } from "./json.js";
 import { captureArguments } from "./workflow/arguments.js";
 import { Cancelled, TimedOut } from "./workflow/errors.js";
-import { handleTask } from "./workflow/instance.js";
+import { Execution, findInstance } from "./workflow/execution.js";
+import { refuseRaces } from "./workflow/races.js";
 import { Restart, toDocument } from "./workflow/results.js";
+import { getTaskSummary } from "./workflow/scheduler.js";
 
-/** @import { Definition, Execution } from "./workflow/execution.js" */
+/** @import { Member, Scope } from "./workflow/execution.js" */
 /** @import { Document, Variant } from "./workflow/results.js" */
-/** @import { Scope } from "./workflow/scope.js" */
+/** @typedef {Record<string, unknown>} Options */
 /** @typedef {(w: WorkflowContext, message: Message) => unknown} WorkflowFunction */
 
 export { Cancelled, TimedOut };
 
 export const CANCEL_WORKFLOW = "sprag.CancelWorkflow";
 
-const DEFAULT_STEP_OPTIONS = toStepOptions({});
 const JSON_CONTENT_TYPE = /^[^;]*[/+]json\s*(;|$)/i;
 
-/** @type {(options: object | WorkflowFunction, run?: WorkflowFunction) => WorkflowDefinition} */
-export function workflow(options, run) {
+refuseRaces();
+
+/** @type {(options: object | WorkflowFunction, run?: WorkflowFunction, ...extra: unknown[]) => WorkflowDefinition} */
+export function workflow(options, run, ...extra) {
+  check.noMoreArguments("workflow(options, run)", extra);
   if (typeof options === "function" && run === undefined)
     return workflow({}, /** @type {WorkflowFunction} */ (options));
   const { receives = [] } = check.toOptions("options", options, ["receives"]);
   if (!Array.isArray(receives)) throw check.wrongType("receives", "an array of event types", receives);
   if (typeof run !== "function") throw check.wrongType("the last argument of workflow()", "a function", run);
-  const signals = new Set(receives.map((type) => toName("a type in receives", type)));
+  const signals = new Set(receives.map((type) => check.toText("a type in receives", type)));
   for (const type of ["*", CANCEL_WORKFLOW]) {
     if (signals.has(type)) throw new TypeError(`receives cannot contain ${type}; list the types of the signals`);
   }
   return new Workflow([...signals], run);
 }
 
-/** @type {(eventType: string) => import("./workflow.js").WorkflowProgress | undefined} */
-export function workflowProgress(eventType) {
+/** @type {(eventType: string, ...extra: unknown[]) => import("./workflow.js").WorkflowProgress | undefined} */
+export function workflowProgress(eventType, ...extra) {
+  check.noMoreArguments("workflowProgress(eventType)", extra);
   const type = check.toText("eventType", eventType);
   const progress = host.getProgress(type);
   if (progress === undefined) return undefined;
@@ -74,74 +81,78 @@ class Workflow extends WorkflowDefinition {
 
   /** @type {(readMessage: () => Message, fail: (error: unknown) => never) => unknown} */
   execute(readMessage, fail) {
-    /** @type {(execution: Execution, message: Message, scope: Scope) => unknown} */
-    const run = (execution, message, scope) =>
-      this.#run.call(undefined, new WorkflowContext(execution, this.receives, scope), message);
-    return handleTask(run, readMessage, fail);
+    const instance = findInstance();
+    if (!instance) throw new Error("a workflow was called outside the test host; use TestHost.deliver()");
+    const task = getTaskSummary();
+    if (task.kind !== "start") {
+      if (!instance.execution) throw new Error("the host has continued a workflow before its start");
+      return instance.execution.continue(task);
+    }
+    const message = readMessage();
+    const execution = new Execution(fail);
+    const run = this.#run;
+    instance.execution = execution;
+    return execution.start(() => run(new WorkflowContext(execution, execution.root), message));
   }
 }
 
 class WorkflowContext {
   #execution;
-  #receives;
   #scope;
 
   /**
    * @param {Execution} execution
-   * @param {string[]} receives
    * @param {Scope} scope The scope of its operations.
    */
-  constructor(execution, receives, scope) {
+  constructor(execution, scope) {
     this.#execution = execution;
-    this.#receives = receives;
     this.#scope = scope;
   }
 
-  /** @type {(name: string, code: (key: string, ...args: any[]) => unknown, options?: object) => Promise<unknown>} */
-  step(name, code, options) {
-    const { giveUpAfter, cancellable, args, limits } =
-      options === undefined ? DEFAULT_STEP_OPTIONS : toStepOptions(options);
-    const val = { name: toName("name", name), giveUpAfter, cancellable };
+  /** @type {(name: string, code: (...args: any[]) => unknown, options?: object, ...extra: unknown[]) => Promise<any>} */
+  step(name, code, options, ...extra) {
+    if (extra.length > 0) check.noMoreArguments("w.step(name, code, options)", extra);
+    const text = check.toText("name", name);
     if (typeof code !== "function") throw check.wrongType("a step's code", "a function", code);
-    const operation = { tag: "step", val };
-    if (args === undefined) return this.#open({ operation, cancellable, decode: decodeResult, limits, code });
-    const { encoded, copy } = captureArguments(args);
-    const run = (/** @type {string} */ key) => code(key, ...copy());
-    return this.#open({ operation, cancellable, decode: decodeResult, limits, code: run, encodedArguments: encoded });
+    const member = { code, decode: decodeResult, promise: undefined, resolve: undefined, reject: undefined };
+    if (options === undefined) return this.#execution.openStep(this.#scope, text, member);
+
+    const checked = check.toOptions("options", options, ["giveUpAfter", "timeout", "maxAttempts", "cancellable", "args"]);
+    const giveUpAfter = check.optional(check.toDuration, "giveUpAfter", checked.giveUpAfter);
+    const limits = { timeout: toTimeout(checked), maxAttempts: check.optional(toCount, "maxAttempts", checked.maxAttempts) };
+    const captured = toArguments(checked);
+    if (captured) member.code = (key) => code(key, ...captured.copy());
+    const operation = { tag: "step", val: { name: text, giveUpAfter, cancellable: true } };
+    return this.#open(checked, { operation, arguments: captured?.encoded, limits }, member);
   }
 
-  /** @type {(milliseconds: number, options?: { cancellable?: unknown }) => Promise<void>} */
-  sleep(milliseconds, options) {
+  /** @type {(milliseconds: number, options?: object, ...extra: unknown[]) => Promise<void>} */
+  sleep(milliseconds, options, ...extra) {
+    check.noMoreArguments("w.sleep(milliseconds, options)", extra);
     const operation = { tag: "sleep", val: check.toDuration("milliseconds", milliseconds) };
-    const { cancellable } = check.toOptions("options", options ?? {}, ["cancellable"]);
-    return this.#open({ operation, cancellable: toCancellable(cancellable) });
+    return this.#open(check.toOptions("options", options ?? {}, ["cancellable"]), { operation });
   }
 
-  /** @type {(types: string | string[], options?: object) => Promise<Message | undefined>} */
-  receive(types, options = {}) {
+  /** @type {(types: string | string[], options?: object, ...extra: unknown[]) => Promise<Message | undefined>} */
+  receive(types, options = {}, ...extra) {
+    check.noMoreArguments("w.receive(types, options)", extra);
     const eventTypes = (Array.isArray(types) ? types : [types]).map((type) => check.toText("a signal's type", type));
-    if (eventTypes.length === 0) throw new TypeError("receive needs at least one type");
-    const undeclared = eventTypes.find((type) => !this.#receives.includes(type));
-    if (undeclared !== undefined)
-      throw new TypeError(`cannot receive ${undeclared}; add it to the workflow's receives`);
     const checked = check.toOptions("options", options, ["timeout", "key", "cancellable"]);
-    const timeout = check.optional(check.toDuration, "timeout", checked.timeout);
+    const operation = { tag: "receive", val: { eventTypes, timeout: toTimeout(checked) } };
     const key = checked.key === undefined ? undefined : toKey(checked.key);
-    const operation = { tag: "receive", val: { eventTypes, timeout } };
-    return this.#open({ operation, cancellable: toCancellable(checked.cancellable), decode: decodeSignal, key });
+    return this.#open(checked, { operation, key }, { decode: decodeSignal });
   }
 
-  /** @type {(entity: string, request: object) => Promise<unknown>} */
-  call(entity, request) {
-    const fields = ["type", "session", "json", "cancellable", "args"];
-    const { type, session, json, cancellable, args } = check.toOptions("request", request, fields);
-    const encodedArguments = args === undefined ? undefined : captureArguments(toArguments(args)).encoded;
+  /** @type {(entity: string, request: object, ...extra: unknown[]) => Promise<unknown>} */
+  call(entity, request, ...extra) {
+    check.noMoreArguments("w.call(entity, { type, session, json, cancellable, args })", extra);
+    const checked = check.toOptions("request", request, ["type", "session", "json", "cancellable", "args"]);
     const val = {
-      entity: toName("entity", entity),
-      eventType: toName("type", type),
-      sessionId: check.optional(toName, "session", session),
-      input: toDocument("json", json),
-      cancellable: toCancellable(cancellable),
+      entity: check.toText("entity", entity),
+      eventType: check.toText("type", checked.type),
+      sessionId: check.optional(check.toText, "session", checked.session),
+      input: toDocument("json", checked.json),
+      cancellable: true,
     };
     /** @type {(outcome: Variant) => unknown} */
     const decode = (outcome) => {
@@ -152,92 +163,83 @@ class WorkflowContext {
         throw Object.assign(failed("bad-reply", text), { cause: error });
       }
     };
-    return this.#open({ operation: { tag: "call", val }, cancellable: val.cancellable, decode, encodedArguments });
+    return this.#open(checked, { operation: { tag: "call", val }, arguments: toArguments(checked)?.encoded }, { decode });
   }
 
-  /** @type {(body: (w: WorkflowContext) => unknown, options?: object) => Promise<unknown>} */
-  scope(body, options = {}) {
+  /** @type {(body: (w: WorkflowContext) => unknown, options?: object, ...extra: unknown[]) => Promise<unknown>} */
+  scope(body, options = {}, ...extra) {
+    check.noMoreArguments("w.scope(body, options)", extra);
     if (typeof body !== "function") throw check.wrongType("a scope's body", "a function", body);
-    const run = (/** @type {Scope} */ scope) => body(new WorkflowContext(this.#execution, this.#receives, scope));
-    return this.#execution.openScope(this.#scope, run, toScopeOptions(options));
+    const checked = check.toOptions("options", options, ["timeout", "cancellable"]);
+    const run = (/** @type {Scope} */ scope) => body(new WorkflowContext(this.#execution, scope));
+    return this.#execution.openScope(this.#scope, run, toTimeout(checked), toCancellable(checked));
   }
 
-  /** @type {(promises: Iterable<unknown>, options?: object) => Promise<unknown>} */
-  wait(promises, options = {}) {
+  /** @type {(promises: Iterable<unknown>, options?: object, ...extra: unknown[]) => Promise<unknown>} */
+  wait(promises, options = {}, ...extra) {
+    check.noMoreArguments("w.wait(promises, options)", extra);
     if (typeof promises !== "object" || typeof promises?.[Symbol.iterator] !== "function") {
       throw check.wrongType("promises", "an array of promises", promises);
     }
     const list = [...promises];
-    const checked = toScopeOptions(options);
-    if (list.length === 0 && checked.timeout === undefined) throw new TypeError("wait needs a promise or a timeout");
+    const checked = check.toOptions("options", options, ["timeout", "cancellable"]);
+    const timeout = toTimeout(checked);
+    if (list.length === 0 && timeout === undefined) throw new TypeError("wait needs a promise or a timeout");
     const uncalled = list.find((item) => typeof item === "function");
     if (uncalled) throw check.wrongType("an item of promises", "a promise", uncalled);
-    return this.#execution.wait(this.#scope, list, checked);
+    return this.#execution.wait(this.#scope, list, timeout, toCancellable(checked));
   }
 
-  /** @param {unknown} status */
-  setStatus(status) {
-    this.#execution.setStatus(toDocument("status", status));
+  /** @type {(status: unknown, ...extra: unknown[]) => void} */
+  setStatus(status, ...extra) {
+    check.noMoreArguments("w.setStatus(status)", extra);
+    this.#execution.refuseInStep();
+    host.addRequest({ tag: "set-status", val: toDocument("status", status) });
   }
 
-  /** @param {unknown} value */
-  reportProgress(value) {
-    this.#execution.reportProgress(value);
+  /** @type {(value: unknown, ...extra: unknown[]) => void} */
+  reportProgress(value, ...extra) {
+    check.noMoreArguments("w.reportProgress(value)", extra);
+    if (!this.#execution.step) {
+      throw failed("needs-step", "a workflow cannot report progress outside a step; use w.setStatus");
+    }
+    host.reportProgress(toDocument("progress", value ?? null));
   }
 
-  /** @param {unknown} input */
-  restart(input) {
+  /** @type {(input: unknown, ...extra: unknown[]) => Restart} */
+  restart(input, ...extra) {
+    check.noMoreArguments("w.restart(input)", extra);
     this.#execution.refuseInStep();
     return new Restart(toDocument("input", input, toStateJson));
   }
 
-  /** @param {Definition} definition */
-  #open(definition) {
-    return this.#execution.openOperation(this.#scope, definition);
+  /** @type {(options: Options, request: object, member?: Member) => Promise<any>} */
+  #open(options, request, member) {
+    return this.#execution.openOperation(this.#scope, toCancellable(options), request, member);
   }
 }
 
-/** @type {(value: unknown) => boolean} */
-function toCancellable(value = true) {
-  if (typeof value !== "boolean") throw check.wrongType("cancellable", "a boolean", value);
-  return value;
+/** @type {(options: Options) => boolean} */
+function toCancellable({ cancellable = true }) {
+  if (typeof cancellable !== "boolean") throw check.wrongType("cancellable", "a boolean", cancellable);
+  return cancellable;
 }
 
-/** @type {(options: object) => import("./workflow/scope.js").ScopeOptions} */
-function toScopeOptions(options) {
-  const { timeout, cancellable } = check.toOptions("options", options, ["timeout", "cancellable"]);
-  return { timeout: check.optional(check.toDuration, "timeout", timeout), cancellable: toCancellable(cancellable) };
+/** @param {Options} options */
+function toTimeout({ timeout }) {
+  return check.optional(check.toDuration, "timeout", timeout);
 }
 
-/** @param {object} options */
-function toStepOptions(options) {
-  const fields = ["giveUpAfter", "timeout", "maxAttempts", "cancellable", "args"];
-  const { giveUpAfter, timeout, maxAttempts, cancellable, args } = check.toOptions("options", options, fields);
-  return {
-    cancellable: toCancellable(cancellable),
-    limits: toLimits(timeout, maxAttempts),
-    giveUpAfter: check.optional(check.toDuration, "giveUpAfter", giveUpAfter),
-    args: args === undefined ? undefined : toArguments(args),
-  };
-}
-
-/** @type {(value: unknown) => unknown[]} */
-function toArguments(value) {
-  if (!Array.isArray(value)) throw check.wrongType("args", "an array", value);
-  return value;
-}
-
-/** @type {(duration: unknown, count: unknown) => Definition["limits"]} */
-function toLimits(duration, count) {
-  const timeout = check.optional(check.toDuration, "timeout", duration);
-  if (timeout === 0n) throw new RangeError("a step's timeout must be at least 1 millisecond");
-  const maxAttempts = check.optional(toCount, "maxAttempts", count);
-  return timeout === undefined && maxAttempts === undefined ? undefined : { timeout, maxAttempts };
+/** @param {Options} options */
+function toArguments({ args }) {
+  if (args === undefined) return undefined;
+  if (!Array.isArray(args)) throw check.wrongType("args", "an array", args);
+  return captureArguments(args);
 }
 
 /** @type {(name: string, value: unknown) => number} */
 function toCount(name, value) {
-  return Number(check.toInteger(name, value, 1n, 2n ** 32n - 1n));
+  return Number(check.toInteger(name, value, 0n, 2n ** 32n - 1n));
 }
 
 /** @type {(key: unknown) => string} */
@@ -257,13 +259,6 @@ function refuseOmittedMembers(path, value) {
   if (typeof value !== "object" || value === null || typeof value.toJSON === "function") return;
   const members = value instanceof Map ? value : Object.entries(value);
   for (const [name, member] of members) refuseOmittedMembers(`${path}.${name}`, member);
-}
-
-/** @type {(name: string, value: unknown) => string} */
-function toName(name, value) {
-  const text = check.toText(name, value);
-  if (text.trim() === "") throw new TypeError(`${name} must not be blank`);
-  return text;
 }
 
 /** @type {(document: Document | undefined) => any} */

@@ -1,6 +1,6 @@
 """Runs a workflow's function: its scopes, and the protocol with the host. Start at `handle`.
 
-The host calls the handler once for each task, and decides what is cancelled. Its rules are not repeated here.
+The host calls the handler once for each task, knows what is open, and decides what is cancelled.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from typing import Any
 from wit_world.imports import types
 from wit_world.imports import workflow as host
 
-from . import _session, failed, log
+from . import _session, failed
 from . import _workflow_errors as _errors
 from ._workflow_errors import Cancelled, TimedOut, WorkflowMessage, leaves
 from ._workflow_inputs import StepCode, digest
@@ -37,10 +37,8 @@ def handle(function: Callable[["Scope"], Any], session_id: str | None) -> types.
     with _session.Scope(execution.session_id):
         if isinstance(task, host.Task_RunStep):
             host.set_step_result(execution.run_step(task.value))
-            return types.Success_Done()
-        if isinstance(task, host.Task_Resume):
-            execution.deliver(task.value)
-        host.submit(execution.run_function())
+        else:
+            execution.run_function(task.value if isinstance(task, host.Task_Resume) else None)
     return types.Success_Done()
 
 
@@ -51,8 +49,6 @@ class _Operation:
     id: int
     future: HostOperation
     scope: "Scope"
-    #: Of a step or a call.
-    label: str | None = None
     step: tuple[StepCode, contextvars.Context] | None = None
 
     def fail(self, error: Exception) -> None:
@@ -81,22 +77,17 @@ class Scope:
     def is_in_step(self) -> bool:
         return self._execution.is_in_step
 
-    @property
-    def is_shielded(self) -> bool:
-        return not self._is_cancellable or (self._parent is not None and self._parent.is_shielded)
-
     def check_outside_step(self) -> None:
         self._execution.check_outside_step()
 
     def set_status(self, status: host.Document | None) -> None:
-        self._execution.requests.append(host.Request_SetStatus(status))
+        host.add_request(host.Request_SetStatus(status))
 
     def open_step(
         self, step: host.Step, function: Callable[..., Any], arguments: tuple[Any, ...], limits: host.StepLimits | None
     ) -> HostOperation:
         code = StepCode(step.name, function, arguments)
         opened = self._open(host.Operation_Step(step), step.cancellable, arguments=code.digest, limits=limits)
-        opened.label = f"step {step.name!r}"
         opened.step = (code, contextvars.copy_context())
         return opened.future
 
@@ -107,10 +98,8 @@ class Scope:
         return self._open(host.Operation_Receive(receive), cancellable, key=key).future
 
     def open_call(self, call: host.Call, arguments: tuple[Any, ...]) -> HostOperation:
-        label = f"call {call.event_type!r}"
-        opened = self._open(host.Operation_Call(call), call.cancellable, arguments=digest(label, arguments))
-        opened.label = label
-        return opened.future
+        encoded = digest(f"call {call.event_type!r}", arguments)
+        return self._open(host.Operation_Call(call), call.cancellable, arguments=encoded).future
 
     def open_wait(self, awaitables: Iterable[Awaitable[Any]], timeout: int | None, cancellable: bool) -> Wait:
         execution = self._execution
@@ -166,7 +155,7 @@ class Scope:
 
     def close(self, *, has_failed: bool) -> None:
         self.is_closed = True
-        self._execution.requests.append(host.Request_CloseScope(host.ScopeClosing(self.id, has_failed)))
+        host.add_request(host.Request_CloseScope(host.ScopeClosing(self.id, has_failed)))
 
     def note_failure(self, error: BaseException, operation: HostOperation | None = None) -> None:
         """Of a shielded operation or a nested scope. After the body's end, no code may be left to read it."""
@@ -190,7 +179,7 @@ class Scope:
         execution = self._execution
         scope = self._resolve()
         operation_id = execution.create_id()
-        future = HostOperation(execution.loop, execution, cancellable, partial(execution.cancel, operation_id))
+        future = HostOperation(execution.loop, execution, cancellable, partial(_request_cancel, operation_id))
         membership = host.Membership(operation_id, scope.id, cancellable)
         opened = _Operation(operation_id, future, scope)
         execution.open(opened, host.OperationRequest(membership, operation, arguments, key, limits))
@@ -206,7 +195,6 @@ class Execution(StepRunner):
         super().__init__()
         self.session_id = session_id
         self.loop = ScopedLoop()
-        self.requests: list[host.Request] = []
         self._ids = itertools.count(1)
         self._operations: dict[int, _Operation] = {}
         self._scopes: dict[int, Scope] = {}
@@ -218,48 +206,33 @@ class Execution(StepRunner):
 
     def open(self, operation: _Operation, request: host.OperationRequest) -> None:
         self._operations[operation.id] = operation
-        self.requests.append(host.Request_Open(request))
+        host.add_request(host.Request_Open(request))
 
     def open_scope(self, scope: Scope, request: host.ScopeRequest) -> None:
         self._scopes[scope.id] = scope
-        self.requests.append(host.Request_OpenScope(request))
-
-    def cancel(self, operation_id: int) -> None:
-        self.requests.append(host.Request_Cancel(operation_id))
+        host.add_request(host.Request_OpenScope(request))
 
     def create_id(self) -> int:
         return next(self._ids)
 
     def drop(self, operation_id: int) -> None:
         if self._operations.pop(operation_id, None):
-            self.requests.append(host.Request_Drop(operation_id))
+            host.add_request(host.Request_Drop(operation_id))
 
     def run_step(self, step_try: host.StepTry) -> host.Document | None:
         step = self._operations[step_try.id].step
         assert step
         return self.try_step(*step, step_try.key)
 
-    def deliver(self, resumption: host.Resumption) -> None:
-        outcome = resumption.outcome
-        if scope := self._scopes.pop(resumption.id, None):
-            scope.outcome.set_result(isinstance(outcome, host.Outcome_Elapsed))
-        elif operation := self._operations.pop(resumption.id, None):
-            self._finish(operation, outcome)
-
-    def run_function(self) -> list[host.Request]:
-        """Runs until the function cannot continue. Raises its error once nothing is open."""
+    def run_function(self, resumption: host.Resumption | None) -> None:
+        """Runs until the function cannot continue. Raises its error at the outcome of the workflow's scope."""
+        if resumption:
+            self._deliver(resumption)
         self.loop.run_callbacks()
-        if self._result is None and self._main.done():
-            self._close()
-        if self._root.outcome.done():
+        if resumption and resumption.id == self._root.id:
             self._end()
-        elif not self._operations and not any(scope.is_closed for scope in self._scopes.values()):
-            # No outcome can continue the function.
-            if failure := self._find_unhandled_failure():
-                _errors.raise_from_function(failure, self._has_received)
-        requests = self.requests
-        self.requests = []
-        return requests
+        elif self._result is None and self._main.done():
+            self._close()
 
     def unwind(self) -> None:
         """For the test host: ends the tasks now, so that their `finally` blocks cannot run during a later message."""
@@ -274,6 +247,13 @@ class Execution(StepRunner):
                 asyncio.Task.cancel(task)
             self.loop.run_until_idle()
         self.loop.close()
+
+    def _deliver(self, resumption: host.Resumption) -> None:
+        outcome = resumption.outcome
+        if scope := self._scopes.pop(resumption.id, None):
+            scope.outcome.set_result(isinstance(outcome, host.Outcome_Elapsed))
+        elif operation := self._operations.pop(resumption.id, None):
+            self._finish(operation, outcome)
 
     def _finish(self, operation: _Operation, outcome: host.Outcome) -> None:
         future = operation.future
@@ -298,14 +278,11 @@ class Execution(StepRunner):
         self._result = self._read_result()
         if not isinstance(self._result, BaseException):
             self._result = self._find_unhandled_failure() or self._result
-        has_failed = isinstance(self._result, BaseException)
-        if not has_failed and not isinstance(self._result, host.Ending_Cancelled):
-            self._warn_of_missing_awaits()
-        if self._operations or self._scopes:
-            self._scopes[self._root.id] = self._root
-            self._root.close(has_failed=has_failed)
+        if isinstance(self._result, BaseException):
+            self._root.close(has_failed=True)
         else:
-            self._root.outcome.set_result(False)
+            self._root.is_closed = True
+            host.add_request(host.Request_End(self._result))
 
     def _read_result(self) -> host.Ending | BaseException:
         try:
@@ -318,27 +295,20 @@ class Execution(StepRunner):
 
     def _end(self) -> None:
         result = self._root.late_failure or self._result
-        assert result
         if not isinstance(result, BaseException):
             result = self._find_unhandled_failure() or result
         if isinstance(result, BaseException):
             _errors.raise_from_function(result, self._has_received)
-        self.requests.append(host.Request_End(result))
+        # Without a result, the host reports that the function is stuck.
+        if result:
+            host.add_request(host.Request_End(result))
 
     def _find_unhandled_failure(self) -> BaseException | None:
         return next(filter(None, map(_find_failure, self.loop.take_unhandled_errors())), None)
 
-    def _warn_of_missing_awaits(self) -> None:
-        opened = [it.value.member.id for it in self.requests if isinstance(it, host.Request_Open)]
-        operations = [self._operations[number] for number in opened if number in self._operations]
-        labels = [
-            it.label
-            for it in operations
-            if it.label and it.future.is_cancellable and not it.future.is_cancelling and not it.scope.is_shielded
-        ]
-        if labels:
-            listed = ", ".join(dict.fromkeys(labels))
-            log.warn(f"the workflow has returned, so {listed} never ran. Is an `await` missing?")
+
+def _request_cancel(operation_id: int) -> None:
+    host.add_request(host.Request_Cancel(operation_id))
 
 
 def _is_task_cancelled() -> bool:

@@ -60,7 +60,7 @@ __all__ = [
 CANCEL_WORKFLOW = "sprag.CancelWorkflow"
 """The type of the message that cancels a session's workflows. Its optional JSON body has `workflow` and `reason`."""
 
-_MAX_STATUS_BYTES = 64 << 10
+_MAX_PROGRESS_BYTES = 64 << 10
 
 _Function = TypeVar("_Function", bound=Callable[..., Awaitable[Any]])
 
@@ -91,9 +91,8 @@ class Workflow:
     An operation that fails raises `sprag.Failure`, with its `kind`, text and `details`. One that a cancellation ends
     raises `Cancelled`. `cancellable=False` shields it from the cancellation of its workflow, scope or task."""
 
-    def __init__(self, scope: Scope, receives: list[str]) -> None:
+    def __init__(self, scope: Scope) -> None:
         self._scope = scope
-        self._receives = receives
 
     def step(
         self,
@@ -143,13 +142,7 @@ class Workflow:
         The types must be among the workflow's `receives`. A signal that arrives early is kept. With a `key`, such as
         `{"approver": "legal"}`, it takes only a signal whose JSON payload has these members; the others stay kept."""
         self._scope.check_outside_step()
-        names = _to_types("event_types", event_types)
-        if not names:
-            raise ValueError("event_types must not be empty")
-        for name in names:
-            if name not in self._receives:
-                raise ValueError(f"cannot receive {name}: add it to `receives` in @workflow(...)")
-        receive = _host.Receive(names, _to_optional_millis("timeout", timeout))
+        receive = _host.Receive(_to_types("event_types", event_types), _to_optional_millis("timeout", timeout))
         if key is not None and not isinstance(key, Mapping):
             raise _check.wrong_type("key", "a dict of the members that the signal must have", key)
         members = None if key is None else _check.to_compact_json("key", dict(key)).decode()
@@ -197,7 +190,7 @@ class Workflow:
         beside the block, because a closure would see the assignment."""
         self._scope.check_outside_step()
         millis = _to_optional_millis("timeout", timeout)
-        return _Block(self._scope.create_scope(millis, _to_cancellable(cancellable)), self._receives)
+        return _Block(self._scope.create_scope(millis, _to_cancellable(cancellable)))
 
     def wait(
         self, awaitables: Iterable[Awaitable[Any]], *, timeout: timedelta | None = None, cancellable: bool = True
@@ -220,10 +213,7 @@ class Workflow:
     def set_status(self, status: Any) -> None:
         """Sets the status that `workflow_progress` returns. It has at most 64 KiB as JSON."""
         self._scope.check_outside_step()
-        document = to_document("status", status)
-        if document and len(document.body) > _MAX_STATUS_BYTES:
-            raise ValueError(f"status has {len(document.body)} bytes as JSON; the limit is {_MAX_STATUS_BYTES}")
-        self._scope.set_status(document)
+        self._scope.set_status(to_document("status", status))
 
     def report_progress(self, value: Any) -> None:
         """Shows a value among the `uncommitted` of `workflow_progress`, until the next call or the end of this try.
@@ -232,9 +222,9 @@ class Workflow:
         if not self._scope.is_in_step:
             raise failed("needs-step", "a workflow cannot report progress outside a step; use w.set_status")
         body = _check.to_compact_json("progress", value)
-        if len(body) > _MAX_STATUS_BYTES:
+        if len(body) > _MAX_PROGRESS_BYTES:
             # An ordinary error would repeat the step's request without end.
-            raise failed("output-limit", f"progress has {len(body)} bytes as JSON; the limit is {_MAX_STATUS_BYTES}")
+            raise failed("output-limit", f"progress has {len(body)} bytes as JSON; the limit is {_MAX_PROGRESS_BYTES}")
         if not _trial.is_active():
             _host.report_progress(_host.Document("application/json", body))
 
@@ -245,13 +235,12 @@ class Workflow:
 
 
 class _Block:
-    def __init__(self, scope: Scope, receives: list[str]) -> None:
+    def __init__(self, scope: Scope) -> None:
         self._scope = scope
-        self._receives = receives
 
     async def __aenter__(self) -> Workflow:
         self._scope.enter()
-        return Workflow(self._scope, self._receives)
+        return Workflow(self._scope)
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         await self._scope.leave(error)
@@ -325,7 +314,7 @@ class _Definition:
 
     def run(self, raw: types.Message) -> types.Success:
         def start(scope: Scope) -> Awaitable[Any]:
-            return self.function(Workflow(scope, self.receives), WorkflowMessage(raw, envelope.payload()))
+            return self.function(Workflow(scope), WorkflowMessage(raw, envelope.payload()))
 
         return _workflow_execution.handle(start, raw.session_id)
 
@@ -347,11 +336,8 @@ def _to_cancellable(value: object) -> bool:
 def _to_limits(timeout: object, max_attempts: object) -> _host.StepLimits | None:
     if timeout is None and max_attempts is None:
         return None
-    millis = _to_optional_millis("timeout", timeout)
-    if millis == 0:
-        raise ValueError("a step's timeout must be at least 1 millisecond")
-    attempts = None if max_attempts is None else _check.to_integer("max_attempts", max_attempts, 1, 2**32 - 1)
-    return _host.StepLimits(millis, attempts)
+    attempts = None if max_attempts is None else _check.to_integer("max_attempts", max_attempts, 0, 2**32 - 1)
+    return _host.StepLimits(_to_optional_millis("timeout", timeout), attempts)
 
 
 def _to_optional_millis(name: str, value: object) -> int | None:

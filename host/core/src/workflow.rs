@@ -7,6 +7,7 @@
 //! `mailbox` and `scopes`; `agenda` and `scoped_agenda`; `messages`, `operations`, `cancellation`, `tries` and `calls`;
 //! `run`. `settings` and `arguments` have the facts from which `run/changes` decides whether a workflow continues after
 //! a change of values. `upgrade` converts the workflows that earlier releases began under other rules.
+//! `ledger` precedes them all: it turns a function's single requests into the responses that a turn follows.
 
 mod agenda;
 mod arguments;
@@ -17,6 +18,7 @@ pub mod control;
 mod history;
 mod journal;
 pub mod keys;
+mod ledger;
 mod mailbox;
 mod messages;
 mod operations;
@@ -46,6 +48,7 @@ pub use self::{
     cancellation::CancelRequest,
     history::History,
     journal::{Details, Entry, Journal, Mismatch, ReplayCheck, SentCall, StepTry},
+    ledger::{Ledger, TaskEnd},
     mailbox::{KeptSignal, SignalSlot},
     messages::Start,
     operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS, notes_failed_try, quotes_error},

@@ -288,6 +288,18 @@ mod bare {
         fn get_task(&mut self) -> workflow::Task {
             panic!("the bare benchmark host runs no workflows")
         }
+        fn get_task_summary(&mut self) -> workflow::TaskSummary {
+            panic!("the bare benchmark host runs no workflows")
+        }
+        fn add_request(&mut self, _: workflow::Request) {
+            panic!("the bare benchmark host runs no workflows")
+        }
+        fn open_step(&mut self, _: u32, _: u32, _: String) {
+            panic!("the bare benchmark host runs no workflows")
+        }
+        fn return_json(&mut self, _: String) {
+            panic!("the bare benchmark host runs no workflows")
+        }
         fn submit(&mut self, _: Vec<workflow::Request>) {
             panic!("the bare benchmark host runs no workflows")
         }

@@ -91,12 +91,13 @@ impl<'a> Server<'a> {
 
     fn run_scenario(&self, request: &Request, file: &Path, config: &Path) -> Result<Report, Problem> {
         let project = (self.load)(config).map_err(Problem::error)?;
-        let client = Client::for_scenario(Arc::clone(&self.pipe), request.options.body_limit);
-        let relay = Relay::new(Arc::new(client), &request.handler);
+        let client = Arc::new(Client::for_scenario(Arc::clone(&self.pipe), request.options.body_limit));
+        let relay = Relay::new(Arc::clone(&client), &request.handler);
         let mut warnings = Warnings::new();
         let result = Scenario::load(file).and_then(|scenario| {
             execution::execute(&*project, Arc::new(relay), &scenario, Schedule::Baseline, &mut warnings)
         });
+        warnings.append(&mut client.warnings.lock());
         match result {
             Ok(_) => Ok(Report { warnings, ..Report::default() }),
             Err(problem) => Err(Problem::error(format!("{}\n{}", problem.describe(file), problem.trace.join("\n")))),

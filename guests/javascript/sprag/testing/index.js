@@ -50,8 +50,10 @@ export class TestHost {
   /**
    * @param {Handler} handler
    * @param {HostOptions} options
+   * @param {unknown[]} extra
    */
-  constructor(handler, options = {}) {
+  constructor(handler, options = {}, ...extra) {
+    noMoreArguments("TestHost(handler, options)", extra);
     if (!handler?.handle) throw new TypeError("pass the handler's module: import * as handler from './handler.js'");
     this.#handler = handler;
     this.#workflows = new WorkflowRelay({
@@ -75,8 +77,9 @@ export class TestHost {
     return this.#enqueue(() => this.#run(eventType, delivery));
   }
 
-  /** @type {(milliseconds: number) => Promise<RunResult[]>} */
-  async advance(milliseconds) {
+  /** @type {(milliseconds: number, ...extra: unknown[]) => Promise<RunResult[]>} */
+  async advance(milliseconds, ...extra) {
+    noMoreArguments("advance(milliseconds)", extra);
     await this.#previous;
     this.now ??= new Date();
     const end = Number(this.now) + Number(toDuration("milliseconds", milliseconds));
@@ -96,8 +99,9 @@ export class TestHost {
     return runs;
   }
 
-  /** @type {(eventType: string, sessionId?: string) => TestWorkflow} */
-  workflow(eventType, sessionId) {
+  /** @type {(eventType: string, sessionId?: string, ...extra: unknown[]) => TestWorkflow} */
+  workflow(eventType, sessionId, ...extra) {
+    noMoreArguments("workflow(eventType, sessionId)", extra);
     return this.#workflows.inspect(eventType, sessionId);
   }
 

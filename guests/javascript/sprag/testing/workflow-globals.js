@@ -46,16 +46,24 @@ function takeRejections({ rejections }) {
   return errors;
 }
 
+/** @param {(value?: unknown) => void} callback */
+function whenBlocked(callback) {
+  node.setImmediate(() => {
+    const tasks = currentTasks();
+    if (!tasks.hasNewTimer) return callback();
+    tasks.hasNewTimer = false;
+    node.setTimeout(() => whenBlocked(callback), 0);
+  });
+}
+
+/** A host drops them when it undoes the try. */
+export function clearStepTimers() {
+  for (const clear of currentTasks().clearTimers.splice(0)) clear();
+}
+
 /** @type {import("../workflow/scheduler.js").Scheduler} */
 export const scheduler = {
-  whenBlocked(callback) {
-    node.setImmediate(() => {
-      const tasks = currentTasks();
-      if (!tasks.hasNewTimer) return callback();
-      tasks.hasNewTimer = false;
-      node.setTimeout(() => scheduler.whenBlocked(callback), 0);
-    });
-  },
+  thenWhenBlocked: (callback) => new Promise(whenBlocked).then(callback),
   collectRejections: (callback) => callback(takeRejections(currentTasks())),
   findInstance: () => Run.isolated()?.instance && currentTasks().sdkState,
   afterJobs: (callback) => void node.setImmediate(callback),
@@ -63,10 +71,7 @@ export const scheduler = {
     const tasks = currentTasks();
     finishWork(() => takeRejections(tasks), callback, keepResult);
   },
-  takeUnhandledRejections: () => takeRejections(currentTasks()),
-  clearStep() {
-    for (const clear of currentTasks().clearTimers.splice(0)) clear();
-  },
+  forgetRejections: () => currentTasks().rejections.clear(),
 };
 
 /**

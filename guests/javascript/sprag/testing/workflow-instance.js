@@ -19,8 +19,8 @@ export class Instance {
   /** @type {Variant | undefined} */
   task;
   isReplay = false;
-  /** @type {Variant[] | undefined} */
-  requests;
+  /** @type {Variant[]} */
+  requests = [];
   /** @type {{ body: Uint8Array } | undefined} */
   stepResult;
   /** @type {{ data?: string, signal?: number } | undefined} */
@@ -75,13 +75,25 @@ export const workflowImport = {
     declarations?.set(eventType, receives);
   },
   getTask: () => currentInstance().task,
-  /** @param {Variant[]} requests */
-  submit(requests) {
-    currentInstance().requests = requests;
+  getTaskSummary() {
+    const { tag, val } = /** @type {Variant} */ (currentInstance().task);
+    return { kind: tag === "resume" ? "other" : tag, id: val?.id ?? 0, text: val?.key ?? "" };
   },
-  /** @param {Instance["stepResult"]} value */
-  setStepResult(value) {
-    currentInstance().stepResult = value;
+  /** @param {Variant} request */
+  addRequest(request) {
+    currentInstance().requests.push(request);
+  },
+  /** @type {(id: number, scope: number, name: string) => void} */
+  openStep(id, scope, name) {
+    const val = { member: { id, scope, cancellable: true }, operation: { tag: "step", val: { name } } };
+    currentInstance().requests.push({ tag: "open", val });
+  },
+  /** @param {string} text */
+  returnJson(text) {
+    const instance = currentInstance();
+    const value = text === "" ? undefined : { contentType: "application/json", body: new TextEncoder().encode(text) };
+    if (instance.stepRun) instance.stepResult = value;
+    else instance.requests.push({ tag: "end", val: { tag: "returned", val: value } });
   },
   /** @param {Instance["errorDetails"]} details */
   describeError(details) {

@@ -7,6 +7,7 @@ import { closeTransaction } from "./database.js";
 import { send } from "./pipe.js";
 import { DEFAULT_LIMITS, Run } from "./run.js";
 import { Content } from "./values.js";
+import { clearStepTimers } from "./workflow-globals.js";
 import { Instance, describeHandler } from "./workflow-instance.js";
 
 /** @import { Call, CallResponse, Handler, HostOptions, RunResult, StepTry, TestWorkflow } from "./index.js" */
@@ -249,12 +250,12 @@ export class WorkflowRelay {
     const { run } = instance;
     if (outcome?.tag === "received") outcome.val = { message: this.#toInput(outcome.val).raw };
     const task = input ? { tag } : { tag, val: { id, outcome } };
-    Object.assign(instance, { task, isReplay, errorData, requests: undefined, errorDetails: undefined });
+    Object.assign(instance, { task, isReplay, errorData, requests: [], errorDetails: undefined });
     const logged = run.logs.length;
     const ended = await this.#execute(run, input?.raw ?? withOnlyType(run));
     if (isReplay) run.logs.length = logged;
     const refused = instance.problem && { result: { tag: "failed", val: instance.problem }, isRaised: false };
-    return { ...(refused ?? ended), requests: instance.requests, error: instance.errorDetails, effects: NO_EFFECTS };
+    return { ...(refused ?? ended), addedRequests: instance.requests, error: instance.errorDetails, effects: NO_EFFECTS };
   }
 
   /** @type {(task: any) => Promise<object>} */
@@ -306,6 +307,8 @@ export class WorkflowRelay {
       } catch (failure) {
         raised = failure;
         throw failure;
+      } finally {
+        if (run.instance) clearStepTimers();
       }
     });
     return { result, isRaised: result === raised };

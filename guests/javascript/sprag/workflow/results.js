@@ -36,7 +36,7 @@ export function toDocument(name, value, write = toJson) {
 /** @type {(decode: ((outcome: Variant) => unknown) | undefined, outcome: Variant) => Completion} */
 export function decodeOutcome(decode, outcome) {
   if (outcome.tag === "failed") return { error: decodeFailure(outcome.val, host.errorData()) };
-  if (outcome.tag === "cancelled") return { error: new Cancelled(outcome.val) };
+  if (outcome.tag === "cancelled") return { error: new Cancelled(outcome.val, "the operation") };
   try {
     return { value: decode?.(outcome) };
   } catch (error) {
@@ -58,17 +58,8 @@ export function completionOf(value) {
 }
 
 /**
- * An unhandled rejection fails code that has not failed by itself.
- * @type {(completion: Completion, errors: unknown[]) => Completion}
- */
-export function withUnhandledRejection(completion, errors) {
-  if (errors.length === 0 || "error" in completion) return completion;
-  return { error: errors[0] };
-}
-
-/**
- * Throws if a workflow cannot return this value.
- * @type {(value: unknown) => Variant}
+ * The host's `ending`, or the text for `return-json`. Throws if a workflow cannot return this value.
+ * @type {(value: unknown) => Variant | string}
  */
 export function endingOfValue(value) {
   if (value instanceof Restart) return { tag: "restarted", val: value.input };
@@ -76,7 +67,7 @@ export function endingOfValue(value) {
   if (success?.tag === "discard") return { tag: "discarded", val: success.val };
   if (success) throw new TypeError("a workflow cannot return handoff(...); wait for a signal with w.receive instead");
   try {
-    return { tag: "returned", val: toDocument("the workflow's result", value) };
+    return value === undefined ? "" : toJson("the workflow's result", value);
   } catch (error) {
     throw badResult(error);
   }

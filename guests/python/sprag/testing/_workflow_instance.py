@@ -36,13 +36,13 @@ class Instance:
         self.task: Any = None
         self.error_data: str | None = None
         self.error_details: wit.ErrorDetails | None = None
-        self.requests: list[Any] | None = None
+        self.requests: list[Any] = []
         self.step_result: wit.Document | None = None
         self.progress: list[Any] = []
 
     def perform(self, task: Any, at: int) -> tuple[RunResult, bool]:
         self.task = task
-        self.requests = None
+        self.requests = []
         self.error_details = None
         # `move_to` would change TZ in the environment, which a run replaces.
         self._clock.shift(timedelta(milliseconds=at - self._millis))
@@ -93,8 +93,8 @@ def get_task() -> Any:
     return current().instance.task
 
 
-def submit(requests: list[Any]) -> None:
-    current().instance.requests = requests
+def add_request(request: Any) -> None:
+    current().instance.requests.append(request)
 
 
 def set_step_result(value: wit.Document | None) -> None:

@@ -44,7 +44,7 @@ pub(super) struct TaskCall {
     is_replay: bool,
     /// Of the task's outcome.
     pub error_data: Option<String>,
-    pub requests: Option<Vec<Request>>,
+    pub requests: Vec<Request>,
     pub step_result: Option<Document>,
     pub error: Option<ErrorDetails>,
     pub progress: Vec<Document>,
@@ -58,7 +58,7 @@ impl TaskCall {
             task,
             is_replay,
             error_data,
-            requests: None,
+            requests: Vec::new(),
             step_result: None,
             error: None,
             progress: Vec::new(),

@@ -147,8 +147,7 @@ pub(super) fn reply(run: &Run) -> Value {
     let mut reply =
         json!({ "result": from_result(&run.output.result), "isRaised": run.is_raised, "effects": effects(run) });
     if let Some(call) = &run.task {
-        reply["requests"] =
-            json!(call.requests.as_ref().map(|requests| Vec::from_iter(requests.iter().map(from_request))));
+        reply["addedRequests"] = call.requests.iter().map(from_request).collect();
         reply["value"] = from_document(call.step_result.as_ref());
         reply["error"] = json!(call.error.as_ref().map(|it| json!({ "data": it.data, "signal": it.signal })));
     }

@@ -18,8 +18,8 @@ pub fn get_task() -> Task {
     with_call(|call| call.task.clone())
 }
 
-pub fn submit(requests: &[Request]) {
-    with_call(|call| call.requests = Some(requests.to_vec()));
+pub fn add_request(request: &Request) {
+    with_call(|call| call.requests.push(request.clone()));
 }
 
 pub fn set_step_result(value: Option<&Document>) {

@@ -31,7 +31,7 @@ pub(super) fn perform_task(workflow: &Workflow, message: Message) -> Result<Succ
             drop(waiting);
             restrict_random_bytes();
             let mut executor = Executor::new(workflow, message);
-            let result = executor.respond();
+            let result = executor.respond(false);
             (executor, result)
         }
         wit::Task::Resume(resumption) => {
@@ -65,7 +65,7 @@ struct Executor {
     /// The host discards a waiting function without running its destructors, and so does a unit test.
     task: ManuallyDrop<Task>,
     output: Option<Output>,
-    /// The function has ended, and the workflow's scope has been closed.
+    /// The host knows that the function has ended.
     is_closing: bool,
     /// The last outcome that an operation has produced by itself was a signal.
     has_signal: bool,
@@ -108,22 +108,21 @@ impl Executor {
             self.has_signal = matches!(outcome, Outcome::Received(_));
         }
         self.scheduler.deliver(id, read_outcome(id, outcome));
-        self.respond()
+        self.respond(id == WORKFLOW_SCOPE)
     }
 
-    /// Runs the function until it cannot continue, and submits its requests.
-    fn respond(&mut self) -> Result<(), Failure> {
+    /// Runs the function until it cannot continue, and passes on its requests. `is_concluding` says that no other outcome
+    /// can continue it.
+    fn respond(&mut self, is_concluding: bool) -> Result<(), Failure> {
         self.poll_until_idle();
         self.confirm_new_steps();
-        let mut requests = self.scheduler.take_requests();
-        if self.output.is_none() && !self.scheduler.expects_outcome() {
+        self.scheduler.take_requests().iter().for_each(imports::workflow::add_request);
+        if self.output.is_none() && is_concluding {
             self.output = self.scheduler.unhandled_failure().map(Err);
         }
-        if let Some(output) = self.close() {
-            requests.push(Request::End(conclude(output, self.has_signal)?));
+        if let Some(request) = self.close()? {
+            imports::workflow::add_request(&request);
         }
-        requests.extend(self.scheduler.take_requests());
-        imports::workflow::submit(&requests);
         Ok(())
     }
 
@@ -139,25 +138,24 @@ impl Executor {
         }
     }
 
-    /// Closes the workflow's scope when the function has ended. Returns the workflow's result once nothing is open.
-    fn close(&mut self) -> Option<Output> {
-        let output = self.output.as_mut()?;
+    /// Reports the function's end, and again once nothing is open. Only then does it return the function's failure.
+    fn close(&mut self) -> Result<Option<Request>, Failure> {
+        let Some(output) = &mut self.output else { return Ok(None) };
         let mut has_failed = output.as_ref().is_err_and(Error::is_failure);
         if let Some(failure) = self.scheduler.unhandled_failure().filter(|_| !has_failed) {
             *output = Err(failure);
             has_failed = true;
         }
-        if !self.is_closing && !self.scheduler.has_open_work() {
-            return Some(output.clone());
+        if std::mem::replace(&mut self.is_closing, true) {
+            let Poll::Ready(late) = self.scheduler.poll_scope(WORKFLOW_SCOPE, Waker::noop()) else { return Ok(None) };
+            return Ok(Some(Request::End(conclude(late.and_then(|_| output.clone()), self.has_signal)?)));
         }
-        if !std::mem::replace(&mut self.is_closing, true) {
-            self.scheduler.close_scope(WORKFLOW_SCOPE, has_failed);
-        }
-        match self.scheduler.poll_scope(WORKFLOW_SCOPE, Waker::noop()) {
-            Poll::Ready(Ok(_)) => Some(output.clone()),
-            Poll::Ready(Err(late_failure)) => Some(Err(late_failure)),
-            Poll::Pending => None,
-        }
+        self.scheduler.end_body(WORKFLOW_SCOPE);
+        Ok(Some(if has_failed {
+            Request::CloseScope(wit::ScopeClosing { id: WORKFLOW_SCOPE, failed: true })
+        } else {
+            Request::End(conclude(output.clone(), self.has_signal)?)
+        }))
     }
 
     fn run_step(&mut self, step: StepTry) -> Result<(), Failure> {

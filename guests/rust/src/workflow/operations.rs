@@ -22,7 +22,8 @@ const NO_LIMITS: wit::StepLimits = wit::StepLimits { timeout: None, max_attempts
 /// Creates operations in one scope: the workflow's, or that of [`scope`](Self::scope). Clones refer to the same scope.
 ///
 /// Except for [`report_progress`](Self::report_progress), using it inside a step fails that step as `nested-operation`.
-/// An operation with an invalid argument fails as `workflow-invalid`.
+/// An operation with an invalid argument fails as `workflow-invalid`, as does one that gets an option after its first
+/// poll.
 #[derive(Clone)]
 pub struct Context {
     pub(super) scheduler: Rc<Scheduler>,
@@ -169,7 +170,7 @@ impl<F> Step<F> {
 
     /// Limits the retries. A try that fails this long after the first one ends the step with the kind `gave-up`.
     pub fn give_up_after(mut self, duration: Duration) -> Self {
-        if let Operation::Step(step) = &mut self.handle.description.operation {
+        if let Operation::Step(step) = &mut self.handle.edit().operation {
             step.give_up_after = Some(millis(duration));
         }
         self
@@ -180,7 +181,7 @@ impl<F> Step<F> {
         if count == 0 {
             self.handle.failure = Some(Failure::failed("workflow-invalid", "`max_attempts` must be at least 1"));
         }
-        self.handle.description.limits.get_or_insert(NO_LIMITS).max_attempts = Some(count);
+        self.handle.edit().limits.get_or_insert(NO_LIMITS).max_attempts = Some(count);
         self
     }
 
@@ -191,7 +192,7 @@ impl<F> Step<F> {
         if timeout == 0 {
             self.handle.failure = Some(Failure::failed("workflow-invalid", "a step's `timeout` must be at least 1 ms"));
         }
-        self.handle.description.limits.get_or_insert(NO_LIMITS).timeout = Some(timeout);
+        self.handle.edit().limits.get_or_insert(NO_LIMITS).timeout = Some(timeout);
         self
     }
 
@@ -267,7 +268,7 @@ impl Receive {
 
     /// Waits at most this long, and then returns `None`.
     pub fn timeout(mut self, duration: Duration) -> ReceiveTimeout {
-        if let Operation::Receive(receive) = &mut self.0.description.operation {
+        if let Operation::Receive(receive) = &mut self.0.edit().operation {
             receive.timeout = Some(millis(duration));
         }
         ReceiveTimeout(self.0)
@@ -320,7 +321,7 @@ pub struct Call(Handle);
 impl Call {
     /// Sets the callee's session. The default is the workflow's.
     pub fn session(mut self, id: impl Into<String>) -> Self {
-        if let Operation::Call(call) = &mut self.0.description.operation {
+        if let Operation::Call(call) = &mut self.0.edit().operation {
             call.session_id = Some(id.into());
         }
         self
@@ -328,7 +329,7 @@ impl Call {
 
     /// Sets a JSON body. If JSON cannot hold the value, such as NaN, the call fails as `json` and is not sent.
     pub fn json(mut self, body: &impl Serialize) -> Self {
-        if let Operation::Call(call) = &mut self.0.description.operation {
+        if let Operation::Call(call) = &mut self.0.edit().operation {
             match to_document(body) {
                 Ok(input) => call.input = input,
                 Err(error) => self.0.failure = Some(error.into()),
@@ -374,7 +375,7 @@ struct Handle {
 impl Handle {
     fn set_input(&mut self, subject: &str, input: serde_json::Result<String>) {
         match input {
-            Ok(input) => self.description.input = Some(input),
+            Ok(input) => self.edit().input = Some(input),
             Err(error) => {
                 self.failure = Some(Failure::failed("workflow-invalid", format!("cannot use {subject}: {error}")));
             }
@@ -382,12 +383,15 @@ impl Handle {
     }
 
     fn set_cancellable(&mut self, cancellable: bool) {
-        self.description.is_cancellable = cancellable;
-        match &mut self.description.operation {
-            Operation::Step(step) => step.cancellable = cancellable,
-            Operation::Call(call) => call.cancellable = cancellable,
-            Operation::Sleep(_) | Operation::Receive(_) => {}
+        self.edit().is_cancellable = cancellable;
+    }
+
+    /// The host has the description of an open operation already, so a change would have no effect.
+    fn edit(&mut self) -> &mut Description {
+        if self.id.is_some() {
+            self.failure = Some(late_option());
         }
+        &mut self.description
     }
 
     fn poll(&mut self, context: &task::Context<'_>) -> Poll<Result<Outcome, Error>> {
@@ -412,6 +416,10 @@ impl Drop for Handle {
             self.scheduler.abandon(id);
         }
     }
+}
+
+pub(super) fn late_option() -> Failure {
+    Failure::failed("workflow-invalid", "an option was set after the future's first poll; set it before any wait")
 }
 
 fn to_key(key: &impl Serialize) -> serde_json::Result<String> {

@@ -62,8 +62,6 @@ struct State {
     wait_depth: u32,
     /// The shielded steps and calls whose futures were dropped, with the scope that gets their late failure.
     dropped_shielded: BTreeMap<u32, u32>,
-    /// The host may still be waiting for a dropped step, call or scope.
-    has_dropped_work: bool,
     /// The innermost join whose branch is being polled.
     join: Option<Rc<Join>>,
     error_counts: ErrorCounts,
@@ -222,7 +220,6 @@ impl Scheduler {
         state.discard_outcome(id);
         let Some(open) = state.operations.remove(&id) else { return };
         if id <= state.last_submitted_id {
-            state.has_dropped_work |= open.kind != Kind::Wait;
             if open.kind != Kind::Wait && !open.member.cancellable {
                 state.dropped_shielded.insert(id, open.member.scope);
             }
@@ -245,10 +242,13 @@ impl Scheduler {
         member
     }
 
+    pub(super) fn end_body(&self, id: u32) {
+        self.state.borrow_mut().scopes.entry(id).or_default().has_body_ended = true;
+    }
+
     pub(super) fn close_scope(&self, id: u32, failed: bool) {
-        let mut state = self.state.borrow_mut();
-        state.scopes.entry(id).or_default().has_body_ended = true;
-        state.requests.push(Request::CloseScope(ScopeClosing { id, failed }));
+        self.end_body(id);
+        self.state.borrow_mut().requests.push(Request::CloseScope(ScopeClosing { id, failed }));
     }
 
     /// Waits until nothing in a closed scope is open. Returns whether its own timeout has cancelled it, or its late
@@ -282,7 +282,6 @@ impl Scheduler {
         for owner in state.dropped_shielded.values_mut().filter(|owner| **owner == id) {
             *owner = member.scope;
         }
-        state.has_dropped_work = true;
         if !scope.has_body_ended {
             state.requests.push(Request::CloseScope(ScopeClosing { id, failed: false }));
         }
@@ -407,17 +406,5 @@ impl Scheduler {
     /// The oldest failure that the function has not looked at.
     pub(super) fn unhandled_failure(&self) -> Option<Error> {
         self.state.borrow().unhandled.values().next().cloned()
-    }
-
-    /// Whether the host will deliver an outcome that can continue the function.
-    pub(super) fn expects_outcome(&self) -> bool {
-        let state = self.state.borrow();
-        !state.operations.is_empty() || state.scopes.values().any(|scope| scope.has_body_ended)
-    }
-
-    /// Whether the host may have an open operation or scope.
-    pub(super) fn has_open_work(&self) -> bool {
-        let state = self.state.borrow();
-        state.has_dropped_work || !state.operations.is_empty() || !state.scopes.is_empty()
     }
 }

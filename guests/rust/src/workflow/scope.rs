@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
+use super::operations::late_option;
 use super::scheduler::Scheduler;
 use super::wit::Membership;
 use super::{Context, Error};
@@ -37,7 +38,8 @@ impl Context {
         F: Future<Output = Result<T, Error>> + 'a,
     {
         let options = Rc::new(Options { timeout: Cell::new(None), is_cancellable: Cell::new(true) });
-        Scope { future: Box::pin(run(self.clone(), Rc::clone(&options), body)), options }
+        let future = Box::pin(run(self.clone(), Rc::clone(&options), body));
+        Scope { future, options, is_polled: false, has_late_option: false }
     }
 }
 
@@ -47,6 +49,8 @@ pub struct Scope<'a, T> {
     /// The future reads them at its first poll.
     options: Rc<Options>,
     future: Pin<Box<dyn Future<Output = Result<T, Error>> + 'a>>,
+    is_polled: bool,
+    has_late_option: bool,
 }
 
 struct Options {
@@ -59,13 +63,13 @@ impl<T> Scope<'_, T> {
     /// [`Error::TimedOut`]. Any other result of the body is kept.
     pub fn timeout(self, duration: Duration) -> Self {
         self.options.timeout.set(Some(millis(duration)));
-        self
+        Self { has_late_option: self.is_polled, ..self }
     }
 
     /// `false` shields the scope's operations from outer cancellations, but not from its own timeout or end.
     pub fn cancellable(self, cancellable: bool) -> Self {
         self.options.is_cancellable.set(cancellable);
-        self
+        Self { has_late_option: self.is_polled, ..self }
     }
 }
 
@@ -73,6 +77,10 @@ impl<T> Future for Scope<'_, T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
+        if self.has_late_option {
+            return Poll::Ready(Err(late_option().into()));
+        }
+        self.is_polled = true;
         self.future.as_mut().poll(context)
     }
 }

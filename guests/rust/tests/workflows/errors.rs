@@ -104,3 +104,17 @@ fn invalid_arguments_keys_and_details_are_reported() {
     assert!(start(&mut host).logs[0].text.contains("will not get its details"));
     assert_eq!(output(&host), json!(["workflow-invalid", "workflow-invalid", "declined"]));
 }
+
+#[test]
+fn an_option_after_the_first_poll_is_refused() {
+    let mut host = host!(async |w: Context, _| {
+        let mut receive = w.receive("Go");
+        w.wait([&mut receive]).timeout(seconds(1)).await?;
+        let mut scope = w.scope(async |w| w.receive("Stop").await);
+        w.wait([&mut scope]).timeout(seconds(1)).await?;
+        Ok([kind(receive.cancellable(false).await), kind(scope.timeout(seconds(1)).await)])
+    });
+    start(&mut host);
+    host.advance(seconds(2));
+    assert_eq!(output(&host), json!(["workflow-invalid", "workflow-invalid"]));
+}

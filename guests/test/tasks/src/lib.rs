@@ -52,6 +52,10 @@ fn execute(command: &str, state: &mut State) -> Option<String> {
             forget(stream);
             return Some(format!("{handles:?}"));
         }
+        "add" => workflow::add_request(&Request::SetStatus(None)),
+        "add-forever" => loop {
+            workflow::add_request(&Request::SetStatus(Some(Document { content_type: None, body: vec![0; 60_000] })));
+        },
         "trap" => wasm32::unreachable(),
         other => panic!("unknown command {other}"),
     }

@@ -4,20 +4,27 @@
 
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 import { finishWork } from "./pending-work.mjs";
-import { beforeEachRun, forgetUnhandledRejections, takeUnhandledRejections } from "./rejections.mjs";
-import { clearTimersOfLastRun } from "./timers.mjs";
+import { forgetUnhandledRejections, takeUnhandledRejections } from "./rejections.mjs";
+import { bindings, continueWith } from "./workflow-bindings.mjs";
 
 const { hasJobs, hasTimers, rejectedPromises } = engine;
 const startTimer = /** @type {(callback: () => void, delay: number) => number} */ (setTimeout);
 const stopTimer = clearTimeout;
+const NativePromise = globalThis.Promise;
+// Bound before a package can replace `then`.
+const queueJob = NativePromise.prototype.then.bind(NativePromise.resolve());
+
+/** Each poll lets the function run three more generations of jobs, but stays in memory until the last one. */
+const MAX_POLLS = 4;
 
 // One instance reads a whole journal. It can hold several large values, which leaves less room for garbage.
 engine.setCollectionThreshold(4 << 20);
 
 /** No timer up to this id belongs to a running step. */
 let lastTimer = 0;
-/** @type {unknown[]} The errors of unhandled rejections, as they were when the current callback started. */
-let rejections = [];
+/** @type {() => unknown} */
+let onBlocked;
+let polls = 0;
 
 /**
  * Waits until a timer without a delay has run and no other was started meanwhile.
@@ -34,32 +41,37 @@ function afterTimers(callback) {
   lastTimer = startTimer(check, 0);
 }
 
-// The SDK's workflow/scheduler.js documents these functions.
+/** @param {(value?: unknown) => void} callback */
+function whenBlocked(callback) {
+  queueTask(() => (hasTimers() ? afterTimers(callback) : callback()));
+}
+
+/** @type {() => unknown} Most functions are blocked after a job or two, which needs no task. */
+function pollUntilBlocked() {
+  if (!hasJobs() && !hasTasks()) return onBlocked();
+  return ++polls < MAX_POLLS ? queueJob(pollUntilBlocked) : new NativePromise(whenBlocked).then(onBlocked);
+}
+
+// The SDK's workflow/scheduler.js documents these members.
 Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
+  bindings,
+  continueWith,
+
   isIdle: () => !hasJobs() && !hasTasks() && rejectedPromises.size === 0,
 
-  takeUnhandledRejections() {
-    const errors = rejections;
-    rejections = [];
-    forgetUnhandledRejections();
-    return errors;
-  },
-
-  /** @param {() => void} callback */
-  whenBlocked(callback) {
-    queueTask(() => (hasTimers() ? afterTimers(callback) : callback()));
+  /** @param {() => unknown} callback */
+  thenWhenBlocked(callback) {
+    onBlocked = callback;
+    polls = 0;
+    return queueJob(pollUntilBlocked);
   },
 
   collectRejections: takeUnhandledRejections,
+  forgetRejections: forgetUnhandledRejections,
 
   /** @param {() => void} callback */
   afterJobs(callback) {
-    queueTask(() =>
-      takeUnhandledRejections((errors) => {
-        rejections = errors;
-        callback();
-      }),
-    );
+    queueTask(callback);
   },
 
   /** @type {(callback: (errors: unknown[]) => void, keepResult?: () => void) => void} */
@@ -67,13 +79,11 @@ Reflect.get(globalThis, Symbol.for("sprag.runtime")).scheduler = {
     finishWork(lastTimer, callback, keepResult);
   },
 
-  clearLastRun: clearTimersOfLastRun,
-
-  clearStep() {
-    for (let index = 0; index < beforeEachRun.length; index++) beforeEachRun[index]();
-    if (!hasTimers()) return;
-    const last = startTimer(() => {}, 0);
-    for (let id = lastTimer + 1; id <= last; id++) stopTimer(id);
-    lastTimer = last;
+  // The SDK of release 0.6.0 also calls these.
+  whenBlocked,
+  takeUnhandledRejections() {
+    forgetUnhandledRejections();
+    return [];
   },
+  clearStep() {},
 };

@@ -1,5 +1,6 @@
 // Tells the other scripts whether a workflow's function is running, as opposed to a step, a plain handler or top-level
-// code. It watches the SDK's calls of the host, so it works with every version of the SDK.
+// code. It watches the calls of `get-task`, as workflow-bindings.mjs does for `get-task-summary`. The host undoes the
+// change before the instance runs anything else.
 
 /**
  * Keeps `host.isInWorkflowFunction` current. Runs inside the engine, from its source text, so it can use nothing else in
@@ -8,15 +9,11 @@
  * @param {any} workflow The functions of the `workflow` interface, before the SDK imports them.
  */
 export function trackSections(host, workflow) {
-  const { getTask, submit } = workflow;
+  const { getTask } = workflow;
   host.isInWorkflowFunction = false;
   workflow.getTask = () => {
     const task = getTask();
     host.isInWorkflowFunction = task.tag !== "run-step";
     return task;
-  };
-  workflow.submit = (/** @type {unknown[]} */ requests) => {
-    host.isInWorkflowFunction = false;
-    submit(requests);
   };
 }

@@ -20,7 +20,6 @@ from _sprag_environment import _Environment
 
 _host: Any = importlib.import_module("wit_world.imports.workflow")
 _get_task = _host.get_task
-_submit = _host.submit
 _environ, _environb = os.environ, os.environb
 _urandom = os.urandom
 _seed = random.Random.seed
@@ -28,7 +27,7 @@ _setstate = random.Random.setstate
 
 _SEED_BYTES = 32
 
-# As opposed to a step, a plain handler or top-level code.
+# As opposed to a step, a plain handler or top-level code. The host undoes it before the instance runs anything else.
 _is_in_function = False
 # The generators that the function has created without a seed. Hashing one would change the order of later sets.
 _unseeded: weakref.WeakValueDictionary[int, random.Random] = weakref.WeakValueDictionary()
@@ -37,7 +36,6 @@ _unseeded: weakref.WeakValueDictionary[int, random.Random] = weakref.WeakValueDi
 def install() -> None:
     """Precedes the handler's imports, which can keep a reference to `os.urandom`."""
     _host.get_task = _begin_task
-    _host.submit = _end_task
     for module, name in [("os", "urandom"), ("posix", "urandom"), ("random", "_urandom")]:
         # Like a built-in function, a static method does not bind `self` when a class keeps it as an attribute.
         setattr(sys.modules[module], name, staticmethod(_draw))
@@ -54,12 +52,6 @@ def _begin_task() -> object:
         for generator in _unseeded.values() if _unseeded else ():
             _seed(generator, int.from_bytes(_urandom(_SEED_BYTES)))
     return task
-
-
-def _end_task(requests: list[object]) -> None:
-    global _is_in_function
-    _is_in_function = False
-    _submit(requests)
 
 
 def _watch_instance() -> None:

@@ -124,6 +124,10 @@ impl Turn {
             Operation::Call(call) if call.event_type.as_str().trim().is_empty() => {
                 return Err(invalid("a call needs a type"));
             }
+            Operation::Call(call) if call.entity.trim().is_empty() => return Err(invalid("a call needs an entity")),
+            Operation::Call(Call { session: Some(session), .. }) if session.as_str().trim().is_empty() => {
+                return Err(invalid(format!("the session of `{name}` must not be blank")));
+            }
             Operation::Call(_) => None,
             Operation::Scope { timeout } => *timeout,
         };

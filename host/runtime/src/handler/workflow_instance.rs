@@ -103,6 +103,7 @@ impl Handler {
             settings,
             error_details: workflow::ErrorDetails::default(),
             outcome_data: None,
+            ledger: workflow::Ledger::default(),
             call: TaskCall::new(wit::Task::Start),
         }));
         Ok(instance)
@@ -135,7 +136,7 @@ impl Handler {
         let raised = is_raised.then(|| state.take_error_details());
         let end = match ends::name(came, state) {
             End::Done | End::Discard { .. } | End::Handoff { .. } => {
-                End::failed(workflow::kind::INVALID, "`handle` returned without calling `submit`")
+                End::failed(workflow::kind::INVALID, "a workflow's `handle` must return `done` or a failure")
             }
             failed => failed,
         };

@@ -394,6 +394,10 @@ impl GuestMemory {
         self.checkpoint.lock().as_ref().map_or(0, Checkpoint::saved_bytes)
     }
 
+    pub(crate) fn checkpoint_lines(&self) -> Option<usize> {
+        self.checkpoint.lock().as_ref().map(Checkpoint::line_count)
+    }
+
     pub(crate) fn discard_checkpoint(&self) {
         *self.checkpoint.lock() = None;
     }

@@ -8,8 +8,37 @@ use sprag_core::{
 use super::function::Signal;
 use crate::{bindings::sprag::handler::workflow as wit, convert::owned_message, recording::SecretMask};
 
+const JSON: &str = "application/json";
+
 pub(super) fn from_document(document: Option<wit::Document>) -> Option<Document> {
     document.map(|document| Document { content_type: document.content_type, body: Blob(document.body.into()) })
+}
+
+/// An empty text stands for no value.
+pub(super) fn from_json(text: String) -> Option<wit::Document> {
+    (!text.is_empty()).then(|| wit::Document { content_type: Some(JSON.to_owned()), body: text.into_bytes() })
+}
+
+pub(super) fn to_summary(task: &wit::Task) -> wit::TaskSummary {
+    let (kind, id, text) = match task {
+        wit::Task::Start => (wit::TaskKind::Start, 0, ""),
+        wit::Task::RunStep(step) => (wit::TaskKind::RunStep, step.id, step.key.as_str()),
+        wit::Task::Resume(wit::Resumption { id, outcome }) => match find_plain_result(outcome) {
+            Some(text) => (wit::TaskKind::Returned, *id, text),
+            None => (wit::TaskKind::Other, *id, ""),
+        },
+    };
+    wit::TaskSummary { kind, id, text: text.to_owned() }
+}
+
+fn find_plain_result(outcome: &wit::Outcome) -> Option<&str> {
+    match outcome {
+        wit::Outcome::Returned(None) => Some(""),
+        wit::Outcome::Returned(Some(value)) if value.content_type.as_deref() == Some(JSON) => {
+            crate::plain_json::as_plain(&value.body)
+        }
+        _ => None,
+    }
 }
 
 fn to_document(document: Option<Document>) -> Option<wit::Document> {

@@ -80,6 +80,12 @@ pub trait WorkflowFunction: Send {
         Settings::default()
     }
 
+    /// After a try that was undone: in how many lines of 128 bytes the function's memory differs from its image. Unlike a
+    /// time, this measure of the guest's work does not depend on the machine's load.
+    fn changed_lines(&self) -> Option<usize> {
+        None
+    }
+
     /// Differs between two loads of one component, which can have different grants and settings.
     fn load_id(&self) -> usize {
         0

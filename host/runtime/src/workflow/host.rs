@@ -104,6 +104,32 @@ impl wit::Host for RunState {
         self.take_task()
     }
 
+    fn get_task_summary(&mut self) -> Result<wit::TaskSummary> {
+        self.summarize_task()
+    }
+
+    fn add_request(&mut self, request: wit::Request) -> Result<()> {
+        self.collect_request(request)
+    }
+
+    fn open_step(&mut self, id: u32, scope: u32, name: String) -> Result<()> {
+        self.collect_request(wit::Request::Open(wit::OperationRequest {
+            member: wit::Membership { id, scope, cancellable: true },
+            operation: wit::Operation::Step(wit::Step { name, give_up_after: None, cancellable: true }),
+            arguments: None,
+            key: None,
+            limits: None,
+        }))
+    }
+
+    fn return_json(&mut self, text: String) -> Result<()> {
+        let value = convert::from_json(text);
+        if self.running_workflow()?.is_in_step() {
+            return self.store_step_result(convert::from_document(value));
+        }
+        self.collect_request(wit::Request::End(wit::Ending::Returned(value)))
+    }
+
     async fn submit(&mut self, requests: Vec<wit::Request>) -> Result<()> {
         self.submit_requests(requests)
     }
@@ -179,8 +205,11 @@ impl RunState {
     ) -> wit::Resumption {
         self.begin_section(Section::Function, moment.input, moment.at, clock);
         self.sink.set_muted(moment.is_replay);
-        if let (Some(workflow), Resolution::Failed(problem)) = (&mut self.workflow, &resolution) {
-            workflow.outcome_data.clone_from(&problem.data);
+        if let Some(workflow) = &mut self.workflow {
+            workflow.ledger.note_outcome(id);
+            if let Resolution::Failed(problem) = &resolution {
+                workflow.outcome_data.clone_from(&problem.data);
+            }
         }
         wit::Resumption { id, outcome: convert::to_outcome(resolution) }
     }

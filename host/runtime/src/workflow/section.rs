@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sprag_core::{
     ids::Digest,
     time::Timestamp,
-    workflow::{Command, Document, ErrorDetails, Settings},
+    workflow::{Command, Document, ErrorDetails, Ledger, Settings},
 };
 
 use super::function::StepResult;
@@ -52,6 +52,7 @@ pub(crate) struct WorkflowState {
     pub(crate) error_details: ErrorDetails,
     /// The data of the failed outcome that began the present section.
     pub(crate) outcome_data: Option<String>,
+    pub(crate) ledger: Ledger,
     pub(crate) call: TaskCall,
 }
 
@@ -59,7 +60,10 @@ pub(crate) struct WorkflowState {
 #[derive(Default)]
 pub(crate) struct TaskCall {
     pub(crate) task: Option<wit::Task>,
+    /// The function's complete response.
     pub(crate) commands: Option<Vec<Command>>,
+    /// The size of the requests that the ledger has got.
+    pub(crate) collected_bytes: usize,
     pub(crate) has_step_result: bool,
     pub(crate) step_result: Option<Document>,
 }

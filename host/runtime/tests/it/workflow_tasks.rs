@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use serde_json::json;
 use sprag_core::{
     time::Timestamp,
-    workflow::{Command, Document, Resolution},
+    workflow::{Command, Document, Ending, Resolution},
 };
 use sprag_runtime::{
     Handler, HandlerConfig, Limits, RunInput, Runtime,
@@ -136,9 +137,45 @@ async fn an_instance_ends_if_a_try_cannot_be_undone() {
 #[tokio::test]
 async fn a_broken_protocol_is_invalid_and_names_the_remedy() {
     let mut function = handler().workflow_function();
-    let (kind, text) = failure(function.start(moment("return"), [0; 32]).await.unwrap_err().end);
+    let (kind, text) = failure(function.start(moment("add"), [0; 32]).await.unwrap_err().end);
     assert_eq!(kind, "workflow-invalid");
-    assert!(text.ends_with("without calling `submit`"), "{text}");
+    assert!(text.ends_with("both `add-request` and `submit`"), "{text}");
     let error = Function::start(&handler(), "").await.step("return").await;
     assert!(error.ends_with("without calling `set-step-result`"), "{error}");
+}
+
+#[tokio::test]
+async fn the_requests_of_one_task_are_bounded_by_the_memory_limit() {
+    let mut function = handler().workflow_function();
+    let (kind, text) = failure(function.start(moment("add-forever"), [0; 32]).await.unwrap_err().end);
+    assert_eq!(kind, "workflow-limit");
+    assert!(text.ends_with("(limits.memory)"), "{text}");
+}
+
+/// The count follows the guest's CPU time: each interpreted function and each object changes lines.
+#[tokio::test]
+async fn a_javascript_workflow_has_changed_few_lines_by_its_third_step() {
+    let server = http::Server::start().await;
+    let config =
+        HandlerConfig { config: Some([].into()), ..http::with(&[server.grant("127.0.0.1")], Limits::default()) };
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../guests/out/workflows-javascript.wasm");
+    let handler = runtime().load(&std::fs::read(file).unwrap(), untimed(config), |_| {}).unwrap();
+    let body = json!({ "url": server.url("/login"), "steps": 3 }).to_string();
+    let start = || RunInput { event_type: "Requests".into(), ..input(&body) };
+    let moment = || Moment { input: Arc::new(start()), at: Timestamp(0), is_replay: false };
+
+    let mut function = handler.workflow_function();
+    let mut response = function.start(moment(), [0; 32]).await.unwrap();
+    let mut lines = Vec::new();
+    for id in 1..=3 {
+        assert!(matches!(response[0], Command::Open(opened, _) if opened == id), "{response:?}");
+        let result = function.run_step(start(), Timestamp(0), id, "k".repeat(32)).await;
+        let StepResult::Returned { value, .. } = result else { panic!("{result:?}") };
+        lines.push(function.changed_lines().unwrap());
+        response = function.resume(moment(), id, Resolution::Returned(value)).await.unwrap();
+    }
+    let [Command::End(Ending::Returned(output))] = &response[..] else { panic!("{response:?}") };
+    assert_eq!((text(output.as_ref()).as_str(), server.got().len()), (r#"{"steps":3}"#, 3));
+    println!("changed lines at each step: {lines:?}");
+    assert!(lines[2] <= 220, "{lines:?}");
 }

@@ -14,9 +14,9 @@ use sprag_store::prelude::*;
 
 use super::{
     pipe::Pipe,
-    wire::{Effects, Options, Output, Progress, Reply, Run, RunResult, Task},
+    wire::{Options, Output, Progress, Reply, Run, RunResult, Task},
 };
-use crate::Problem;
+use crate::{Problem, Warnings};
 
 /// The name of a host's endpoint and queue, as in [`CONFIG`](super::CONFIG).
 pub(super) const ENDPOINT: &str = "sprag-test-host";
@@ -30,6 +30,8 @@ pub(super) struct Client {
     pub engine: Mutex<Option<Engine>>,
     /// The workflows that have started, by their numbers.
     pub starts: Mutex<Vec<Start>>,
+    /// About the functions' requests, for the next report.
+    pub warnings: Mutex<Warnings>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -41,7 +43,14 @@ pub(super) struct Start {
 
 impl Client {
     pub(super) fn new(pipe: Arc<Pipe>) -> Self {
-        Self { pipe, is_scenario: false, options: Mutex::default(), engine: Mutex::default(), starts: Mutex::default() }
+        Self {
+            pipe,
+            is_scenario: false,
+            options: Mutex::default(),
+            engine: Mutex::default(),
+            starts: Mutex::default(),
+            warnings: Mutex::default(),
+        }
     }
 
     pub(super) fn for_scenario(pipe: Arc<Pipe>, body_limit: usize) -> Self {
@@ -111,5 +120,5 @@ impl Client {
 
 fn unavailable(text: String) -> Reply {
     let result = RunResult::Failed { kind: kind::UNAVAILABLE.to_owned(), text, retry_after: None };
-    Reply { result, is_raised: false, requests: None, value: None, error: None, effects: Effects::default() }
+    Reply { result, ..Reply::default() }
 }

@@ -13,7 +13,10 @@ use sprag_core::{
     outcome::{Failure, kind::OUTPUT_LIMIT},
     run::{End, UnitOfWork},
     time::Timestamp,
-    workflow::{Command, Ending, ErrorDetails, FunctionError, Operation, OperationId, Problem, Resolution, kind},
+    workflow::{
+        Command, Ending, ErrorDetails, FunctionError, Ledger, Operation, OperationId, Problem, Resolution, TaskEnd,
+        WORKFLOW_SCOPE, kind,
+    },
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{
@@ -24,7 +27,7 @@ use sprag_runtime::{
 use super::{
     client::Client,
     effects, requests,
-    wire::{Message, Outcome, Reply, Run, Task},
+    wire::{self, Message, Outcome, Reply, Run, Task},
 };
 
 /// The kind of a panic in Rust. The step is tried again, as after a component's trap.
@@ -35,13 +38,20 @@ pub(super) struct RelayedFunction {
     id: u64,
     /// The tasks that the function has got.
     history: Vec<Run>,
+    ledger: Ledger,
     can_continue: bool,
 }
 
 impl RelayedFunction {
     pub(super) fn new(client: Arc<Client>) -> Self {
         static CREATED: AtomicU64 = AtomicU64::new(0);
-        Self { client, id: CREATED.fetch_add(1, Ordering::Relaxed), history: Vec::new(), can_continue: true }
+        Self {
+            client,
+            id: CREATED.fetch_add(1, Ordering::Relaxed),
+            history: Vec::new(),
+            ledger: Ledger::default(),
+            can_continue: true,
+        }
     }
 
     /// Makes this the client's instance. The worker's own replays detect a function that responds differently.
@@ -62,10 +72,8 @@ impl RelayedFunction {
     async fn run_function(&mut self, task: Task, moment: &Moment) -> Response {
         self.can_continue = false;
         self.restore().map_err(|end| FunctionError { end, log_tail: None, raised: None })?;
-        let run = Run { task, at: moment.at.0, is_replay: moment.is_replay, workflows: Vec::new() };
-        let commands = to_response(self.client.run(&run))?;
+        let commands = self.collect_response(task, moment)?;
         self.check_sizes(&commands)?;
-        self.history.push(Run { is_replay: true, ..run });
         for command in &commands {
             if let Command::Open(_, Operation::Call(call)) = command {
                 let created = self.client.create_destination(&call.entity).await;
@@ -73,6 +81,24 @@ impl RelayedFunction {
             }
         }
         self.can_continue = true;
+        Ok(commands)
+    }
+
+    /// Runs the task, and the further one that the ledger may ask for.
+    fn collect_response(&mut self, task: Task, moment: &Moment) -> Response {
+        let run = Run { task, at: moment.at.0, is_replay: moment.is_replay, workflows: Vec::new() };
+        let Reply { result, is_raised, added_requests, requests, error, .. } = self.client.run(&run);
+        check_done(result.into(), is_raised, error.unwrap_or_default())?;
+        self.history.push(Run { is_replay: true, ..run });
+        if let Some(submitted) = requests {
+            return Ok(requests::to_commands(submitted)?);
+        }
+        requests::to_commands(added_requests)?.into_iter().for_each(|command| self.ledger.add(command));
+        let TaskEnd::Respond { commands, warning } = self.ledger.end_task() else {
+            let task = Task::Resume { id: WORKFLOW_SCOPE, outcome: Outcome::Returned(None), error_data: None };
+            return self.collect_response(task, moment);
+        };
+        self.client.warnings.lock().extend(warning.filter(|_| !moment.is_replay));
         Ok(commands)
     }
 
@@ -106,15 +132,14 @@ impl RelayedFunction {
     }
 }
 
-fn to_response(reply: Reply) -> Response {
-    match (End::from(reply.result), reply.requests) {
-        (End::Done, Some(requests)) => Ok(requests::to_commands(requests)?),
-        (End::Done | End::Discard { .. } | End::Handoff { .. }, _) => {
-            Err(Failure::new(kind::INVALID, "`handle` returned without calling `submit`").into())
+fn check_done(end: End, is_raised: bool, details: wire::ErrorDetails) -> Result<(), FunctionError> {
+    match end {
+        End::Done => Ok(()),
+        End::Discard { .. } | End::Handoff { .. } => {
+            Err(Failure::new(kind::INVALID, "a workflow's `handle` must return `done` or a failure").into())
         }
-        (end, _) => {
-            let details = reply.error.unwrap_or_default();
-            let raised = reply.is_raised.then_some(ErrorDetails { data: details.data, signal: details.signal });
+        end => {
+            let raised = is_raised.then_some(ErrorDetails { data: details.data, signal: details.signal });
             Err(FunctionError { end, log_tail: None, raised })
         }
     }
@@ -152,6 +177,7 @@ impl WorkflowFunction for RelayedFunction {
             Resolution::Failed(problem) => Outcome::Failed(problem.into()),
             Resolution::Cancelled(reason) => Outcome::Cancelled(reason),
         };
+        self.ledger.note_outcome(id);
         self.run_function(Task::Resume { id, outcome, error_data }, &moment).await
     }
 

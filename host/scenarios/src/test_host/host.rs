@@ -165,7 +165,8 @@ impl Messenger {
             }
             (None, _) => End::Done,
         };
-        let warnings = take(&mut simulator.probe.journal.lock().warnings);
+        let mut warnings = take(&mut simulator.probe.journal.lock().warnings);
+        warnings.append(&mut self.client.warnings.lock());
         Ok(Report {
             warnings,
             result: result.into(),

@@ -147,12 +147,15 @@ pub(super) enum Outcome {
     Cancelled(String),
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Reply {
     pub result: RunResult,
     /// `handle` has returned this failure. Otherwise the client has imposed it, as for an exceeded limit.
     pub is_raised: bool,
+    /// As passed to `add-request`.
+    #[serde(default)]
+    pub added_requests: Vec<FunctionRequest>,
     /// As passed to `submit`.
     pub requests: Option<Vec<FunctionRequest>>,
     /// As passed to `set-step-result`.

@@ -85,7 +85,8 @@ _add_variant(_outgoing, "PublishError", "NotAllowed Invalid TooMuch")
 _workflow = _add_interface(
     "workflow",
     "_workflow_instance",
-    "declare describe_error error_data get_progress report_progress get_step_progress get_task submit set_step_result",
+    "declare describe_error error_data get_progress report_progress get_step_progress get_task add_request "
+    "set_step_result",
     Document="content_type body",
     Step="name give_up_after cancellable",
     Receive="event_types timeout",
