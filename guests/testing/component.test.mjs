@@ -8,7 +8,7 @@ import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
 
-import { runCases } from "./test_fetch_cases.js";
+import { orderedPosts, runCases } from "./test_fetch_cases.js";
 import { listen } from "./test_fetch_server.js";
 import { delayedEffects, effects, unawaited } from "./test_run_cases.js";
 import { createCases as createScopeCases } from "./test_scope_cases.js";
@@ -50,15 +50,18 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
   writeFileSync(join(directory, "sprag.toml"), `${endpoint}\ninbox = { mode = "transaction" }\n${settings}`);
   copyFileSync(new URL("test_fetch_cases.js", import.meta.url), join(directory, "cases.js"));
   const built = await build(
-    `import { runCases } from "./cases.js"; import * as http from "./sprag/http.js";`,
+    `import { orderedPosts, runCases } from "./cases.js"; import * as http from "./sprag/http.js";`,
     `Cases: async (message) => sdk.publish({ entity: "q", eventType: "T", json: await runCases(message.json()) }),
      Get: async (message) => void (await (await fetch(message.text())).text()),
      Bytes: (message) => console.log("is bytes:", http.get(message.text()).body instanceof Uint8Array),
      Method: (message) => fetch(message.text(), { method: "a b" }).catch((error) => console.log(error.cause.code)),
      Order: (message) => {
-       const first = fetch(message.text() + "?first");
-       http.get(message.text() + "?second");
-       return first.then(() => {});
+       const responses = orderedPosts.map((post) => {
+         const response = post(message.text() + "?first");
+         http.get(message.text() + "?second");
+         return response;
+       });
+       return Promise.all(responses).then(() => {});
      },
      Timeout: (message) => fetch(message.text(), { signal: AbortSignal.timeout(1) }),`,
   );
@@ -70,7 +73,10 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
   const output = JSON.parse(await invoke("Cases", JSON.stringify(input), "--json"));
   assert.deepEqual(JSON.parse(output.published[0].body), await runCases(input));
   assert.match(await invoke("Get", `${a}/reset`), /transient.*connection-terminated/);
-  assert.match(await invoke("Order", `${a}/echo`), /\?first[^]*\?second/);
+  assert.deepEqual(
+    (await invoke("Order", `${a}/echo`)).match(/\?(first|second)/g),
+    orderedPosts.flatMap(() => ["?first", "?second"]),
+  );
   assert.match(await invoke("Bytes", `${a}/bytes`), /is bytes: true/);
   assert.match(await invoke("Method", `${a}/echo`), /HTTP-request-invalid/);
   assert.match(await invoke("Timeout", `${a}/silent`), /transient.*timed out/);

@@ -13,9 +13,10 @@ import { test } from "node:test";
 import tls from "node:tls";
 import { Worker } from "node:worker_threads";
 
-import { runCases } from "./test_fetch_cases.js";
+import { orderedPosts, runCases } from "./test_fetch_cases.js";
 import { listen, respond } from "./test_fetch_server.js";
 import { handler, rethrowHttpError } from "./sprag/index.js";
+import * as sql from "./sprag/sql.js";
 import { TestHost } from "./sprag/testing/index.js";
 
 const deliver = (Event, options) => new TestHost(handler({ Event }), options).deliver("Event");
@@ -24,8 +25,17 @@ test("fetch gives the results of Node's own", async (t) => {
   const origins = { a: await listen(t), b: await listen(t) };
   const stub = (request) => respond({ ...request, body: Buffer.from(request.body) });
   let results;
-  await deliver(async () => void (results = await runCases(origins)), { http: stub, limits: { httpRequests: 100 } });
+  await deliver(async () => void (results = await runCases(origins)), { http: stub, limits: { httpRequests: 200 } });
   assert.deepEqual(results, await runCases(origins));
+});
+
+test("a request keeps its place before a SQL write", async () => {
+  const write = () => sql.execute("db", "INSERT INTO orders VALUES (1)");
+  for (const post of orderedPosts) {
+    const run = (job) => deliver(() => Promise.all(job()).then(() => {}), { http: () => ({}), sql: () => 1 });
+    assert.equal((await run(() => [post("https://api.test/"), write()])).result, "done", `${post}`);
+    assert.equal((await run(() => [write(), post("https://api.test/")])).kind, "request-after-write", `${post}`);
+  }
 });
 
 test("a failed request is transient, also inside a library's error", async () => {

@@ -24,6 +24,12 @@ const cases = {
   ownAccept: (a) => echo(new URL("/echo", a), { method: "delete", headers: { Accept: "text/csv" } }),
   request: (a) => echo(new Request(`${a}/echo`, post)),
   redirects: (a) => Promise.all([301, 302, 303, 307, 308].map((status) => echo(a + to(status, "/echo"), post))),
+  async usedRequest(a) {
+    const request = new Request(`${a}/echo`, post);
+    return [await echo(request, { method: "PUT" }), request.bodyUsed, await attempt(() => fetch(request))];
+  },
+  longArguments: (a) =>
+    echo(`${a}/echo?${"ü".repeat(500)}`, { ...post, headers: { "X-Key": "k".repeat(3000) }, body: "ü".repeat(5000) }),
   putRedirect: (a) => echo(a + to(302, "/echo"), { ...post, method: "PUT" }),
   otherOrigin: (a, b) => echo(a + to(307, b + to(307, `${a}/echo`)), post),
   followed: async (a) => head((await fetch(a + to(302, "/echo#x"))).clone()),
@@ -71,6 +77,9 @@ const cases = {
         { "X-Key": "" },
         { "X-Key": 7 },
         { "X-Key": "a\nb" },
+        { "X-Key": "a\0Cookie\0b" },
+        { "X-Key": undefined },
+        { Cookie: "a", cookie: "b" },
         { "X-Key": "€" },
         { "X Key": "a" },
         { "\u212a": "a" },
@@ -86,10 +95,15 @@ const cases = {
     ),
   invalidOptions: (a) =>
     Promise.all([
-      ...[{ body: "b" }, { method: "HEAD", body: "" }, { method: "a b" }, { redirect: "x" }, { signal: {} }].map(
-        (init) => attempt(() => fetch(`${a}/echo`, init)),
-      ),
-      ...["/echo", a.replace("//", "//user@")].map((url) => attempt(() => fetch(url))),
+      ...[
+        { body: "b" },
+        { method: "HEAD", body: "" },
+        { method: "a b" },
+        { method: "trace" },
+        { redirect: "x" },
+        { signal: {} },
+      ].map((init) => attempt(() => fetch(`${a}/echo`, init))),
+      ...["/echo", "http://", "httpx://a", a.replace("//", "//user@")].map((url) => attempt(() => fetch(url))),
     ]),
   inheritedOptions: (a) => echo(`${a}/echo`, Object.create({ method: "PUT" })),
   changedBody(a) {
@@ -159,7 +173,7 @@ const cases = {
     ];
   },
   async largeText(a) {
-    const body = "ü".repeat(300_000);
+    const body = "ü".repeat(600_000);
     return (await (await fetch(`${a}/mirror`, { method: "PUT", body })).text()) === body;
   },
   abortedAtOnce(a) {
@@ -207,6 +221,15 @@ const networkCases = {
       ].map((read) => attempt(async () => read(await fetch(`${a}/truncated`)))),
     ),
 };
+
+/** Forms of a POST request that keep their place among a handler's other host calls. */
+export const orderedPosts = [
+  (url) => fetch(url, { method: "POST", body: "{}" }),
+  (url) => fetch(url, { method: "POST", body: "{}", signal: new AbortController().signal }),
+  (url) => fetch(url, { method: "POST", body: "{}", headers: new Headers({ "X-Key": "a" }) }),
+  (url) => fetch(url, { method: "POST", body: new URLSearchParams({ a: "b" }) }),
+  (url) => fetch(new Request(url, { method: "POST", body: "{}" }).clone()),
+];
 
 /** Returns each case's result or error. */
 export async function runCases({ a, b, network }) {

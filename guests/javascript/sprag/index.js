@@ -19,6 +19,7 @@ import { write } from 'sprag:handler/log@0.1.7';
 import * as outgoing from 'sprag:handler/outgoing@0.1.7';
 
 import * as check from './arguments.js';
+import { direct } from './direct.js';
 import { JsonNumber } from './exact-json.js';
 import { forgetReadNumbers, parseJson as readJson } from './json.js';
 import { classifyNetworkError, describeError, findResponse, withCauses } from './library-errors.js';
@@ -61,7 +62,7 @@ export function handler(functions, ...extra) {
     handle(raw) {
       const run = Object.hasOwn(functions, raw.eventType) ? functions[raw.eventType] : functions['*'];
       // Only a workflow's first task has its message.
-      if (run instanceof WorkflowDefinition) return run.execute(() => beginMessage(raw), fail);
+      if (typeof run !== 'function' && run instanceof WorkflowDefinition) return run.execute(() => beginMessage(raw), fail);
       const message = beginMessage(raw);
       try {
         if (signals.size > 0 && signals.has(raw.eventType)) {
@@ -85,9 +86,8 @@ export function handler(functions, ...extra) {
 /** @type {(raw: any) => Message} */
 function beginMessage(raw) {
   forgetReadNumbers();
-  const message = raw.toMessage?.(Message.prototype, setMembers) ?? new Message(raw, envelope.payload());
-  enterSession(message.sessionId);
-  return message;
+  enterSession(raw);
+  return raw.toMessage?.(Message.prototype, setMembers) ?? new Message(raw, envelope.payload());
 }
 
 /** @type {(error: unknown) => never} */
@@ -172,7 +172,7 @@ export class Message {
 
   // The payload as text.
   text(...extra) {
-    check.noMoreArguments('message.text()', extra);
+    if (extra.length > 0) check.noMoreArguments('message.text()', extra);
     try {
       return utf8Decoder.decode(this[RECORD]?.viewPayload() ?? this.payload());
     } catch (error) {
@@ -182,7 +182,7 @@ export class Message {
 
   // Parses the payload as JSON. Invalid JSON fails the message as `bad-body`, unless the handler catches the error.
   json(...extra) {
-    check.noMoreArguments('message.json()', extra);
+    if (extra.length > 0) check.noMoreArguments('message.json()', extra);
     try {
       return readJson(this[RECORD]?.viewPayload() ?? this.payload());
     } catch (error) {
@@ -192,7 +192,7 @@ export class Message {
 
   // The application property of this name, as the nearest JavaScript value; integers past 2^53 are BigInts.
   property(name, ...extra) {
-    check.noMoreArguments('message.property(name)', extra);
+    if (extra.length > 0) check.noMoreArguments('message.property(name)', extra);
     const record = this[RECORD];
     const text = record !== undefined && typeof name === 'string' ? record.findTextProperty(name) : null;
     if (text !== null) return text;
@@ -333,7 +333,7 @@ export function failureOf(error, unexpected = exception) {
 // `{ entity, eventType, messageId, sessionId, correlationId, contentType, replyTo, properties, json | body }`: `json` is any value, `body` a string or bytes,
 // `properties` an object, or a list of `{ name, value: { tag, val } }` where the AMQP type matters.
 export function publish(message, ...extra) {
-  check.noMoreArguments('publish(message)', extra);
+  if (extra.length > 0) check.noMoreArguments('publish(message)', extra);
   return send(outgoingMessage(message), replyAddress(message));
 }
 
@@ -344,11 +344,24 @@ export function schedule(message, at, ...extra) {
 }
 
 function send(message, replyTo, at) {
-  lastPublishedId = callOutgoing(() => {
-    if (replyTo !== undefined) return outgoing.publishRequest(message, replyTo, at);
-    return at === undefined ? outgoing.publish(message) : outgoing.schedule(message, at);
-  });
-  return lastPublishedId;
+  announceEffect();
+  try {
+    if (replyTo !== undefined) lastPublishedId = outgoing.publishRequest(withBytes(message), replyTo, at);
+    else if (at !== undefined) lastPublishedId = outgoing.schedule(withBytes(message), at);
+    else lastPublishedId = isDirect(message) ? direct.publish(message) : outgoing.publish(withBytes(message));
+    return lastPublishedId;
+  } catch (error) {
+    throw toHostFailure('publish', error);
+  }
+}
+
+/** @type {(message: { properties: object[] }) => boolean} */
+const isDirect = (message) => direct !== undefined && message.properties.length === 0;
+
+/** @type {(message: { body: string | Uint8Array }) => object} The generated bindings take no text as a body. */
+function withBytes(message) {
+  if (typeof message.body === 'string') message.body = check.toBytes('body', message.body);
+  return message;
 }
 
 function replyAddress({ replyTo, bodyKind }) {
@@ -366,15 +379,20 @@ function replyAddress({ replyTo, bodyKind }) {
 
 // Publishes to the handled message's reply-to address and reply-to session, and returns the reply's id.
 export function reply(content, ...extra) {
-  check.noMoreArguments('reply(content)', extra);
-  lastPublishedId = callOutgoing(() => outgoing.reply(outgoingContent(content)));
-  return lastPublishedId;
+  if (extra.length > 0) check.noMoreArguments('reply(content)', extra);
+  announceEffect();
+  try {
+    const checked = outgoingContent(content);
+    return (lastPublishedId = isDirect(checked) ? direct.reply(checked) : outgoing.reply(withBytes(checked)));
+  } catch (error) {
+    throw toHostFailure('publish', error);
+  }
 }
 
 // Delivers a message to this endpoint and session after `delay` milliseconds. Replaces the session's timer of that name.
 export function setTimer(name, delay, content, ...extra) {
   check.noMoreArguments('setTimer(name, delay, content)', extra);
-  const checked = [check.toText('name', name), check.toDuration('delay', delay), outgoingContent(content)];
+  const checked = [check.toText('name', name), check.toDuration('delay', delay), withBytes(outgoingContent(content))];
   callOutgoing(() => outgoing.setTimer(...checked));
 }
 
@@ -410,19 +428,25 @@ function outgoingMessage(message) {
 
 /** @type {(message: Record<string, any>, entity: string, isForwarded: boolean) => object} */
 function convertMessage(message, entity, isForwarded) {
-  const { eventType, json, body, properties } = message;
+  const { eventType, json, body, properties, messageId, sessionId, correlationId, contentType } = message;
   const checked = {
     entity,
     eventType: check.toText('eventType', eventType),
     properties: properties === undefined ? [] : convertProperties(properties),
-    body: check.toBody(json, isForwarded && json !== undefined ? undefined : body) ?? new Uint8Array(),
-    messageId: check.optional(check.toText, 'messageId', message.messageId),
-    sessionId: check.optional(check.toText, 'sessionId', message.sessionId),
-    correlationId: check.optional(check.toText, 'correlationId', message.correlationId),
-    contentType: check.optional(check.toText, 'contentType', message.contentType),
+    body: convertBody(json, isForwarded && json !== undefined ? undefined : body),
+    messageId: messageId === undefined ? undefined : check.optional(check.toText, 'messageId', messageId),
+    sessionId: sessionId === undefined ? undefined : check.optional(check.toText, 'sessionId', sessionId),
+    correlationId: correlationId === undefined ? undefined : check.optional(check.toText, 'correlationId', correlationId),
+    contentType: contentType === undefined ? undefined : check.optional(check.toText, 'contentType', contentType),
   };
   if (json !== undefined) checked.contentType ??= 'application/json';
   return checked;
+}
+
+/** @type {(json: unknown, body: unknown) => string | Uint8Array} */
+function convertBody(json, body) {
+  if (json === undefined) return typeof body === 'string' ? check.toText('body', body) : (check.toBody(json, body) ?? '');
+  return body === undefined ? check.toJson('json', json) : check.toBody(json, body);
 }
 
 /** @type {(properties: any) => object[]} */
@@ -486,26 +510,35 @@ export const log = {
   error: (...values) => write('error', runtime.format(...values)),
 };
 
-// Runs a host call. An error becomes a Failure whose `cause` is the host's `{ tag, val }`.
+// Runs a host call, and converts its error.
 export function answered(what, call) {
   try {
     return call();
   } catch (error) {
-    const answer = error?.payload;
-    if (answer === undefined) throw error;
-    const text = answer.val?.text ?? answer.val ?? `${what}: ${answer.tag}`;
-    const failure = answer.tag === 'unavailable' ? transient(text) : failed(`${what}-${answer.tag}`, text);
-    failure.cause = answer;
-    throw failure;
+    throw toHostFailure(what, error);
   }
+}
+
+/**
+ * The host's error becomes a Failure whose `cause` is its `{ tag, val }`. Any other error stays as it is.
+ * @type {(what: string, error: any) => unknown}
+ */
+export function toHostFailure(what, error) {
+  const answer = error?.payload;
+  if (answer === undefined) return error;
+  const text = answer.val?.text ?? answer.val ?? `${what}: ${answer.tag}`;
+  const failure = answer.tag === 'unavailable' ? transient(text) : failed(`${what}-${answer.tag}`, text);
+  failure.cause = answer;
+  return failure;
 }
 
 // `sprag build` runs this against a fake host, so that messages start with the common code paths initialised.
 const warmUp = handler({
   '*'(message) {
     publish({ entity: 'a', eventType: 'b', json: message.json(), properties: { c: 'd', e: 1 } });
+    publish({ entity: 'a', eventType: 'b', json: [message.property('c') ?? message.text()] });
     reply({ eventType: 'f', json: parseJson('12') });
-    log.info(`${message.property('c') ?? message.text()}`);
+    log.info(`${message.body.length}`);
     lastPublishedId = undefined;
   },
 });

@@ -1,21 +1,23 @@
 // The session of the current run, and the prefix of its state keys.
 
-/** @type {string | undefined} */
-let activeSessionId;
+const RUNTIME = Symbol.for("sprag.runtime");
+
+/** @type {{ sessionId?: string } | undefined} */
+let activeMessage;
 
 /**
  * Call before each run: an instance can handle several messages.
- * @type {(sessionId: string | undefined) => void}
+ * @type {(record: { sessionId?: string }) => void}
  */
-export function enterSession(sessionId) {
-  activeSessionId = sessionId;
+export function enterSession(record) {
+  activeMessage = record;
 }
 
 /** @type {() => string | undefined} */
 export function currentSessionId() {
   // A component has one run at a time. The runs of several test hosts can overlap, so they track their own sessions.
-  const runtime = Reflect.get(globalThis, Symbol.for("sprag.runtime"));
-  return runtime?.sessionId ? runtime.sessionId() : activeSessionId;
+  const runtime = Reflect.get(globalThis, RUNTIME);
+  return runtime?.sessionId ? runtime.sessionId() : activeMessage?.sessionId;
 }
 
 /**
@@ -23,5 +25,6 @@ export function currentSessionId() {
  * @type {(sessionId: string) => string}
  */
 export function sessionPrefix(sessionId) {
+  if (!sessionId.includes("%") && !sessionId.includes("/")) return `$session/${sessionId}/`;
   return `$session/${sessionId.replaceAll("%", "%25").replaceAll("/", "%2F")}/`;
 }

@@ -5,18 +5,18 @@
 /** @type {{ sqlScope?: SqlScope }} */
 const component = { sqlScope: undefined };
 
-/** @type {() => typeof component} The runs of several test hosts can overlap, so each has its own scope. */
-const findOwner = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.findRun ?? (() => component);
+/** @type {(() => typeof component) | undefined} The runs of several test hosts can overlap, so each has its own scope. */
+const findRun = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.findRun;
 
-export const currentSqlScope = () => findOwner().sqlScope;
+export const currentSqlScope = () => (findRun?.() ?? component).sqlScope;
 
 /** Precedes each message, change of a timer and write to state, which a transaction's rollback can drop. */
 export function announceEffect() {
-  findOwner().sqlScope?.driver?.noteEffect();
+  (findRun?.() ?? component).sqlScope?.driver?.noteEffect();
 }
 
 export function beginSqlScope() {
-  findOwner().sqlScope = {};
+  (findRun?.() ?? component).sqlScope = {};
 }
 
 /**
@@ -24,7 +24,7 @@ export function beginSqlScope() {
  * @type {(hasFailed?: boolean) => Error | undefined}
  */
 export function endSqlScope(hasFailed = false) {
-  const owner = findOwner();
+  const owner = findRun?.() ?? component;
   const driver = owner.sqlScope?.driver;
   owner.sqlScope = undefined;
   return driver?.finish(hasFailed);

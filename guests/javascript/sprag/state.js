@@ -7,44 +7,70 @@
 import * as state from 'sprag:handler/state@0.1.7';
 
 import * as check from './arguments.js';
-import { answered, failed } from './index.js';
+import { direct } from './direct.js';
+import { answered, failed, toHostFailure } from './index.js';
 import { parseJson, toStateJson } from './json.js';
-import { currentSessionId, sessionPrefix } from './session.js';
+import { currentSessionId, enterSession, sessionPrefix } from './session.js';
 import { announceEffect } from './sql-scope.js';
 
 const MAX_KEY_BYTES = 1024;
 
+const utf8Decoder = new TextDecoder('utf-8', { fatal: true });
+
+/** @param {Uint8Array} value */
+const copy = (value) => value.slice();
+/** @param {Uint8Array} value */
+const decode = (value) => utf8Decoder.decode(value);
+
+/** @type {<T>(key: unknown, convert: (value: Uint8Array) => T) => T | undefined} */
+function read(key, convert) {
+  const text = check.toText('key', key);
+  try {
+    if (direct !== undefined) return direct.getState(text, convert);
+    const value = state.get(text);
+    return value && convert(value);
+  } catch (error) {
+    throw toHostFailure('state', error);
+  }
+}
+
 // The value's bytes, or undefined.
 export function get(key, ...extra) {
-  check.noMoreArguments('state.get(key)', extra);
-  return answered('state', () => state.get(check.toText('key', key)));
+  if (extra.length > 0) check.noMoreArguments('state.get(key)', extra);
+  return read(key, copy);
 }
 
 export function getText(key, ...extra) {
-  check.noMoreArguments('state.getText(key)', extra);
-  const value = get(key);
-  return value === undefined ? undefined : new TextDecoder('utf-8', { fatal: true }).decode(value);
+  if (extra.length > 0) check.noMoreArguments('state.getText(key)', extra);
+  return read(key, decode);
 }
 
 export function getJson(key, ...extra) {
-  check.noMoreArguments('state.getJson(key)', extra);
-  const value = get(key);
-  return value === undefined ? undefined : parseJson(value);
+  if (extra.length > 0) check.noMoreArguments('state.getJson(key)', extra);
+  return read(key, parseJson);
 }
+
+const SET_OPTIONS = ['ttl'];
 
 // With `{ ttl }`, the key expires that many milliseconds after the commit. Without it, the key is permanent.
 export function set(key, value, options, ...extra) {
-  check.noMoreArguments('state.set(key, value, options)', extra);
+  if (extra.length > 0) check.noMoreArguments('state.set(key, value, options)', extra);
   const text = check.toText('key', key);
-  const bytes = check.toBytes('value', value, 'setJson');
-  const ttl = options === undefined ? undefined : check.toOptions('options', options, ['ttl']).ttl;
-  const millis = check.optional(check.toDuration, 'ttl', ttl);
+  const content = typeof value === 'string' ? check.toText('value', value) : check.toBytes('value', value, 'setJson');
+  const ttl = options === undefined ? undefined : check.toOptions('options', options, SET_OPTIONS).ttl;
+  const millis = ttl === undefined || ttl === null ? undefined : check.toDuration('ttl', ttl);
   announceEffect();
-  answered('state', () => (millis === undefined ? state.set(text, bytes) : state.setWithTtl(text, bytes, millis)));
+  try {
+    if (millis !== undefined) state.setWithTtl(text, check.toBytes('value', content), millis);
+    else if (direct !== undefined) direct.setState(text, content);
+    else state.set(text, check.toBytes('value', content));
+  } catch (error) {
+    throw toHostFailure('state', error);
+  }
 }
 
 export function setJson(key, value, options, ...extra) {
-  check.noMoreArguments('state.setJson(key, value, options)', extra);
+  if (extra.length > 0) check.noMoreArguments('state.setJson(key, value, options)', extra);
   set(key, toStateJson('value', value), options);
 }
 
@@ -134,4 +160,8 @@ function invalid(text) {
 }
 
 // `sprag build` runs this against a fake host.
-globalThis[Symbol.for('sprag.runtime')]?.warmUps?.push(() => setJson('a', getJson('a') ?? 1));
+globalThis[Symbol.for('sprag.runtime')]?.warmUps?.push(() => {
+  enterSession({ sessionId: 's' });
+  session.setJson('a', { b: session.getJson('a') ?? [1] }, {});
+  set('c', getText('c') ?? 'd');
+});

@@ -84,6 +84,10 @@ impl context::Host for RunState {
     fn classify(&mut self, error: context::RequestError) -> wasmtime::Result<context::ErrorClass> {
         Ok(crate::error_classes::classify(&error))
     }
+
+    fn is_plain_json(&mut self, text: Vec<u8>) -> wasmtime::Result<bool> {
+        Ok(crate::plain_json::as_plain(&text).is_some())
+    }
 }
 
 impl log::Host for RunState {

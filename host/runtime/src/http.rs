@@ -14,6 +14,7 @@ mod connection;
 mod convert;
 mod decompress;
 mod exchanges;
+mod fetch;
 mod gate;
 mod grant;
 mod import;
@@ -112,6 +113,7 @@ struct Run {
     gate: Option<Arc<RequestGate>>,
     stub: Option<Arc<dyn Environment>>,
     exchanges: Exchanges,
+    hops: fetch::Hops,
     upload: Upload,
     memo: Option<Arc<Memo>>,
 }
@@ -135,6 +137,7 @@ impl Http {
             gate: input.request_gate.clone(),
             stub: input.environment.clone().filter(|environment| !environment.uses_network()),
             exchanges: Exchanges::default(),
+            hops: fetch::Hops::new(),
             upload: Upload::new(limits.memory),
             memo: memos.map(|memos| memos.begin((input.id_seed.clone(), input.attempt), max_kept_responses(limits))),
         });

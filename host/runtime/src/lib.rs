@@ -40,6 +40,7 @@ mod log;
 mod marks;
 mod memo;
 mod output;
+mod plain_json;
 mod python_stack;
 mod random;
 pub mod recording;

@@ -1,11 +1,10 @@
-// Fakes of fetch and of the part of the host's `http` interface that the SDK uses. Both call the test's stub.
+// Calls the test's stub, and fakes the part of the host's `http` interface that the SDK uses.
 
 import { toBody, toOptions } from "../arguments.js";
 import { encodeValue } from "../http-fields.js";
 import { toInputJson } from "../json.js";
 import { Statement } from "../pg/statement.js";
 import { decompress } from "./content-coding.js";
-import { FetchClient } from "./fetch.js";
 import { Run } from "./run.js";
 import { Content, hostError } from "./values.js";
 
@@ -15,10 +14,11 @@ export const FORBIDDEN_HEADER =
 
 const SAFE_METHODS = ["GET", "HEAD", "OPTIONS", "TRACE"];
 
-/** @type {(run: Run, method: string) => void} Unlike the host, this does not see the writes of functions. */
-function refuseRequestAfterWrite(run, method) {
+/** @type {(run: Run, method: string, statementCount?: number) => void} Unlike the host, this does not see the writes of functions. */
+function refuseRequestAfterWrite(run, method, statementCount) {
   if (run.options.allowRequestsAfterWrites || SAFE_METHODS.includes(method)) return;
-  if (!run.statements.some(({ text }) => new Statement(text).effects.targets.length > 0)) return;
+  if (!run.statements.slice(0, statementCount).some(({ text }) => new Statement(text).effects.targets.length > 0))
+    return;
   const text =
     `a ${method} request after a SQL write was not sent. Send the request first, use two steps of a workflow, or ` +
     "publish a message. If the request is safe to repeat, set allow_requests_after_writes in sprag.toml, and " +
@@ -30,13 +30,14 @@ function refuseRequestAfterWrite(run, method) {
 /**
  * @param {{ method: string, url: string, headers: Record<string, string> }} head
  * @param {Uint8Array} content
+ * @param {number} [statementCount] The SQL statements that precede the request, if others have run since it was made.
  */
-export function callStub(head, content) {
+export function callStub(head, content, statementCount) {
   const run = Run.current();
   if (!TOKEN.test(head.method) || head.method === "CONNECT") throw hostError("HTTP-request-method-invalid");
   if (!/^https?:\/\/[^/@]+\//.test(head.url) || /[ \p{Cc}]/u.test(head.url))
     throw hostError("HTTP-request-URI-invalid");
-  refuseRequestAfterWrite(run, head.method);
+  refuseRequestAfterWrite(run, head.method, statementCount);
   if (run.requests.length >= run.limits.httpRequests) {
     run.refuse("http-too-much", "limits.http_requests", "the run exceeds limits.httpRequests");
     throw hostError("connection-limit-reached");
@@ -65,49 +66,6 @@ export function callStub(head, content) {
     throw hostError("connection-limit-reached");
   }
   return response;
-}
-
-/** @type {ConstructorParameters<typeof FetchClient>[0]} */
-function openExchange({ method, url, headers, body }) {
-  const run = Run.current();
-  /** @type {Uint8Array | string | undefined} The content, or the reason why it cannot be read. */
-  let unread;
-  return {
-    async send() {
-      try {
-        const head = { method, url: url.href, headers: Object.fromEntries(headers) };
-        const response = callStub(head, body ?? new Uint8Array());
-        unread = decompress(method, response, run.limits.httpBytes);
-        return { status: response.status, headers: [...response.headers] };
-      } catch (error) {
-        const { payload } = /** @type {any} */ (error);
-        const detail = payload?.tag && DETAILS.get(payload.tag);
-        throw detail ? { payload, detail } : error;
-      }
-    },
-    async read() {
-      const content = unread;
-      unread = undefined;
-      if (typeof content === "string") throw { payload: { tag: "HTTP-response-incomplete" }, detail: content };
-      return content?.length ? new Uint8Array(content) : undefined;
-    },
-    close() {},
-  };
-}
-
-const DETAILS = new Map([
-  ["HTTP-request-denied", "the test's http stub returned no response"],
-  ["connection-limit-reached", "over limits.httpRequests or limits.httpBytes"],
-]);
-
-/** @type {WeakMap<Run, FetchClient>} */
-const clients = new WeakMap();
-
-/** @param {Run} run */
-export function fetchClient(run) {
-  const client = clients.get(run) ?? new FetchClient(openExchange);
-  clients.set(run, client);
-  return client;
 }
 
 /** @type {(code: string, detail?: string) => Error} */

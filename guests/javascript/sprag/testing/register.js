@@ -4,7 +4,7 @@ import { register } from "node:module";
 import { format } from "node:util";
 
 import { testConnections } from "./database.js";
-import { fetchClient } from "./http.js";
+import { failuresOf, fetchFromStub } from "./fetch-stub.js";
 import { imports } from "./imports.js";
 import { isolateRuns } from "./network.js";
 import { afterJobs, installTimers, runHandler, startAwaitedTimer } from "./pending-work.js";
@@ -44,7 +44,7 @@ Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
     Run.isolated()?.refuse("refused", name, text);
     return text;
   },
-  classifyHttpError: (/** @type {unknown} */ error) => fetchClient(Run.current()).classify(error),
+  classifyHttpError: (/** @type {unknown} */ error) => failuresOf(Run.current()).classify(error),
 });
 process.env.TZ = "UTC";
 
@@ -58,7 +58,7 @@ globalThis.fetch = (/** @type {Parameters<typeof fetch>} */ ...request) => {
     // After an error, a library would retry.
     return new Promise(() => {});
   }
-  return run ? fetchClient(run).fetch(...request) : nodeFetch(...request);
+  return run ? fetchFromStub(run, ...request) : nodeFetch(...request);
 };
 isolateRuns();
 installTimers();

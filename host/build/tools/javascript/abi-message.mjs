@@ -16,19 +16,23 @@ const NativeProxy = Proxy;
 const RECORD_BYTES = 128;
 const EVENT_ID = 12;
 const EVENT_TYPE = 20;
+const SESSION_ID = 28;
 const PROPERTIES = 96;
 const PROPERTY_BYTES = 24;
 const BODY = 104;
 /** @type {Record<string | symbol, number | undefined>} Each has a flag, and four bytes later its text. */
 const OPTIONAL_TEXTS = Object.assign(create(null), {
   messageId: 0,
-  sessionId: 28,
+  sessionId: SESSION_ID,
   correlationId: 40,
   contentType: 52,
   subject: 64,
   replyTo: 76,
 });
 const TEXT_PROPERTY = 5;
+
+/** @param {number} address */
+const readOption = (address) => (bytes[address] === 0 ? undefined : readText(address + 4));
 
 /** The key under which a message has its LazyRecord, until all members have been decoded. */
 const RECORD = Symbol.for("sprag.record");
@@ -80,9 +84,15 @@ class LazyRecord {
     if (undecoded !== this) return;
     undecoded = undefined;
     const result = /** @type {number} */ (this.payloadResult);
-    this.setMembers?.(this.target, this.decode(), bytes[result] === 0 ? undefined : takeBytes(result + 4));
+    this.decoded = this.decode();
+    this.setMembers?.(this.target, this.decoded, bytes[result] === 0 ? undefined : takeBytes(result + 4));
     free(result);
     free(this.address);
+  }
+
+  /** @returns {string | undefined} After `toMessage`. The handler's changes of its message do not affect it. */
+  get sessionId() {
+    return undecoded === this ? readOption(this.address + SESSION_ID) : this.decoded.sessionId;
   }
 
   /** The payload without a copy, so it must not reach the handler's code. */
@@ -107,11 +117,12 @@ class LazyRecord {
   get(target, key, receiver) {
     if (undecoded === this) {
       if (key === RECORD) return this;
+      if (key in target) return getProperty(target, key, receiver);
       const offset = OPTIONAL_TEXTS[key];
-      if (offset !== undefined) return bytes[this.address + offset] ? readText(this.address + offset + 4) : undefined;
+      if (offset !== undefined) return readOption(this.address + offset);
       if (key === "eventType") return this.eventType;
       if (key === "eventId") return readText(this.address + EVENT_ID);
-      if (!(key in target)) this.fill();
+      this.fill();
     }
     return getProperty(target, key, receiver);
   }

@@ -92,6 +92,13 @@ export function finishCall(result) {
   while (longArguments.length > 0) free(/** @type {number} */ (longArguments.pop()));
 }
 
+/** @param {() => void} callback Makes a call from `hooks.beforeImport`, when another one may have written its arguments. */
+export function interruptCall(callback) {
+  const interrupted = longArguments.splice(0);
+  callback();
+  longArguments.push(...interrupted);
+}
+
 // The following functions take the address of a string or byte list: a pointer, followed by a length.
 
 /** @type {(address: number) => Uint8Array} Without a copy, so it must not reach the handler's code. */

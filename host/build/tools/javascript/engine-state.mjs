@@ -53,6 +53,7 @@ export const LAYOUT = {
  * @property {Set<Promise<unknown>>} rejectedPromises The engine's own set of rejected promises without a handler.
  * @property {() => boolean} hasJobs Whether a promise job is queued.
  * @property {() => boolean} hasTimers Whether the event loop has a timer, or another task of a web API.
+ * @property {() => boolean} isIdle Whether there is no promise job, timer or unhandled rejection.
  * @property {() => number} countTimers
  * @property {(member: Function) => void} markBundle Shows the host which script is the bundle.
  * @property {(entry: Function | undefined) => void} markEntry Shows the host the function that handles the message.
@@ -148,6 +149,7 @@ export function openEngineState(global, memory, layout) {
     rejectedPromises,
     hasJobs: () => words[jobCount] !== 0,
     hasTimers: () => words[tasksStart] !== words[tasksEnd],
+    isIdle: () => words[jobCount] === 0 && words[tasksStart] === words[tasksEnd] && rejectedPromises.size === 0,
     countTimers: () => (words[tasksEnd] - words[tasksStart]) / 4,
     markBundle(member) {
       rejectedPromises.bundle = member;

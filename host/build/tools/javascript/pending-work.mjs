@@ -2,7 +2,7 @@
 // promise jobs, requests, due timers, and whatever those start. Statements need nothing else.
 
 import { tryDroppedTimers } from "./dropped-timers.mjs";
-import { countTasks, engine, hasTasks, queueFirstTask, queueTask } from "./event-loop.mjs";
+import { countTasks, engine, queueFirstTask, queueTask } from "./event-loop.mjs";
 import { beforeEachRun, countPromises, forgetUnhandledRejections, takeUnhandledRejections } from "./rejections.mjs";
 import {
   clearTimersOfLastRun,
@@ -13,7 +13,7 @@ import {
   suspendTimers,
 } from "./timers.mjs";
 
-const { hasJobs, rejectedPromises } = engine;
+const { isIdle } = engine;
 const NativePromise = globalThis.Promise;
 const toPromise = NativePromise.resolve.bind(NativePromise);
 const getRuntime = () => Reflect.get(globalThis, Symbol.for("sprag.runtime"));
@@ -24,8 +24,6 @@ let isCheckQueued = false;
 
 /** Like `hasTasks`, but without the commit's own check, which continues no code of the handler. */
 export const hasOtherTasks = () => countTasks() > (isCheckQueued ? 1 : 0) || engine.hasTimers();
-
-const isQuiet = () => !hasJobs() && rejectedPromises.size === 0;
 
 /**
  * Waits for the work of a run or a step. Passes on the unhandled rejections that fail it, and whether timers are left.
@@ -93,9 +91,9 @@ export function runHandler(run, entry, interpret) {
   const timer = getLastTimerId();
   const result = run();
   const isSynchronous = typeof result?.then !== "function";
-  if (isSynchronous && countPromises() <= promises && isQuiet() && !hasTasks()) return result;
+  if (isSynchronous && countPromises() <= promises && isIdle() && countTasks() === 0) return result;
   return toPromise(result).then((value) => {
-    if (countPromises() <= promises && isQuiet() && !hasTasks()) return value;
+    if (countPromises() <= promises && isIdle() && countTasks() === 0) return value;
     return resolveAfterWork(interpret ? interpret(value) : value, promises, timer);
   });
 }

@@ -4,6 +4,7 @@
 
 import "./abi-message.mjs";
 import "./dates.mjs";
+import { direct } from "./abi-calls.mjs";
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 import { runHandler } from "./pending-work.mjs";
 import { findSource } from "./source-lines.mjs";
@@ -48,6 +49,7 @@ Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   format: util.format,
   util,
   run: runHandler,
+  direct,
   refuse,
   describePlace,
   warmUps,

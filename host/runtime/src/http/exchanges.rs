@@ -109,7 +109,7 @@ impl Exchanges {
     }
 }
 
-fn empty_part(id: u32) -> Part {
+pub(super) fn empty_part(id: u32) -> Part {
     Part { id, head: None, body: Vec::new(), is_last: false, error: None }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
+use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use wasmtime_wasi_http::{Error, RequestOptions};
 
@@ -17,7 +18,7 @@ use crate::{
     suspension::Suspension,
 };
 
-type Outcome<T> = wasmtime::Result<Result<T, HttpError>>;
+pub(super) type Outcome<T> = wasmtime::Result<Result<T, HttpError>>;
 
 impl wit::Host for RunState {
     async fn send(&mut self, request: wit::Request) -> Outcome<wit::Response> {
@@ -54,6 +55,7 @@ impl wit::Host for RunState {
     async fn cancel(&mut self, id: u32) -> wasmtime::Result<()> {
         if let Some(run) = &mut self.calls().run {
             run.exchanges.cancel(id);
+            run.hops.remove(&id);
         }
         Ok(())
     }
@@ -68,15 +70,27 @@ impl wit::Host for RunState {
         }
         Ok(staged.map_err(to_error))
     }
+
+    async fn fetch(&mut self, id: u32, request: wit::FetchRequest, timeout: u32) -> wasmtime::Result<wit::FetchPart> {
+        self.start_fetch(id, request, timeout).await
+    }
+
+    async fn wait_for_fetch(&mut self, ids: Vec<u32>, timeout: u32) -> wasmtime::Result<Vec<wit::FetchPart>> {
+        let mut parts = Vec::new();
+        for part in self.wait(ids, Some(timeout.into())).await? {
+            parts.push(self.continue_fetch(part).await?);
+        }
+        Ok(parts)
+    }
 }
 
 impl RunState {
-    fn calls(&mut self) -> &mut Calls {
+    pub(super) fn calls(&mut self) -> &mut Calls {
         let http = self.wasi.as_mut().and_then(|wasi| wasi.http.as_mut());
         &mut http.expect("a component that imports `http` has this state").calls
     }
 
-    fn exchanges(&mut self) -> &mut Exchanges {
+    pub(super) fn exchanges(&mut self) -> &mut Exchanges {
         &mut self.calls().run.as_mut().expect("only a run's requests are admitted").exchanges
     }
 
@@ -94,13 +108,24 @@ impl RunState {
         self.begin_request(&request.method).await?;
         let calls = self.calls();
         let body = calls.run.as_mut().and_then(|run| run.upload.finish(request.body.take()));
+        Ok(calls.dispatch_whole(request, body))
+    }
+}
+
+impl Calls {
+    /// `body` replaces the request's own.
+    pub(super) fn dispatch_whole(
+        &mut self,
+        request: wit::Request,
+        body: Option<Bytes>,
+    ) -> Result<PendingResponse, HttpError> {
         let timeout = request.read_timeout.map(Duration::from_millis);
         let options = RequestOptions {
             connect_timeout: request.connect_timeout.map(Duration::from_millis),
             first_byte_timeout: timeout,
             between_bytes_timeout: timeout,
         };
-        Ok(to_request(request, body).and_then(|request| calls.dispatch(request, options).map_err(to_error)))
+        self.dispatch(to_request(request, body)?, options).map_err(to_error)
     }
 }
 

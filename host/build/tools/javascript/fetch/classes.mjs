@@ -3,6 +3,7 @@
 import "../node/globals/abort.mjs";
 import "../node/globals/web-streams.mjs";
 import "../node/globals/web.mjs";
+import { REDIRECT_MODES, copyBody } from "./client.mjs";
 import "./form-data.mjs";
 import "./headers.mjs";
 
@@ -84,14 +85,21 @@ for (const { prototype } of [Request, Response]) {
 
 /** @type {WeakMap<object, RequestRedirect>} */
 const redirectModes = new WeakMap();
+/** @type {WeakMap<object, string | Uint8Array | undefined>} With these, `fetch` need not wait to read a body. */
+const knownBodies = new WeakMap();
 const cloneRequest = Request.prototype.clone;
+
+/** @param {Request} request */
+export const findKnownBody = (request) => knownBodies.get(request);
 
 globalThis.Request = new Proxy(Request, {
   construct(target, [input, init], subclass) {
     const mode = init?.redirect ?? redirectModes.get(input) ?? "follow";
-    if (!["follow", "manual", "error"].includes(mode)) throw new TypeError("redirect must be follow, manual or error");
+    if (!REDIRECT_MODES.includes(mode)) throw new TypeError("redirect must be follow, manual or error");
     const request = Reflect.construct(target, [input, init], subclass);
     redirectModes.set(request, mode);
+    const body = init?.body ?? undefined;
+    knownBodies.set(request, body === undefined ? knownBodies.get(input) : copyBody(body));
     return request;
   },
 });
@@ -105,6 +113,7 @@ define(Request.prototype, {
   clone() {
     const copy = cloneRequest.call(this);
     redirectModes.set(copy, this.redirect);
+    knownBodies.set(copy, knownBodies.get(this));
     return copy;
   },
 });
