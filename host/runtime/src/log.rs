@@ -133,14 +133,6 @@ impl Sink {
         }
     }
 
-    pub(crate) fn discard_speculative_lines(&self) {
-        let mut lines = self.lines.lock();
-        lines.pending.clear();
-        lines.stdout.clear();
-        lines.stderr.clear();
-        lines.dropped = 0;
-    }
-
     /// Ends the run: writes what has no line end yet, and says how many lines were dropped.
     pub(crate) fn end(&self) -> u64 {
         let mut lines = self.lines.lock();

@@ -59,10 +59,13 @@ pub(crate) fn notify_key(config: &EndpointConfig, key: &str) {
 
 /// The keys of the calls that started these workflows, and whose records the commit changes.
 pub(crate) fn callers_of_workflows(records: &[StoredWorkflow], commit: &Commit) -> Vec<String> {
-    let Some(write) = commit.write() else { return Vec::new() };
     let callers = records.iter().filter_map(|stored| stored.workflow.as_ref()?.caller.as_ref());
     let keys = callers.map(|caller| &caller.key);
-    keys.filter(|key| write.unit.writes.iter().any(|change| change.key == **key)).cloned().collect()
+    keys.filter(|key| is_written(commit, key)).cloned().collect()
+}
+
+pub(crate) fn is_written(commit: &Commit, key: &str) -> bool {
+    commit.write().is_some_and(|write| write.unit.writes.iter().any(|change| change.key == key))
 }
 
 pub(crate) fn is_record_read(read: &StateRead) -> bool {

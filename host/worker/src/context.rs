@@ -1,7 +1,10 @@
 //! What the loop of one claim carries from message to message.
 
 use std::{
-    sync::{Arc, OnceLock, atomic::AtomicBool},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -13,9 +16,12 @@ use sprag_core::{
     session_state::{Block, SessionState},
 };
 use sprag_engine::{Claim, CommitError, Committed, Decided};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
 use crate::{endpoint::Endpoint, intake::Pass, limits::Permit, trace::Ending, workflows::ClaimTries};
+
+/// How long a session keeps its slot while the endpoint has no free one.
+pub(crate) const TURN: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
 pub(crate) struct ClaimContext<'a> {
@@ -34,6 +40,15 @@ pub(crate) struct ClaimContext<'a> {
 impl<'a> ClaimContext<'a> {
     pub(crate) fn former_blockers(&self) -> &'a [Block] {
         self.former_blockers.get().map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn is_admitted(&self) -> bool {
+        !self.endpoint.is_stopping() && self.endpoint.config.intake.admits(self.pass)
+    }
+
+    pub(crate) fn must_yield(&self, since: Instant, turn: Duration) -> bool {
+        let Endpoint { is_saturated, turns, .. } = self.endpoint;
+        (is_saturated.load(Ordering::Relaxed) || turns.available_permits() == 0) && since.elapsed() >= turn
     }
 
     /// Without sessions, lets the next message be received during this one's commit. It runs only after the commit.

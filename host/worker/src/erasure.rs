@@ -10,7 +10,6 @@ use sprag_core::{
     ids::{EndpointName, SequenceNumber, SessionId},
     run::{End, StateRead, StateWrite},
     time::Timestamp,
-    workflow::keys,
 };
 use sprag_store::{Error, Store};
 use sprag_transport::Place;
@@ -92,11 +91,11 @@ pub(crate) async fn guard_recording(
     config: &EndpointConfig,
     commit: &mut Commit,
     end: &End,
+    is_turn: bool,
     started_at: Timestamp,
 ) -> Result<(), Error> {
     let Some(Effect::Store(write)) = commit.effects.first_mut() else { return Ok(()) };
     // A workflow's turn also succeeds if its try has failed.
-    let is_turn = write.outcome.as_ref().is_some_and(|event| keys::slot_in(event.event_id.as_str()).is_some());
     if write.recording.is_none() || matches!(end, End::Done | End::Handoff { .. }) && !is_turn {
         return Ok(());
     }

@@ -41,7 +41,8 @@ impl Fence<'_> {
     ) -> Result<F::Output, CommitError> {
         let flush = async {
             gate.wait_for_request().await;
-            self.claim.flush().await
+            // A save may have flushed it meanwhile.
+            if self.claim.is_unflushed() { self.claim.flush().await } else { Ok(()) }
         };
         tokio::select! {
             biased;

@@ -79,6 +79,13 @@ impl RunSummary {
         !matches!(self.kind, RunKind::Turn { uses_permit: false, .. })
     }
 
+    /// Takes what a save commits. `is_during_try`: the rest has a try that has begun.
+    pub(crate) fn split_off(&mut self, is_during_try: bool) -> Self {
+        let kind = std::mem::replace(&mut self.kind, RunKind::Turn { retried: None, uses_permit: is_during_try });
+        let steps = std::mem::take(&mut self.steps);
+        Self { handler: self.handler.clone(), digest: self.digest, version: self.version.clone(), steps, kind }
+    }
+
     pub(crate) fn use_permit(&mut self) {
         if let RunKind::Turn { uses_permit, .. } = &mut self.kind {
             *uses_permit = true;

@@ -85,6 +85,8 @@ pub(crate) struct DeliveryObserver<'a> {
     pub(crate) provenance: Provenance,
     /// The event had no row when the store was asked.
     is_first: bool,
+    /// A save has decided the event, and that has been reported.
+    is_decided: bool,
     span: Option<Box<dyn Trail>>,
     attempt: u32,
     run: Option<(HandlerName, Duration)>,
@@ -98,7 +100,8 @@ struct CommitSummary<'a> {
     /// In both arrays, the first is for the outcome and the second for a new block.
     counters: [Option<&'a AtomicU64>; 2],
     signals: [Option<Signal>; 2],
-    settlement: &'static str,
+    /// `None` for a save.
+    settlement: Option<&'static str>,
     published: u64,
 }
 
@@ -119,6 +122,7 @@ impl<'a> DeliveryObserver<'a> {
             arrival,
             provenance,
             is_first,
+            is_decided: false,
             span,
             attempt,
             run: None,
@@ -136,6 +140,10 @@ impl<'a> DeliveryObserver<'a> {
             commit: self.commit.take(),
             ..*self
         }
+    }
+
+    pub(crate) fn note_saved(&mut self) {
+        (self.is_first, self.is_decided) = (false, true);
     }
 
     pub(crate) fn trace(&self) -> Option<Trace> {
@@ -168,7 +176,7 @@ impl<'a> DeliveryObserver<'a> {
         let write = commit.write();
         let is_duplicate =
             write.and_then(|write| write.history.as_ref()).is_some_and(|line| line.kind == HistoryKind::Duplicate);
-        let outcome = write.and_then(|write| write.outcome.as_ref());
+        let outcome = write.and_then(|write| write.outcome.as_ref()).filter(|_| !self.is_decided);
         let has_completed = outcome.is_some_and(|outcome| outcome.outcome == Outcome::Completed);
         let failing_step = self.failing_step.as_deref().filter(|_| has_completed);
         let counter = match outcome.map(|outcome| outcome.outcome) {
@@ -242,7 +250,9 @@ impl<'a> DeliveryObserver<'a> {
             Err(_) => {}
         }
         let failure = result.as_ref().err().map(|error| (trace::kind(error), error.to_string()));
-        signals.operated(&config.name, summary.settlement, took, failure.as_ref().map(|(kind, _)| *kind));
+        if let Some(settlement) = summary.settlement {
+            signals.operated(&config.name, settlement, took, failure.as_ref().map(|(kind, _)| *kind));
+        }
         if let Some(span) = &self.span {
             span.has_committed(failure.as_ref().map(|(kind, text)| Stopped { kind, text }));
         }

@@ -21,7 +21,7 @@ use tracing::{debug, error, warn};
 
 use crate::{
     admission::budget::{self, Reservation},
-    context::{ClaimContext, Incoming, Live, Processed, Step},
+    context::{ClaimContext, Incoming, Live, Processed, Step, TURN},
     deferral::{
         recount::{EMPTY_WAIT, Recount},
         repair,
@@ -43,8 +43,6 @@ use crate::{
 const UNDECIDED_DELAY: Duration = Duration::from_secs(30);
 /// The delay before parked messages that another receiver holds are tried again.
 const BUSY_DELAY: Duration = Duration::from_secs(1);
-/// How long a session keeps its slot while the endpoint has no free one.
-const TURN: Duration = Duration::from_secs(2);
 /// The longest that a message keeps its claim while it waits for a limit. Operators' commands may need the lock.
 const LINE_WAIT: Duration = Duration::from_secs(20);
 /// How often a drain checks whether an operator wants to skip some of it.
@@ -269,7 +267,9 @@ impl Holder<'_> {
                 return Err(Duration::ZERO);
             }
             if let Some(tries) = self.context.step_tries.get() {
-                tries.set_closing(tries.is_pending() && (!self.is_admitted() || self.must_yield(self.since, TURN)));
+                tries.set_closing(
+                    tries.is_pending() && (!self.context.is_admitted() || self.context.must_yield(self.since, TURN)),
+                );
             }
             let may_batch = without_conflict && tries < BATCH_TRIES && !self.live.changed && next + 1 < fetched.len();
             let batched = if may_batch { self.process_batch(&fetched[next..]).await } else { Batched::NOTHING };
@@ -491,7 +491,7 @@ impl Holder<'_> {
         let mut inherited = 0;
         loop {
             self.reserve(Origin::Parked).await?;
-            if !self.may_continue() || !has_waited && turn.is_some_and(|turn| self.must_yield(since, turn)) {
+            if !self.may_continue() || !has_waited && turn.is_some_and(|turn| self.context.must_yield(since, turn)) {
                 self.save_drain().await?;
                 return Err(Duration::ZERO);
             }
@@ -561,7 +561,7 @@ impl Holder<'_> {
 
     /// Overlapping steps get to commit during a pause or a shutdown, as any run does that has begun.
     fn may_continue(&self) -> bool {
-        self.is_admitted() || self.has_pending_tries()
+        self.context.is_admitted() || self.has_pending_tries()
     }
 
     fn has_pending_tries(&self) -> bool {
@@ -580,21 +580,11 @@ impl Holder<'_> {
         }
     }
 
-    fn is_admitted(&self) -> bool {
-        let ClaimContext { endpoint, pass, .. } = self.context;
-        !endpoint.is_stopping() && endpoint.config.intake.admits(pass)
-    }
-
     /// A session that always has messages must still yield its slot to others.
     fn has_turn(&self) -> bool {
         self.may_continue()
             && self.since.elapsed() < self.context.endpoint.lock_duration
-            && !self.must_yield(self.since, TURN)
-    }
-
-    fn must_yield(&self, since: Instant, turn: Duration) -> bool {
-        let Endpoint { is_saturated, turns, .. } = self.context.endpoint;
-        (is_saturated.load(Ordering::Relaxed) || turns.available_permits() == 0) && since.elapsed() >= turn
+            && !self.context.must_yield(self.since, TURN)
     }
 
     fn session(&self) -> Option<&str> {

@@ -16,7 +16,7 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{RunSql, execution_gate::Entered, waiting};
-use sprag_store::{Sql, Store, Suspension, run_history::RunHistory};
+use sprag_store::{Sql, Store, Suspension, run_history::{Findings, RunHistory}};
 
 use crate::resource::Resource;
 
@@ -148,6 +148,17 @@ impl Transaction {
             failure.push_str("; the run sent an HTTP request after a SQL write: send it before the first write");
         }
         failure
+    }
+
+    /// Makes it the transaction of the next step, after a save.
+    pub(crate) fn restart(&self) {
+        self.end();
+        *self.log.lock() = Default::default();
+        self.written_tables.lock().clear();
+        *self.history.findings.lock() = Findings::default();
+        for flag in [&self.is_suspended, &self.has_moved, &self.blocked_during_http] {
+            flag.store(false, Relaxed);
+        }
     }
 
     /// Ends it without effect, unless a write has ended it. An instance that is kept for the next run keeps this, too, so its owner calls it.

@@ -51,7 +51,7 @@ impl StateReader for StoreState {
 }
 
 /// No store has this version, so a read of an uncommitted value can never pass for a valid one.
-const UNCOMMITTED: Version = Version(-1);
+pub(crate) const UNCOMMITTED: Version = Version(-1);
 
 /// Makes the runs of a batch one transaction: each sees its predecessors' writes, and the commit validates every read
 /// that reached the store.
@@ -78,6 +78,14 @@ impl Overlay {
     /// Adds reads that went to the store directly.
     pub(crate) fn validate(&self, reads: impl Iterator<Item = StateRead>) {
         self.reads.lock().extend(reads);
+    }
+
+    pub(crate) fn has_written(&self, key: &str, value: &Bytes) -> bool {
+        self.writes.lock().get(key).is_some_and(|write| write.value.as_ref() == Some(value))
+    }
+
+    pub(crate) fn writes(&self) -> Vec<StateWrite> {
+        self.writes.lock().values().cloned().collect()
     }
 
     pub(crate) fn take_reads(&self) -> Vec<StateRead> {

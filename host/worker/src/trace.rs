@@ -84,10 +84,11 @@ pub trait Trail: Send + Sync {
 }
 
 /// What a commit does with its delivery, as the messaging conventions call it. Where a copy is parked, the delivery itself is completed.
-pub fn settlement(endpoint: &TracedEndpoint, commit: &Commit) -> &'static str {
-    commit.effects.iter().fold("complete", |name, effect| match effect {
-        Effect::Park { .. } if endpoint.parks_in.is_none() => "defer",
-        Effect::DeadLetter { .. } => "dead_letter",
+pub fn settlement(endpoint: &TracedEndpoint, commit: &Commit) -> Option<&'static str> {
+    commit.effects.iter().fold(None, |name, effect| match effect {
+        Effect::Park { .. } if endpoint.parks_in.is_none() => Some("defer"),
+        Effect::DeadLetter { .. } => Some("dead_letter"),
+        Effect::Complete => name.or(Some("complete")),
         _ => name,
     })
 }

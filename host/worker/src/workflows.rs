@@ -4,6 +4,7 @@
 //! no code. For a start or a wake, the `driver` performs the actions that the core chooses, with a function from
 //! `replay`, which `versions` has chosen. Two things outlive a turn: instances in the `cache`, and overlapping `tries`.
 
+mod ahead;
 mod audit;
 mod cache;
 mod destinations;
@@ -19,9 +20,9 @@ pub(crate) mod queued_input;
 mod records;
 mod replay;
 mod routing;
+mod saves;
 mod services;
 mod signal_copies;
-mod step_kinds;
 pub(crate) mod step_progress;
 mod step_run;
 mod tries;
@@ -34,6 +35,7 @@ pub(crate) use self::{
     cache::WorkflowCache,
     prefetch::PrefetchedRecords,
     routing::{WorkflowFacts, is_unreadable_signal, may_concern, must_pass_block, route},
+    saves::{SaveFailed, Saver},
     services::WorkflowServices,
     signal_copies::drop_received_copies,
     tries::ClaimTries,

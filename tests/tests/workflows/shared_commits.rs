@@ -1,11 +1,11 @@
-//! Steps that share a commit in real components, which scenarios do not do.
+//! Steps that stay in one delivery in real components, which scenarios do not do.
 
 use std::{fs, path::Path};
 
 use serde_json::{Value, json};
 use sprag_tests::{
     gate::Gate,
-    host::{Host, PATIENCE, Place, until},
+    host::{Host, Place},
 };
 
 use super::fixture::call;
@@ -36,18 +36,6 @@ fn script(key: &str, mut second: Value) -> Value {
     json!({ "seq": [{ "step": "first", "count": key }, second, { "step": "third", "count": key, "value": key }] })
 }
 
-/// Runs workflows until one has needed a single commit. A step that a busy machine delays does not share one.
-fn train(host: &Host, prefix: &str) {
-    let mut number = 0;
-    until("a workflow has one event", PATIENCE, || {
-        number += 1;
-        let session = format!("{prefix}{number}");
-        assert_eq!(call(host, &session, &script(&session, json!({})), "50s").ok(), json!([null, null, session]));
-        assert_eq!(count(host, &session), "3", "each step has seen the writes of those before it");
-        (host.items(&format!("/api/events?session={session}")).len() == 1).then_some(())
-    });
-}
-
 fn share_commits(component: &str) {
     let gate = Gate::closed();
     let suite = Path::new(env!("CARGO_MANIFEST_DIR")).join("../guests/workflows/sprag.toml");
@@ -58,13 +46,13 @@ fn share_commits(component: &str) {
     let place = Place::new(&config, &[(component, component)]);
     let host = place.run();
 
-    // The step is tried again after a failure that did not count, and the function catches the second.
-    train(&host, "a");
+    assert_eq!(call(&host, "local", &script("local", json!({})), "50s").ok(), json!([null, null, "local"]));
+    assert_eq!(count(&host, "local"), "3", "each step has seen the writes of those before it");
+
     let failing = json!({ "try": script("failing", json!({ "fail": "declined" })), "catch": { "step": "undo" } });
     assert_eq!(call(&host, "failing", &failing, "50s").ok(), json!({ "error": "declined", "then": null }));
     assert_eq!(count(&host, "failing"), "1");
 
-    train(&host, "b");
     let posting = script("posting", json!({ "post": url }));
     assert_eq!(call(&host, "posting", &posting, "1ms").status, 202);
     gate.wait_for_request();
@@ -72,5 +60,8 @@ fn share_commits(component: &str) {
     gate.open();
     assert_eq!(call(&host, "posting", &posting, "50s").ok(), json!([null, null, "posting"]));
     assert_eq!(count(&host, "posting"), "3");
+    for session in ["local", "posting"] {
+        assert_eq!(host.items(&format!("/api/events?session={session}")).len(), 1, "{session}");
+    }
     assert!(!host.log().contains("a step has failed"), "{}", host.log());
 }

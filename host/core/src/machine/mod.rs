@@ -23,6 +23,7 @@ mod ownership;
 mod passing;
 mod recount;
 mod reuse;
+mod saves;
 mod service;
 mod stand_in;
 mod suffix;
@@ -53,6 +54,7 @@ pub use recount::{
     needs_recount, requests_recount,
 };
 pub use reuse::reuse_id;
+pub use saves::{conclude_saved, leave_unsettled};
 pub use service::{count_service_deliveries, is_known_wait, note_repeat, running_note};
 pub(crate) use suffix::with_suffix;
 pub use suffix::without_suffix;
@@ -77,6 +79,9 @@ pub fn acknowledge(rules: &Rules, arrival: &Arrival, known: &Known<'_>, reply: O
 fn by_kind(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     if arrival.kind == MessageType::DrainTrigger {
         return stand_in::trigger(rules, arrival, known);
+    }
+    if let Some(commit) = saves::replace_carrier(rules, arrival, known) {
+        return Next::Commit(commit);
     }
     if known.call.is_some_and(|call| calls::is_repeat(arrival, known.answer, call)) {
         return Next::Commit(calls::drop_repeat(rules, arrival, known));

@@ -122,13 +122,6 @@ impl Workflow {
             || (self.is_concluding() && self.has_cancelled_callee())
     }
 
-    /// The step that may be tried before the turn so far has committed, if its try has no outside effect.
-    ///
-    /// All open work must be local. No signal or answer in the session's queue can then change which step is next.
-    pub fn next_step_ahead(&self) -> Option<Due> {
-        self.all_due().into_iter().find(Due::is_try).filter(|_| self.has_only_local_work())
-    }
-
     /// When a running workflow needs its next turn. `None`: only a message can continue it.
     pub(super) fn next_wake(&self, now: Timestamp) -> Option<Timestamp> {
         if self.is_held() {

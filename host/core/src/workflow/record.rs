@@ -83,6 +83,17 @@ pub struct Caller {
 pub struct Wake {
     pub id: MessageId,
     pub at: Timestamp,
+    /// Set if the wake has not been sent, because the turn has only saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub carrier: Option<Carrier>,
+}
+
+/// The message of a turn that has saved. It stays at the head of its session, and stands for the workflow's wake.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Carrier {
+    pub event_id: EventId,
+    /// The steps that begin after the save, and so may have sent requests.
+    pub steps: Vec<OperationId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -494,6 +505,14 @@ impl Workflow {
     pub fn signal_in<'a>(&self, names: &'a [EventType]) -> Option<&'a EventType> {
         let version = self.version.as_ref().filter(|_| self.is_running())?;
         names.iter().find(|name| version.receives.contains(name))
+    }
+
+    pub fn carrier(&self) -> Option<&Carrier> {
+        self.wake.as_ref()?.carrier.as_ref()
+    }
+
+    pub fn is_carried_by(&self, event_id: &EventId) -> bool {
+        self.carrier().is_some_and(|carrier| carrier.event_id == *event_id)
     }
 
     pub fn is_woken_by(&self, event_id: &str) -> bool {

@@ -30,7 +30,7 @@ pub(crate) fn repeat_address(seal: &Seal) -> ReturnAddress {
 pub(crate) fn running(wake: &str) -> Workflow {
     let mut workflow = Workflow::new("Order".into(), "s".into(), "secret".into(), Timestamp(1));
     workflow.phase = Phase::Running;
-    workflow.wake = Some(Wake { id: wake.into(), at: Timestamp(2) });
+    workflow.wake = Some(Wake { id: wake.into(), at: Timestamp(2), carrier: None });
     let id = super::control::call_id(CALL_TOKEN);
     let sent = SentCall {
         id,

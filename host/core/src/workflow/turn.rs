@@ -2,7 +2,10 @@
 //!
 //! `messages` applies what arrives, `operations` what the function does, and `calls` what concerns other handlers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -10,7 +13,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     control::{CallFailure, Control, FailedEvent, ReturnAddress},
     keys,
-    record::{Phase, StoredWorkflow, Wake, Workflow, WorkflowStatus},
+    record::{Carrier, Phase, StoredWorkflow, Wake, Workflow, WorkflowStatus},
 };
 use crate::{
     call::{CallStatus, Progress, Record, Reply},
@@ -19,7 +22,7 @@ use crate::{
     message::{Message, Value, property},
     outcome::Failure,
     problem::Problem,
-    run::{Outgoing, StateRead, StateWrite, UnitOfWork},
+    run::{Outgoing, StateRead, StateWrite, UnitOfWork, Version},
     session_keys,
     time::Timestamp,
 };
@@ -94,9 +97,7 @@ impl Turn {
 
     /// Adds the turn to a unit of work, with the wake that continues the workflow. Returns the workflow as it is stored.
     pub fn finish(mut self, unit: &mut UnitOfWork) -> Workflow {
-        while let Some((part, entries)) = self.workflow.journal.split_tail() {
-            self.put(self.workflow.journal_key(part), &entries);
-        }
+        self.split_journal();
         let has_data = self.workflow.journal.parts > 0 || !self.workflow.signals.is_empty();
         let mut ttl = None;
         if self.is_expired {
@@ -114,6 +115,43 @@ impl Turn {
             self.clear_wake();
             ttl = Some(self.stored.retention);
         }
+        self.move_changes(unit, ttl);
+        self.workflow
+    }
+
+    /// Moves the changes so far to a unit of work whose commit leaves the turn's message in the queue.
+    pub(super) fn save(&mut self, unit: &mut UnitOfWork, carrier: Carrier) {
+        self.split_journal();
+        self.workflow.wake = Some(Wake { id: self.new_wake_id(), at: self.now, carrier: Some(carrier) });
+        self.move_changes(unit, None);
+        self.workflow.wake = None;
+    }
+
+    /// The save has committed, and has given the record this version.
+    pub(super) fn note_saved(&mut self, version: Version) {
+        self.stored.version = version;
+        self.stored_status = self.workflow.overall_status();
+        self.unshielded.clear();
+    }
+
+    /// Sends the wake of a turn that was interrupted after a save. Other messages may now precede that wake, so the steps
+    /// that have begun count as running: they are repeated before a cancellation takes effect.
+    pub(crate) fn replace_carrier(&mut self) {
+        for id in self.workflow.carrier().map(|carrier| carrier.steps.clone()).unwrap_or_default() {
+            self.set_running(id, true);
+        }
+        self.note("the turn was interrupted after a save".to_owned());
+        self.send_wake(self.now);
+    }
+
+    fn split_journal(&mut self) {
+        while let Some((part, entries)) = self.workflow.journal.split_tail() {
+            self.put(self.workflow.journal_key(part), &entries);
+        }
+    }
+
+    /// `ttl` is that of the record.
+    fn move_changes(&mut self, unit: &mut UnitOfWork, ttl: Option<Duration>) {
         if self.workflow.overall_status() != self.stored_status {
             self.workflow.status_since = self.now;
         }
@@ -122,7 +160,7 @@ impl Turn {
         let value = (!self.is_expired).then(|| self.workflow.encode().into());
         unit.reads.push(StateRead::Key { key: key.clone(), version: self.stored.version });
         unit.writes.push(StateWrite { key, value, ttl });
-        unit.writes.extend(self.writes.into_values());
+        unit.writes.extend(std::mem::take(&mut self.writes).into_values());
         // Stores lock keys in this order.
         unit.writes.sort_by(|a, b| a.key.cmp(&b.key));
         unit.outgoing.append(&mut self.outgoing);
@@ -137,7 +175,6 @@ impl Turn {
         report.notes.append(&mut self.notes);
         report.superseded_wakes.append(&mut self.superseded);
         report.keeps_recording |= self.keeps_recording;
-        self.workflow
     }
 
     /// Session state outlasts the journals and events that lead from a caller to it, and an erasure must still find it.
@@ -200,16 +237,15 @@ impl Turn {
 
     /// A wake that comes early enough stays, so that a stream of signals cannot keep moving it to the end of the queue.
     pub(super) fn wake_by(&mut self, needed: Timestamp) {
-        if self.workflow.wake.as_ref().is_none_or(|wake| wake.at > needed) {
+        if self.workflow.wake.as_ref().is_none_or(|wake| wake.at > needed || wake.carrier.is_some()) {
             self.send_wake(needed);
         }
     }
 
     pub(super) fn send_wake(&mut self, at: Timestamp) {
         self.clear_wake();
-        let hash = self.workflow.next_id();
+        let id = self.new_wake_id();
         let workflow = &self.workflow;
-        let id = MessageId::from(keys::event_id(&keys::slot(&workflow.event_type), &hash));
         let control = Control::Wake {
             has_caller: workflow.caller.is_some(),
             limit_key: workflow.limit_key.clone(),
@@ -220,7 +256,12 @@ impl Turn {
         let mut message = control.message(id.clone(), &workflow.session, &event_type, None);
         message.scheduled_for = (at > self.now).then_some(at);
         self.send(self.stored.source.clone(), message, 0);
-        self.workflow.wake = Some(Wake { id, at });
+        self.workflow.wake = Some(Wake { id, at, carrier: None });
+    }
+
+    fn new_wake_id(&mut self) -> MessageId {
+        let hash = self.workflow.next_id();
+        keys::event_id(&keys::slot(&self.workflow.event_type), &hash).into()
     }
 
     pub(super) fn clear_wake(&mut self) {

@@ -66,8 +66,7 @@ pub trait WorkflowFunction: Send {
     /// Tries an open step. The function gets its result only through [`Self::resume`].
     async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult;
 
-    /// Whether the last try has attempted neither HTTP nor SQL. An instance that can tell this also ends a
-    /// [speculative](RunInput::speculative) try before either takes effect.
+    /// Whether the last try has attempted neither HTTP nor SQL.
     fn was_try_local(&self) -> bool {
         false
     }

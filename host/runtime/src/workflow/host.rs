@@ -127,9 +127,8 @@ impl wit::Host for RunState {
     }
 }
 
-/// A speculative try is not listed, because it ends at once and may leave no trace.
 fn list_try(input: &RunInput) -> Option<ProgressReporter> {
-    let step = input.step.as_ref().filter(|_| !input.speculative)?;
+    let step = input.step.as_ref()?;
     Some(input.running_steps.as_ref()?.add(RunningStep {
         workflow: input.event_type.clone(),
         id: step.id,

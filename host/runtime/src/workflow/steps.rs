@@ -24,10 +24,6 @@ impl RunState {
         let http_failure = self.end_http();
         self.progress = None;
         let is_local = !self.external;
-        if self.input.speculative && !matches!(came, Came::Answered(Ok(_))) {
-            // The worker tries the step again, and only that try counts.
-            self.sink.discard_speculative_lines();
-        }
         self.sink.end();
         if matches!(came, Came::TimedOut) {
             self.note_timeout();

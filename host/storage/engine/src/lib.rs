@@ -18,6 +18,7 @@ use sprag_core::{
     effect::Commit,
     ids::{MessageId, SequenceNumber, SessionId},
     message::{Delivery, Origin},
+    run::Version,
 };
 use sprag_macros::async_trait;
 pub use sprag_store::Written;
@@ -117,6 +118,12 @@ pub trait Claim: Fencing {
     /// The call may return once the store's write is durable, with completions still in flight. If one of them fails,
     /// a later call on the claim fails, and the redelivered message is recognised.
     async fn commit(&self, batch: Vec<Decided>) -> Result<Committed, CommitError>;
+
+    /// Commits a decision that leaves its message unsettled. An engine that can save a round trip also returns the new
+    /// version of a state key that the decision writes.
+    async fn save(&self, decided: Decided, _key: &str) -> Result<(Committed, Option<Version>), CommitError> {
+        Ok((self.commit(vec![decided]).await?, None))
+    }
 
     /// Waits on the engine's clock before a message without a session is put back. Cancelling the call loses nothing.
     async fn hold(&self, delay: Duration) {

@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use sprag_core::{
     ids::EndpointName,
-    run::{StateRead, UnitOfWork, Version},
+    run::{StateRead, StateWrite, UnitOfWork, Version},
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{PendingRequest, RunMemos, StateReader, Unavailable};
@@ -255,6 +255,12 @@ impl RunLocks {
             }
         }
         Box::pin(self.may_write_past_other_hosts(unchecked)).await
+    }
+
+    /// Whether a run without requests can commit these writes without taking a lock.
+    pub(crate) fn may_write_at_once(&self, writes: &[StateWrite]) -> bool {
+        let is_guarded = |id| self.locks.escalations.contains(id) || self.locks.blocks_writers(id);
+        !writes.iter().filter_map(|write| key_id(&write.key)).any(is_guarded)
     }
 
     /// Teaches the forecast. Returns what the run has read, and whether it has changed that.

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use sprag_core::{
+    call::StoredCall,
     circuit::Verdict,
     effect::{Commit, Effect, StoreWrite},
     machine::{self, Concluded},
     message::Origin,
-    run::End,
+    run::{End, Version},
 };
-use sprag_engine::{CommitError, Committed, commit_error};
+use sprag_engine::{CommitError, Committed, Written, commit_error};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -22,6 +23,7 @@ use super::{
 };
 use crate::{
     calls,
+    config::EndpointConfig,
     context::{Live, Step, decided},
     erasure, observer,
     outbox::requesters,
@@ -36,26 +38,79 @@ pub(super) async fn commit(
     run: Option<&Run>,
 ) -> Result<Step, CommitError> {
     let (endpoint, arrival) = (context.claim.endpoint, context.facts.arrival());
-    let (config, output) = (&endpoint.config, run.map(|run| &run.output));
+    let output = run.map(|run| &run.output);
     let is_outage = output.is_some_and(|output| output.is_outage);
-    let verdict = run.map(|run| {
-        let end = run.summary.observed_end(&run.output.end).filter(|_| !is_outage);
-        end.map_or(Verdict::Nothing, |end| config.intake.verdict(&end))
-    });
+    let verdict = run.map(|run| verdict_of(&endpoint.config, run));
     if let Some(batch) = context.batch.take_if(|_| !Batch::accepts(&concluded, output))
         && !batch.commit_before(&concluded).await
     {
         return Ok(Step::Repeat);
     }
-    let mut commit = match concluded {
+    let commit = match concluded {
         Concluded::Commit(commit) => commit,
         Concluded::PutBack { delay, note, postpone } => {
             return Ok(Box::pin(put_back(context, delay, *note, postpone, verdict, is_outage)).await);
         }
     };
+    let mut prepared = prepare(context, commit, run).await?;
+    if let (Some(batch), Some(verdict)) = (context.batch.take(), verdict) {
+        let staged = Staged { observer: context.observer.take(), verdict, call: context.facts.call.as_deref() };
+        batch.push(decided(context.delivery, arrival, prepared.answered.take().unwrap_or(prepared.commit)), staged);
+        return Ok(Step::Staged);
+    }
+    if output.is_some_and(|output| output.end == End::Done) {
+        context.claim.prefetch_successor();
+    }
+    apply(context, prepared, verdict, None).await?;
+    Ok(Step::Settled)
+}
+
+/// Commits part of a turn, and leaves its message unsettled. Returns the new version of `key` if the engine knows it.
+pub(super) async fn commit_save(
+    context: &mut DeliveryContext<'_, '_>,
+    concluded: Concluded,
+    run: &Run,
+    key: &str,
+) -> Result<Option<Version>, CommitError> {
+    let Concluded::Commit(mut commit) = concluded else { unreachable!("only a transient result decides nothing") };
+    machine::leave_unsettled(&mut commit);
+    let prepared = prepare(context, commit, Some(run)).await?;
+    let verdict = verdict_of(&context.claim.endpoint.config, run);
+    let (committed, version) = apply(context, prepared, Some(verdict), Some(key)).await?;
+    if committed.written == Written::AlreadyDecided {
+        return Err(CommitError::EventChanged);
+    }
+    context.has_saved = true;
+    context.observer.note_saved();
+    Ok(version)
+}
+
+fn verdict_of(config: &EndpointConfig, run: &Run) -> Verdict {
+    let end = run.summary.observed_end(&run.output.end).filter(|_| !run.output.is_outage);
+    end.map_or(Verdict::Nothing, |end| config.intake.verdict(&end))
+}
+
+struct Prepared {
+    commit: Commit,
+    /// The same with a response for NimBus's resolver or a requester.
+    answered: Option<Commit>,
+    /// The session's state after it.
+    after: Live,
+}
+
+/// Adds what depends on the store, or on other systems.
+async fn prepare(
+    context: &mut DeliveryContext<'_, '_>,
+    mut commit: Commit,
+    run: Option<&Run>,
+) -> Result<Prepared, CommitError> {
+    let (endpoint, arrival) = (context.claim.endpoint, context.facts.arrival());
+    let (config, output) = (&endpoint.config, run.map(|run| &run.output));
     service::cancel_if_skipped(endpoint, arrival, &commit).await.map_err(commit_error)?;
     if let Some(run) = run {
-        erasure::guard_recording(config, &mut commit, &run.output.end, run.started_at).await.map_err(commit_error)?;
+        let is_turn = context.workflow.is_some_and(|workflow| workflow.turn.is_some());
+        let guarded = erasure::guard_recording(config, &mut commit, &run.output.end, is_turn, run.started_at);
+        guarded.await.map_err(commit_error)?;
     }
     if let Some(workflow) = context.workflow {
         let records = WorkflowRecords(config);
@@ -67,6 +122,9 @@ pub(super) async fn commit(
     }
     let after = Live::after(&context.known, arrival, &commit);
     context.observer.committing(context.known.state, &after.state, &mut commit);
+    if context.has_saved {
+        return Ok(Prepared { commit, answered: None, after });
+    }
     let answered = resolver::respond(
         config,
         &endpoint.answered_types,
@@ -88,24 +146,29 @@ pub(super) async fn commit(
             write.unit.outgoing.push(notice);
         }
     }
+    Ok(Prepared { commit, answered, after })
+}
 
-    if let (Some(batch), Some(verdict)) = (context.batch.take(), verdict) {
-        let staged = Staged { observer: context.observer.take(), verdict, call: context.facts.call.as_deref() };
-        batch.push(decided(context.delivery, arrival, answered.unwrap_or(commit)), staged);
-        return Ok(Step::Staged);
-    }
-
-    if output.is_some_and(|output| output.end == End::Done) {
-        context.claim.prefetch_successor();
-    }
+/// `saved_key` is the record's key if this is a save.
+async fn apply(
+    context: &mut DeliveryContext<'_, '_>,
+    Prepared { commit, answered, after }: Prepared,
+    verdict: Option<Verdict>,
+    saved_key: Option<&str>,
+) -> Result<(Committed, Option<Version>), CommitError> {
+    let (endpoint, arrival) = (context.claim.endpoint, context.facts.arrival());
+    let config = &endpoint.config;
     let (ends_lease, began) = (commit.write().is_some_and(|write| write.lease.is_some()), Instant::now());
     let callers = context.workflow.map(|workflow| calls::callers_of_workflows(&workflow.records, &commit));
     let changed_session = arrival.session.as_ref().filter(|_| session_changes::changes_data(&commit));
     let unapplied = Unapplied::of(arrival, context.workflow, &commit);
-    let result = submit(context, commit, answered).await;
+    let writes_record = |call: &&StoredCall| calls::is_written(&commit, &call.key);
+    let call = context.call().filter(|call| !context.has_saved || writes_record(call)).map(|call| call.key.clone());
+    let result = submit(context, commit, answered, saved_key).await;
+    let version = result.as_ref().ok().and_then(|(_, version)| *version);
+    let result = result.map(|(committed, _)| committed);
     config.notify_change(changed_session);
-    calls::notify(config, context.call());
-    for key in callers.iter().flatten() {
+    for key in call.iter().chain(callers.iter().flatten()) {
         calls::notify_key(config, key);
     }
     let published = context.observer.committed(&result, began.elapsed());
@@ -120,21 +183,26 @@ pub(super) async fn commit(
         Box::pin(unapplied.report(endpoint, &context.facts.identified)).await;
     }
     *context.live = after;
-    Ok(Step::Settled)
+    Ok((committed, version))
 }
 
-/// `answered` is the commit with a response for NimBus's resolver or a requester. The decision matters more than the
-/// response, so a refused commit is tried again without it. A SQL transaction has only one try.
+/// The decision matters more than the response in `answered`, so a refused commit is tried again without it. A SQL
+/// transaction has only one try.
 async fn submit(
     context: &DeliveryContext<'_, '_>,
     commit: Commit,
     answered: Option<Commit>,
-) -> Result<Committed, CommitError> {
+    saved_key: Option<&str>,
+) -> Result<(Committed, Option<Version>), CommitError> {
     let (claim, delivery, arrival) = (&context.claim, context.delivery, context.facts.arrival());
-    let Some(answered) = answered else { return claim.commit_one(delivery, arrival, commit).await };
-    match claim.commit_one(delivery, arrival, answered).await {
+    let commit_one = async |commit| match saved_key {
+        Some(key) => claim.claim.save(decided(delivery, arrival, commit), key).await,
+        None => Ok((claim.commit_one(delivery, arrival, commit).await?, None)),
+    };
+    let Some(answered) = answered else { return commit_one(commit).await };
+    match commit_one(answered).await {
         Err(CommitError::Refused(why)) if commit.write().is_none_or(|write| write.unit.transaction.is_none()) => {
-            let committed = claim.commit_one(delivery, arrival, commit).await?;
+            let committed = commit_one(commit).await?;
             let config = &claim.endpoint.config;
             match config.resolver {
                 Some(_) => resolver::log_unanswered(config, arrival, &why),

@@ -32,6 +32,9 @@ pub(super) fn conclude(context: &DeliveryContext<'_, '_>, run: &mut Run, attempt
         is_in_doubt: *is_in_doubt,
     };
     let known = Known { now: endpoint.now(), call: context.call(), ..context.known.clone() };
+    if context.has_saved {
+        return Concluded::Commit(machine::conclude_saved(&endpoint.rules, arrival, &known, ended));
+    }
     if known.call.is_none() && ended.reply.is_some() {
         warn!(endpoint = %endpoint.config.name, event = %arrival.event_id, "the reply to $caller is dropped, because the message was not sent as a call");
     }

@@ -49,6 +49,8 @@ pub(super) struct DeliveryContext<'a, 'm> {
     pub(super) conflicts: u32,
     /// How often the message has run in this delivery.
     pub(super) runs: u32,
+    /// Its turn has saved, which has decided its event.
+    pub(super) has_saved: bool,
     pub(super) memos: Arc<RunMemos>,
     pub(super) locks: Arc<RunLocks>,
     pub(super) sql_history: Arc<RunHistory>,
@@ -93,6 +95,7 @@ impl<'a, 'm> DeliveryContext<'a, 'm> {
             admission: None,
             conflicts: 0,
             runs: 0,
+            has_saved: false,
             memos: memos.lock().take().unwrap_or_default(),
             locks: RunLocks::new(&claim.endpoint.key_locks),
             sql_history: Arc::new(RunHistory::new(hash((config.name.as_str(), arrival.event_type.as_str())))),

@@ -5,6 +5,8 @@
 //! 3. [`conclude`] asks the machine what the run's result means.
 //! 4. [`commit`] applies the decision, or stages it in a [`Batch`].
 //!
+//! A workflow's turn can [`save`] during its run, which applies steps 3 and 4 to its progress so far.
+//!
 //! If an attempt fails before it takes effect, [`recover`] chooses between another attempt and a redelivery.
 //!
 //! Several modules at the crate's root guard this path. `limits` applies rate and concurrency limits, `contention`
@@ -23,6 +25,7 @@ mod last_try;
 mod recover;
 mod run;
 mod runner;
+mod save;
 mod service;
 mod store_errors;
 mod unapplied;

@@ -8,7 +8,10 @@ use sprag_engine::CommitError;
 use tracing::debug;
 
 use super::{context::DeliveryContext, run::Run, store_errors};
-use crate::{context::Step, workflows::WorkflowRecords};
+use crate::{
+    context::Step,
+    workflows::{PlannedTurn, WorkflowRecords},
+};
 
 pub(super) enum Recovery {
     TryAgain,
@@ -83,7 +86,7 @@ async fn is_outdated(context: &DeliveryContext<'_, '_>, error: &CommitError) -> 
     match (error, context.call()) {
         (CommitError::EventChanged, _) => true,
         // After an error, gathering the facts again waits for the store.
-        (CommitError::StateConflict, Some(call)) => {
+        (CommitError::StateConflict, Some(call)) if !context.has_saved => {
             let records = context.claim.endpoint.config.call_records();
             !records.reread(call).await.is_ok_and(|now| now.version == call.version)
         }
@@ -94,8 +97,10 @@ async fn is_outdated(context: &DeliveryContext<'_, '_>, error: &CommitError) -> 
 /// A deployment can move a waiting workflow to its version, and an erasure can delete it.
 async fn has_workflow_changed(context: &DeliveryContext<'_, '_>) -> bool {
     let records = WorkflowRecords(&context.claim.endpoint.config);
-    for seen in context.workflow.map_or(&[][..], |workflow| &workflow.records) {
-        if !records.read(seen.key.clone()).await.is_ok_and(|now| now.version == seen.version) {
+    let Some(workflow) = context.workflow else { return false };
+    let saved = workflow.turn.as_ref().and_then(PlannedTurn::saved_version);
+    for seen in &*workflow.records {
+        if !records.read(seen.key.clone()).await.is_ok_and(|now| now.version == saved.unwrap_or(seen.version)) {
             return true;
         }
     }

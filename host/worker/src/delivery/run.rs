@@ -15,11 +15,19 @@ use sprag_engine::{CommitError, commit_error};
 use sprag_runtime::{RequestGate, RunInput, RunOutput, RunSql, StateReader, waiting};
 use tracing::warn;
 
-use super::{admission, context::DeliveryContext, interruption, runner::Runner, service::ServiceRun, store_errors};
+use super::{
+    admission,
+    context::DeliveryContext,
+    interruption,
+    runner::Runner,
+    save::{DeliverySaver, Unsaved},
+    service::ServiceRun,
+    store_errors,
+};
 use crate::{
     config::EndpointConfig,
     contention::LockingReader,
-    context::Step,
+    context::{ClaimContext, Step},
     endpoint::Endpoint,
     facts::Facts,
     handlers::RunSummary,
@@ -92,7 +100,12 @@ pub(super) async fn run<'r>(
             }
         }
     };
-    run.store_error().map_or(Ok(Ran::Finished(run)), Err)
+    match run.store_error() {
+        Some(error) => Err(error),
+        // The event has completed, so the failure is left to a wake.
+        None if context.has_saved && run.output.end != End::Done => Ok(Ran::Stop(Step::Repeat)),
+        None => Ok(Ran::Finished(run)),
+    }
 }
 
 /// Why a run has to be repeated before its result counts.
@@ -143,17 +156,29 @@ async fn execute(
         (receipt, precedes_skip) = (ended.receipt, ended.precedes_skip);
         (ended.output, runner.summary())
     } else {
-        let running = pin!(runner.run(fence, run_resources(context, transaction.clone()), context.runs > 1, input));
-        match &request_gate {
-            _ if speculative => match tokio::time::timeout(shared_commit::MAX_WAIT, running).await {
-                Ok((output, summary)) if !output.external => (output, summary),
-                _ => return Ok(Err(Obstacle::Batch)),
-            },
-            Some(gate) => {
-                let output = fence.flush_before_requests(gate, running).await;
-                output.inspect_err(|_| transaction.iter().for_each(|transaction| transaction.end()))?
+        let (resources, is_repeated) = (run_resources(context, transaction.clone()), context.runs > 1);
+        let mut saver = DeliverySaver::new(context, attempt, started_at, transaction.clone());
+        let finished = {
+            let running = pin!(runner.run(fence, resources, &mut saver, is_repeated, input));
+            match &request_gate {
+                _ if speculative => match tokio::time::timeout(shared_commit::MAX_WAIT, running).await {
+                    Ok((output, summary)) if !output.external => (output, summary),
+                    _ => return Ok(Err(Obstacle::Batch)),
+                },
+                Some(gate) => {
+                    let output = fence.flush_before_requests(gate, running).await;
+                    output.inspect_err(|_| transaction.iter().for_each(|transaction| transaction.end()))?
+                }
+                None => running.await,
             }
-            None => running.await,
+        };
+        match saver.finish() {
+            None => finished,
+            Some(Unsaved::Lock) => return Ok(Err(Obstacle::Lock)),
+            Some(Unsaved::Commit(mut run, error)) => {
+                run.failed_save = Some(error);
+                return Ok(Ok(*run));
+            }
         }
     };
 
@@ -165,10 +190,13 @@ async fn execute(
             _ => Obstacle::Lock,
         }));
     }
-    count_for_limits(context, &output, &summary);
+    let endpoint = context.claim.endpoint;
+    if !output.is_outage {
+        count_for_limits(context.claim, &summary);
+        record_capacity(endpoint, &output, &summary);
+    }
     report_run(context, &output, &summary, attempt);
     rollback.disarm();
-    let endpoint = context.claim.endpoint;
     let mut run = Run::new(output, summary, started_at, transaction);
     (run.receipt, run.precedes_skip) = (receipt, precedes_skip);
     let mut run = run.prepare_commit(endpoint, context.facts.arrival());
@@ -268,7 +296,7 @@ fn state_reader(context: &DeliveryContext<'_, '_>, speculative: bool) -> Arc<dyn
 }
 
 /// Passes the run's effects to its locks. Returns false if the run has to be repeated.
-async fn end_run(context: &DeliveryContext<'_, '_>, output: &RunOutput, summary: &RunSummary) -> bool {
+pub(super) async fn end_run(context: &DeliveryContext<'_, '_>, output: &RunOutput, summary: &RunSummary) -> bool {
     let has_succeeded =
         matches!(output.end, End::Done | End::Handoff { .. }) && summary.steps.iter().all(|step| step.error.is_none());
     let has_diverged = context.memos.take_divergence();
@@ -276,20 +304,24 @@ async fn end_run(context: &DeliveryContext<'_, '_>, output: &RunOutput, summary:
     context.locks.end_run(unit, &context.memos).await && !has_diverged
 }
 
-fn count_for_limits(context: &DeliveryContext<'_, '_>, output: &RunOutput, summary: &RunSummary) {
-    let endpoint = context.claim.endpoint;
-    if output.is_outage {
-        return;
+pub(super) fn count_for_limits(claim: ClaimContext<'_>, summary: &RunSummary) {
+    if claim.endpoint.config.limiter.is_some() && summary.counts_for_limits() {
+        claim.permit.lock().iter_mut().for_each(Permit::count_run);
     }
-    if endpoint.config.limiter.is_some() && summary.counts_for_limits() {
-        context.claim.permit.lock().iter_mut().for_each(Permit::count_run);
-    }
+}
+
+pub(super) fn record_capacity(endpoint: &Endpoint, output: &RunOutput, summary: &RunSummary) {
     if let Some(end) = summary.observed_end(&output.end).filter(|_| !output.store_failed) {
         endpoint.capacity.record(&end, output.external);
     }
 }
 
-fn report_run(context: &mut DeliveryContext<'_, '_>, output: &RunOutput, summary: &RunSummary, attempt: u32) {
+pub(super) fn report_run(
+    context: &mut DeliveryContext<'_, '_>,
+    output: &RunOutput,
+    summary: &RunSummary,
+    attempt: u32,
+) {
     context.observer.ran(summary, attempt, output.took);
     if output.log_dropped > 0 {
         warn!(
@@ -318,6 +350,8 @@ pub(super) struct Run {
     /// Set if a service's job has ended. Its worker keeps the result until this is settled.
     pub(super) receipt: Option<Receipt>,
     transaction: Option<Arc<Transaction>>,
+    /// The run is part of a turn, and its commit has already been tried.
+    failed_save: Option<CommitError>,
 }
 
 impl Drop for Run {
@@ -328,17 +362,26 @@ impl Drop for Run {
 }
 
 impl Run {
-    fn new(
+    pub(super) fn new(
         output: RunOutput,
         summary: RunSummary,
         started_at: Timestamp,
         transaction: Option<Arc<Transaction>>,
     ) -> Self {
-        Self { output, summary, reply: None, started_at, precedes_skip: false, receipt: None, transaction }
+        Self {
+            output,
+            summary,
+            reply: None,
+            started_at,
+            precedes_skip: false,
+            receipt: None,
+            transaction,
+            failed_save: None,
+        }
     }
 
     /// Separates the reply, addresses the outgoing messages, and ends a transaction that the commit does not need.
-    fn prepare_commit(mut self, endpoint: &Endpoint, arrival: &Arrival) -> Self {
+    pub(super) fn prepare_commit(mut self, endpoint: &Endpoint, arrival: &Arrival) -> Self {
         self.reply = Reply::take(&mut self.output.unit);
         if !matches!(self.output.end, End::Done | End::Handoff { .. }) {
             // At once, because on the embedded engine the transaction holds the writer.
@@ -385,8 +428,9 @@ impl Run {
     }
 
     /// A failure of the store during the run is treated like a failed commit, so that an outage uses up no deliveries.
-    fn store_error(&self) -> Option<CommitError> {
+    pub(super) fn store_error(&mut self) -> Option<CommitError> {
         match &self.output.end {
+            _ if self.failed_save.is_some() => self.failed_save.take(),
             End::Transient { text, .. } if self.output.store_failed => Some(CommitError::Unavailable(text.clone())),
             _ => self.had_sql_conflict().then_some(CommitError::StateConflict),
         }

@@ -26,6 +26,9 @@ pub enum WorkflowError {
     /// The store has failed during a step, or has found a conflict.
     #[error("{text}")]
     Interrupted { text: String, store_failed: bool },
+    /// The delivery knows the cause.
+    #[error("the turn could not save")]
+    Unsaved,
     #[error("the host had no memory for a step")]
     LackedMemory,
     /// The function has failed, or its commands cannot be followed.
@@ -63,6 +66,7 @@ impl WorkflowError {
         match self {
             Self::Store(_) | Self::Transport(_) => RunOutput { store_failed: true, ..not_run(End::transient(text)) },
             Self::Interrupted { store_failed, .. } => RunOutput { store_failed, ..not_run(End::transient(text)) },
+            Self::Unsaved => not_run(End::transient(text)),
             Self::LackedMemory => RunOutput::without_memory(Duration::ZERO, true),
             Self::Unreadable { .. } | Self::Missing(_) | Self::Message(_) => {
                 not_run(End::failed(kind::UNAVAILABLE, text))

@@ -33,7 +33,7 @@ use crate::handlers::{self, Resolved};
 pub(crate) struct WorkflowFacts {
     /// As they were read. The commit is conditional on those that it changes.
     pub(crate) records: Arc<[StoredWorkflow]>,
-    /// The first record is that of the delivery's [`machine::workflow_slot`].
+    /// The first record is that of the delivery's [`machine::workflow_slot`], or the one whose wake it carries.
     has_slot: bool,
     /// Runs in place of the handler that claims the message's type.
     pub(crate) turn: Option<PlannedTurn>,
@@ -143,7 +143,13 @@ pub(crate) async fn route(
     if let (Some(session), Some(slot)) = (session, slot) {
         records.push(prefetched.read(services, keys::record(session, slot)).await?);
     }
+    if let Some(session) = session.filter(|_| records.is_empty()) {
+        records.extend(find_carried(services, arrival, known, selected, session).await?);
+    }
     let has_slot = !records.is_empty();
+    if records.iter().filter_map(|stored| stored.workflow.as_ref()).any(|it| it.is_carried_by(&arrival.event_id)) {
+        return Ok(WorkflowFacts { records: records.into(), has_slot, turn: None });
+    }
     if passes_block {
         match records.first_mut().and_then(|stored| stored.workflow.as_mut()).filter(|it| it.has_running_steps()) {
             Some(workflow) => workflow.is_draining = true,
@@ -199,8 +205,6 @@ pub(crate) async fn route(
         (_, Some(version)) => (version.handler.clone(), Digest::parse(&version.digest).unwrap_or(Digest([0; 32]))),
         (_, None) => ("workflows".into(), Digest([0; 32])),
     };
-    // A limit counts each step. A redelivered message may be the one that crashed a host.
-    let may_run_ahead = services.config.limiter.is_none() && machine::may_run_ahead(arrival, state);
     let turn = PlannedTurn {
         services: Arc::clone(services),
         step_tries: Arc::clone(step_tries),
@@ -208,10 +212,45 @@ pub(crate) async fn route(
         role,
         name,
         digest,
-        may_run_ahead,
+        is_first_delivery: machine::may_run_ahead(arrival, state),
+        can_carry_wake: can_carry_wake(services, arrival),
+        handler_changes: *services.handlers.changes().borrow(),
+        saved: None.into(),
         is_cancelled: false.into(),
     };
     Ok(WorkflowFacts { turn: Some(turn), ..facts })
+}
+
+/// After a crash, the message must still be there, and must still count: a timer ends with its first commit.
+fn can_carry_wake(services: &WorkflowServices, arrival: &Arrival) -> bool {
+    let (config, message) = (&services.config, &arrival.message);
+    let has_no_default_ttl =
+        || config.transport.step_support().is_some_and(|it| matches!(it.has_default_ttl(&config.source), Ok(false)));
+    message.time_to_live.is_none() && !message.is_timer() && (message.is_for_workflow() || has_no_default_ttl())
+}
+
+/// The workflow that this message has started, if that turn was interrupted after a save.
+async fn find_carried(
+    services: &WorkflowServices,
+    arrival: &Arrival,
+    known: &Known<'_>,
+    selected: &Resolved,
+    session: &SessionId,
+) -> Result<Option<StoredWorkflow>, Error> {
+    if known.answer.outcome.as_ref().is_none_or(|stored| stored.outcome != Outcome::Completed) {
+        return Ok(None);
+    }
+    let stored = services.handlers.stored_workflows(&services.config.name);
+    let definitions = || own_definitions(selected).iter().chain(stored.iter().flat_map(|stored| stored.iter()));
+    for name in handlers::names(&services.config.formats, arrival) {
+        if definitions().any(|definition| definition.event_type == name) {
+            let record = services.records().read(keys::record(session, &keys::slot(&name))).await?;
+            if record.workflow.as_ref().is_some_and(|workflow| workflow.is_carried_by(&arrival.event_id)) {
+                return Ok(Some(record));
+            }
+        }
+    }
+    Ok(None)
 }
 
 fn trigger_of(wake: &Arrival, repair: Option<SignalRepair>, is_requested: bool) -> Trigger {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sprag_core::{seal::Seal, time::Timestamp};
 use sprag_runtime::RunInput;
 
-use super::{cache::WorkflowCache, records::WorkflowRecords, step_kinds::StepKinds};
+use super::{cache::WorkflowCache, records::WorkflowRecords};
 use crate::{admission::capacity::Load, config::EndpointConfig, handlers::Handlers};
 
 pub(crate) struct WorkflowServices {
@@ -14,7 +14,6 @@ pub(crate) struct WorkflowServices {
     pub(super) seal: Seal,
     pub(super) load: Arc<Load>,
     pub(super) unsupported: Option<&'static str>,
-    pub(super) step_kinds: StepKinds,
     pub(crate) cache: Arc<WorkflowCache>,
 }
 
@@ -34,7 +33,6 @@ impl WorkflowServices {
             load,
             cache,
             unsupported: unsupported_reason(config.is_atomic(), has_sessions),
-            step_kinds: StepKinds::default(),
         }
     }
 

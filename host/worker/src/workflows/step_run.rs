@@ -16,7 +16,6 @@ pub(super) fn input_for(ticket: &StepTicket, start: &RunInput, delivery: &RunInp
         id_seed: Some(ticket.seed.clone()),
         trace: delivery.trace.clone().or_else(|| delivery.message.trace()),
         record_success: delivery.record_success,
-        speculative: ticket.is_ahead,
         step: Some(Arc::new(StepInput { id: ticket.due.id, name, timeout: ticket.timeout })),
         ..start.clone()
     }

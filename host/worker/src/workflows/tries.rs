@@ -41,10 +41,6 @@ pub(super) struct EndedTry {
 }
 
 impl EndedTry {
-    pub(super) fn has_returned(&self) -> bool {
-        matches!(self.result, StepResult::Returned { .. })
-    }
-
     /// Whether the commit needs nothing of it but its return value.
     pub(super) fn is_only_value(&self) -> bool {
         matches!(&self.result, StepResult::Returned { unit, .. } if unit.is_empty())
@@ -103,7 +99,7 @@ impl Tries {
         self.obsolete = all.filter(|it| !it.is_awaited_by(workflow)).map(|it| it.ticket.due.id).collect();
     }
 
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         let obsolete = std::mem::take(&mut self.obsolete);
         self.retain(|it| !obsolete.contains(&it.ticket.due.id));
         self.taken.clear();

@@ -49,7 +49,6 @@ struct State {
     adoption: Option<Arc<Adoption>>,
     /// Set while the try waits for a turn.
     requested_at: Option<Instant>,
-    delay: Duration,
     is_released: bool,
     /// The queries of a released try.
     transaction: Option<Transaction>,
@@ -82,7 +81,7 @@ impl TurnAccess {
         }
         let adoption = Adoption { state: Arc::clone(&delivery.state), sql: delivery.sql.clone(), at: Instant::now() };
         state.adoption = Some(Arc::new(adoption));
-        state.delay += state.requested_at.take().map(|at| at.elapsed()).unwrap_or_default();
+        state.requested_at = None;
         state.is_released = false;
         self.adoptions.notify_waiters();
     }
@@ -108,11 +107,6 @@ impl TurnAccess {
 
     pub(super) fn is_released(&self) -> bool {
         self.state.lock().is_released
-    }
-
-    /// How long the try has waited for its turns.
-    pub(super) fn delay(&self) -> Duration {
-        self.state.lock().delay
     }
 
     fn adoption(&self) -> Option<Arc<Adoption>> {

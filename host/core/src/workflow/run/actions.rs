@@ -9,7 +9,7 @@ use crate::{
     message::Message,
     outcome::{self, Failure},
     problem::Problem,
-    run::{End, TurnFailure},
+    run::{End, TurnFailure, Version},
     seal::Seal,
     time::Timestamp,
     workflow::{
@@ -58,8 +58,10 @@ pub trait TurnContext {
     fn seal(&self) -> &Seal;
     /// Whether the function's instance is alive, and would continue exactly as a replay would.
     fn can_continue(&self) -> bool;
-    /// Whether the commit has room for another step, and the one with this name is likely to have no outside effect.
-    fn may_share_commit(&self, step: &str) -> bool;
+    /// Whether the turn may [save](Action::Save), and continue with further steps.
+    fn may_save(&self) -> bool;
+    /// Whether that save can wait until the next try needs it, so that steps without outside effects share a commit.
+    fn may_run_ahead(&self) -> bool;
     /// Whether further tries may begin that outlive this turn.
     fn may_overlap(&self) -> bool;
     /// A running step whose try has returned without effects, if the commit has room for its result.
@@ -84,6 +86,8 @@ pub enum Action {
         resolution: Resolution,
     },
     TryStep(StepTicket),
+    /// Commit the changes so far without settling the message, unless the turn has to end. These steps begin next.
+    Save(Vec<OperationId>),
     /// Start those of the tries that are not in flight, and wait until one ends. The others continue after the turn.
     AwaitSteps(RunningSteps),
     ReadSignal(SignalSlot),
@@ -121,6 +125,8 @@ pub enum Event {
         ended: Timestamp,
         result: TryResult,
     },
+    /// The record's new version. `None`: the turn has to end instead.
+    Saved(Option<Version>),
     /// No try had ended by this time.
     StillRunning(Timestamp),
     SignalRead(SignalSlot, KeptSignal),
@@ -151,7 +157,7 @@ pub struct StepTicket {
     pub key: String,
     /// Determines the ids of its published messages.
     pub seed: String,
-    /// The turn has uncommitted changes, so the try must end before its first outside effect.
+    /// The turn has uncommitted changes, which it has to save before the try's first outside effect.
     pub is_ahead: bool,
     /// `None`: the default.
     pub timeout: Option<Duration>,
@@ -174,7 +180,7 @@ pub enum TryResult {
         text: String,
         retry_after: Option<Duration>,
     },
-    /// It does not count: a try ahead has not returned, or a forced cancellation has aborted it.
+    /// It does not count: the turn had to end instead of saving, or a forced cancellation has aborted it.
     Discarded,
 }
 

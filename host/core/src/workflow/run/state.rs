@@ -33,6 +33,8 @@ pub struct TurnRun {
     pub(super) settings: Settings,
     pub(super) progress: Progress,
     pub(super) has_run_ahead: bool,
+    /// Its event has completed, so only a later wake can fail.
+    pub(super) has_saved: bool,
     /// A try has taken time, during which messages may have been queued.
     pub(super) has_waited_for_try: bool,
     /// It has waited for the running steps, and none has ended.
@@ -117,6 +119,8 @@ pub(super) enum Stage {
     Reload,
     Agenda,
     AwaitSteps(RunningSteps),
+    /// Precedes the next steps of a turn that has changes.
+    Save,
     CheckInput(Timestamp),
     ReadAnswer(Due, String),
     Offer(Offer),
@@ -175,6 +179,7 @@ impl TurnRun {
             settings: Settings::default(),
             progress: Progress::None,
             has_run_ahead: false,
+            has_saved: false,
             has_waited_for_try: false,
             has_awaited_steps: false,
             is_spent: false,
@@ -192,8 +197,13 @@ impl TurnRun {
         &self.history
     }
 
-    /// Whether the turn has recorded a try.
-    pub fn has_tried(&self) -> bool {
+    /// Whether the turn is a start that has stored nothing, and has recorded no try.
+    pub fn is_only_start(&self) -> bool {
+        self.trigger == Trigger::Start && !self.has_tried()
+    }
+
+    /// Whether the turn has recorded a try since its last save.
+    pub(super) fn has_tried(&self) -> bool {
         self.progress == Progress::Tried
     }
 
@@ -226,9 +236,10 @@ impl TurnRun {
                 Next::Act(Action::Replay)
             }
             Stage::Agenda if self.turn.workflow.is_concluding() => self.take_from_agenda(context)?,
-            Stage::Agenda | Stage::Deliver(_) if !is_live => Next::Enter(Stage::Close),
+            Stage::Agenda | Stage::Save | Stage::Deliver(_) if !is_live => Next::Enter(Stage::Close),
             Stage::Agenda => self.take_from_agenda(context)?,
             Stage::AwaitSteps(steps) => Next::Act(Action::AwaitSteps(steps.clone())),
+            Stage::Save => self.save_or_close(context),
             Stage::CheckInput(until) => Next::Act(Action::CheckInput { until: *until }),
             Stage::ReadAnswer(_, key) => Next::Act(Action::ReadAnswer { key: key.clone() }),
             Stage::Offer(_) if !is_live => Next::Act(Action::Replay),
@@ -264,9 +275,14 @@ impl TurnRun {
                 stage
             }
             (Stage::Agenda | Stage::AwaitSteps(_), Event::Tried { ticket, began, ended, result }) => {
-                self.tried(ticket, began..ended, result, context)
+                self.tried(ticket, began..ended, result)
             }
             (Stage::AwaitSteps(_), Event::StillRunning(now)) => self.continue_beside_steps(now),
+            (Stage::Save, Event::Saved(Some(version))) => {
+                self.continue_after_save(version);
+                Stage::Agenda
+            }
+            (Stage::Save, Event::Saved(None)) => Stage::Close,
             (Stage::CheckInput(until), Event::InputChecked(backlog)) => self.input_checked(until, backlog),
             (Stage::ReadAnswer(due, _), Event::AnswerRead(reply)) => {
                 self.count_work(reply.as_ref().map_or(0, |reply| reply.body.0.len()));

@@ -24,17 +24,14 @@ impl TurnRun {
     /// after a crash then has the same step, with the same key.
     pub(super) fn try_step(&mut self, due: Due, context: &dyn TurnContext) -> Next {
         let workflow = &self.turn.workflow;
-        let is_local = context.may_share_commit(&workflow.operations[&due.id].name);
-        let is_ahead = self.progress != Progress::None;
-        if is_ahead && (workflow.next_step_ahead().is_none() || !is_local) {
-            return Next::Enter(Stage::Close);
-        }
         let has_others = workflow.operations.values().filter(|it| it.scope().is_none()).nth(1).is_some();
         // A try sees the variables as they were after the step's opening, which takes another instance.
         let has_moved_on = !self.history.has_just_opened(due.id);
-        // Every host begins the same steps in a wake, because a lost turn on another one may have sent their requests.
-        let runs_in_turn = || is_ahead || (is_local && self.steps_to_begin(context).iter().all(|id| *id == due.id));
-        if has_moved_on || (has_others && self.may_overlap(context) && !runs_in_turn()) {
+        let is_ahead = self.progress != Progress::None;
+        if is_ahead && (has_others || has_moved_on || !workflow.has_only_local_work() || !context.may_run_ahead()) {
+            return Next::Enter(Stage::Save);
+        }
+        if has_moved_on || (has_others && self.may_overlap(context)) {
             return Next::Enter(self.await_steps(Some(due.id), context));
         }
         Next::Act(Action::TryStep(StepTicket { is_ahead, ..self.ticket(due) }))
@@ -94,10 +91,10 @@ impl TurnRun {
         Stage::AwaitSteps(RunningSteps { tickets, until, awaits_messages: workflow.awaits_messages() })
     }
 
-    /// A turn with changes waits for nothing.
+    /// A turn with changes waits for nothing before it has saved them.
     fn take_ready_result(&self, context: &dyn TurnContext) -> Stage {
         let running = |id| self.turn.workflow.running_tries().into_iter().find(|due| due.id == id);
-        let Some(due) = context.ready_result().and_then(running) else { return Stage::Close };
+        let Some(due) = context.ready_result().and_then(running) else { return Stage::Save };
         let tickets = vec![self.ticket(due)];
         Stage::AwaitSteps(RunningSteps { tickets, until: None, awaits_messages: false })
     }
@@ -108,13 +105,7 @@ impl TurnRun {
         if self.is_suspended() { Stage::Close } else { Stage::Agenda }
     }
 
-    pub(super) fn tried(
-        &mut self,
-        ticket: StepTicket,
-        time: Range<Timestamp>,
-        result: TryResult,
-        context: &dyn TurnContext,
-    ) -> Stage {
+    pub(super) fn tried(&mut self, ticket: StepTicket, time: Range<Timestamp>, result: TryResult) -> Stage {
         let due = ticket.due;
         self.turn.advance_to(time.end);
         self.has_waited_for_try |= !ticket.is_ahead && time.end > time.start;
@@ -127,17 +118,17 @@ impl TurnRun {
             TryResult::Returned(value) => {
                 self.end_try(due.id, time.start, None);
                 self.has_run_ahead |= ticket.is_ahead;
-                self.step_returned(due, value, context)
+                self.step_returned(due, value)
             }
             TryResult::Failed(problem) => {
                 self.end_try(due.id, time.start, Some(&format!("{}: {}", problem.kind, problem.text)));
-                self.step_failed(due, problem, context)
+                self.step_failed(due, problem, ticket.is_ahead)
             }
             TryResult::Error { text, retry_after } => {
                 self.end_try(due.id, time.start, Some(&text));
                 match self.turn.retry_step(due.id, time.start, &text, retry_after) {
                     Ok(()) => self.retry_scheduled(due.id),
-                    Err(failure) => self.step_failed(due, failure.into(), context),
+                    Err(failure) => self.step_failed(due, failure.into(), ticket.is_ahead),
                 }
             }
         };
@@ -155,15 +146,8 @@ impl TurnRun {
         self.is_suspended() || self.turn.workflow.kept_results().next().is_some()
     }
 
-    /// The steps that were opened together with one that has run ahead. They count as begun with it.
-    fn steps_beside(&self, id: OperationId, context: &dyn TurnContext) -> Vec<OperationId> {
-        let mut steps = self.steps_to_begin(context);
-        steps.retain(|other| *other != id && self.history.has_just_opened(*other));
-        if self.turn.workflow.has_running_steps() { Vec::new() } else { steps }
-    }
-
-    fn step_returned(&mut self, due: Due, value: Option<Document>, context: &dyn TurnContext) -> Stage {
-        let must_keep = self.must_keep_outcome() || !self.steps_beside(due.id, context).is_empty();
+    fn step_returned(&mut self, due: Due, value: Option<Document>) -> Stage {
+        let must_keep = self.must_keep_outcome();
         if !must_keep && !self.turn.workflow.has_running_steps() {
             let offer = Offer { due, resolution: Resolution::Returned(value) };
             self.record(offer.clone());
@@ -188,12 +172,9 @@ impl TurnRun {
         if self.is_suspended() { Stage::Close } else { Stage::Agenda }
     }
 
-    fn step_failed(&mut self, due: Due, problem: Problem, context: &dyn TurnContext) -> Stage {
-        // The steps beside it have not begun if it has run within the turn.
-        for id in self.steps_beside(due.id, context) {
-            self.turn.set_running(id, true);
-        }
-        let must_keep = self.must_keep_outcome() || self.turn.workflow.has_kept_failure();
+    fn step_failed(&mut self, due: Due, problem: Problem, is_ahead: bool) -> Stage {
+        // Only a wake can fail for the step, and only one that has nothing else to commit.
+        let must_keep = is_ahead || self.has_saved || self.must_keep_outcome() || self.turn.workflow.has_kept_failure();
         if !must_keep && !self.turn.workflow.has_running_steps() {
             // It is recorded only if the function handles it, so that a resubmission tries the step again.
             return Stage::Offer(Offer { due, resolution: Resolution::Failed(problem) });

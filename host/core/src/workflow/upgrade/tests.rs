@@ -286,7 +286,11 @@ impl TurnContext for Context {
         true
     }
 
-    fn may_share_commit(&self, _: &str) -> bool {
+    fn may_save(&self) -> bool {
+        false
+    }
+
+    fn may_run_ahead(&self) -> bool {
         false
     }
 

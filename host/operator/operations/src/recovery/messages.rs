@@ -83,6 +83,12 @@ impl<'a> MessageSearch<'a> {
         Ok(self.seen.contains(awaited))
     }
 
+    /// A turn that has saved has no wake, but its own message at the head of the session.
+    pub(super) async fn has_active(&self, source: &EntityName, session: &SessionId) -> Result<bool> {
+        let head = self.engine.transport()?.peek(source, Part::Active, Some(session), SequenceNumber(0), 1).await?;
+        Ok(!head.is_empty())
+    }
+
     async fn read_place(&mut self, place: &Place, session: &SessionId) -> Result<()> {
         let transport = self.engine.transport()?;
         // Without an index by session, one read of the whole place serves all later searches.

@@ -53,6 +53,7 @@ impl<'a> RecoveryPass<'a> {
         // A failed event blocks its session, where operators see it.
         if outcome == Some(Outcome::Failed)
             || !self.engine.reread(running).await?.as_ref().is_some_and(needs_wake)
+            || workflow.carrier().is_some() && self.messages.has_active(source, session).await?
             || self.messages.exists(&Awaited::Wake(wake.id.clone()), slice::from_ref(source), session).await?
         {
             return Ok(());

@@ -396,7 +396,7 @@ impl Trail for Way {
                 | Effect::Complete => {}
             }
         }
-        facts.settles = Some(self.settles(settlement));
+        facts.settles = settlement.map(|settlement| self.settles(settlement));
     }
 
     fn has_committed(&self, failure: Option<Stopped<'_>>) {

@@ -23,6 +23,11 @@ impl StepSupport for Engine {
         Ok(first(0).and_then(|head| first(from.0.max(head + 1))).map(SequenceNumber))
     }
 
+    fn has_default_ttl(&self, source: &EntityName) -> Result<bool, Error> {
+        let topology = self.shared.topology();
+        Ok(topology.entities[topology.address(source)?.entity].spec.default_ttl.is_some())
+    }
+
     fn local_steps(&self) -> &LocalSteps {
         &self.inner.steps
     }

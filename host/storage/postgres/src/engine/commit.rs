@@ -139,8 +139,7 @@ impl Fencing for LaneClaim {
         key: &str,
         write: StoreWrite,
     ) -> Result<Option<Version>, sprag_store::Error> {
-        let endpoint = self.endpoint.clone();
-        let request = Arc::new(read_back::Request { endpoint, key: key.to_owned(), version: Mutex::default() });
+        let request = self.read_back(key);
         self.lease.note(delivery, self.prepare_note(write)?, Some(Arc::clone(&request))).await?;
         Ok(*request.version.lock())
     }
@@ -181,12 +180,13 @@ impl Claim for LaneClaim {
     }
 
     async fn commit(&self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
-        let is_batch = batch.len() > 1;
-        match tokio::spawn(self.clone().write(batch)).await {
-            Ok(Err(CommitError::Refused(_))) if is_batch => Err(CommitError::StateConflict),
-            Ok(result) => result,
-            Err(error) => Err(CommitError::Unavailable(format!("the commit was aborted: {error}"))),
-        }
+        self.commit_in_task(batch, None).await
+    }
+
+    async fn save(&self, decided: Decided, key: &str) -> Result<(Committed, Option<Version>), CommitError> {
+        let request = self.read_back(key);
+        let committed = self.commit_in_task(vec![decided], Some(Arc::clone(&request))).await?;
+        Ok((committed, *request.version.lock()))
     }
 
     fn can_delay(&self) -> bool {
@@ -225,13 +225,30 @@ impl LaneClaim {
         Ok(Prepared { is_optimistic, ..Prepared::new(&self.endpoint, write)? })
     }
 
-    async fn write(self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
+    fn read_back(&self, key: &str) -> Arc<read_back::Request> {
+        Arc::new(read_back::Request { endpoint: self.endpoint.clone(), key: key.to_owned(), version: Mutex::default() })
+    }
+
+    async fn commit_in_task(
+        &self,
+        batch: Vec<Decided>,
+        read_back: Option<Arc<read_back::Request>>,
+    ) -> Result<Committed, CommitError> {
+        let is_batch = batch.len() > 1;
+        match tokio::spawn(self.clone().write(batch, Change { read_back, ..Change::default() })).await {
+            Ok(Err(CommitError::Refused(_))) if is_batch => Err(CommitError::StateConflict),
+            Ok(result) => result,
+            Err(error) => Err(CommitError::Unavailable(format!("the commit was aborted: {error}"))),
+        }
+    }
+
+    async fn write(self, batch: Vec<Decided>, mut change: Change) -> Result<Committed, CommitError> {
         let Self { endpoint, lease, had_conflict, .. } = &self;
         if let Some(run_time) = groupable_run_time(&batch) {
             lease.queues.0.commit_groups.join(run_time).await;
         }
         wait_for_database(&lease.queues, lease.remaining()).await;
-        let (mut change, mut writes, mut transaction) = (Change::default(), Vec::new(), None);
+        let (mut writes, mut transaction) = (Vec::new(), None);
         let (is_batch, mut outboxed) = (batch.len() > 1, Vec::new());
         for Decided { delivery, mut message_id, commit } in batch {
             let (delivery, mut target) = (lease.unsettled(delivery.lock).map_err(refused)?, None);

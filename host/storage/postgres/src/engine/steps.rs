@@ -70,6 +70,10 @@ impl StepSupport for Queues {
         Ok(call.submit(&self.0.next_queued, &self.0.pool).await.map_err(transport_error)?.map(SequenceNumber))
     }
 
+    fn has_default_ttl(&self, source: &EntityName) -> Result<bool, Error> {
+        Ok(self.catalog().get(source)?.spec.default_ttl.is_some())
+    }
+
     fn local_steps(&self) -> &LocalSteps {
         self.0.wake.local_steps()
     }

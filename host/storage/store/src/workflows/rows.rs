@@ -160,13 +160,16 @@ fn counted_rows(endpoint: &EndpointName, workflow: &Workflow) -> Vec<IndexRow> {
         waits.entry(wait).or_insert(opened_at);
     }
     let wait_count = match waits.len() {
+        // A turn that saves is at each step only briefly, and its rows stay the same for all of them.
+        _ if workflow.carrier().is_some() => WaitCount::Many,
         0 => WaitCount::Zero,
         1 => WaitCount::One,
         2..=MAX_ROWS_OF_A_KIND => WaitCount::Several,
         _ => WaitCount::Many,
     };
     if wait_count == WaitCount::Many {
-        waits = BTreeMap::from_iter(waits.into_values().min().map(|oldest| (WaitName::default(), oldest)));
+        let oldest = workflow.carrier().map(|_| workflow.started_at).or(waits.into_values().min());
+        waits = BTreeMap::from_iter(oldest.map(|oldest| (WaitName::default(), oldest)));
     }
     let version = workflow.version.as_ref();
     let row = |wait: Option<WaitName>, since: Timestamp, due_at: Option<Timestamp>| {

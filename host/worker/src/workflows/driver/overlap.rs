@@ -183,12 +183,9 @@ impl Driver<'_> {
         let ticket = tried.ticket.clone();
         let input = Arc::clone(&tried.input);
         self.delivery.adopt_memo(&input);
-        let delay = tried.access.delay();
         self.may_join_results &= ended.is_only_value() && !tried.access.is_adopted();
         self.tries.remember(tried, &ended);
-        let kind = self.review(run.turn(), &ticket, &input, &mut ended, delay);
-        self.accept_alone(&mut ended, kind).await;
-        self.report(run.turn(), ticket, ended)
+        self.report(run.turn(), ticket, &input, ended).await
     }
 
     async fn take_back(&mut self, mut instance: Instance, workflow: &Workflow) {

@@ -14,7 +14,7 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{
-    RunInput,
+    PendingRequest, RunInput,
     workflow::{FunctionError, Moment, Response, Signal, StepResult, WorkflowFunction},
 };
 
@@ -107,16 +107,17 @@ impl WorkflowFunction for FakeFunction {
         let Operation::Step { name, .. } = self.operation(id) else { panic!("operation {id} is not a step") };
         assert!(id > self.last_earlier_id, "the instance has continued since it opened the step {name}");
         self.was_try_local = self.program.is_local(&self.context, &name);
-        if input.speculative && !self.was_try_local {
-            self.program.observe_abort();
-            self.future = None;
-            return StepResult::Error { text: "aborted".to_owned(), retry_after: None };
+        // An instance ends with a try that is aborted.
+        let future = self.future.take();
+        if !self.was_try_local {
+            let request = PendingRequest { input: &input, reads: &[], is_repeatable: true };
+            assert!(input.state.may_send_request(&request).await, "a request without reads needs no lock");
         }
         let step = StepTry { context: self.context.clone(), name, id, key, input, seen: self.seen.clone() };
         let program = Arc::clone(&self.program);
         let result = program.step(step).await;
-        if matches!(result, StepResult::Returned { .. }) && program.replays_after_steps(&self.context) {
-            self.future = None;
+        if !(matches!(result, StepResult::Returned { .. }) && program.replays_after_steps(&self.context)) {
+            self.future = future;
         }
         result
     }

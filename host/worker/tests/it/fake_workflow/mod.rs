@@ -39,16 +39,13 @@ pub(crate) trait Program: Send + Sync + 'static {
 
     async fn step(&self, step: StepTry) -> StepResult;
 
-    /// Whether the step sends no request. Any other is ended if it is speculative, as in the runtime.
+    /// Whether the step sends no request. Any other first asks whether it may send one, as in the runtime.
     fn is_local(&self, context: &Context, name: &str) -> bool;
 
     /// The handler's only environment variable.
     fn setting(&self) -> Option<u8> {
         None
     }
-
-    /// Called for a step that is ended before its request.
-    fn observe_abort(&self) {}
 
     /// Called before an instance continues with the last of `seen`.
     fn observe(&self, _context: &Context, _seen: &[Seen], _is_replay: bool) {}

@@ -8,6 +8,7 @@ use std::{
     },
 };
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
@@ -21,7 +22,7 @@ use sprag_core::{
     workflow::{Definition, Ending, Phase, Workflow},
 };
 use sprag_macros::async_trait;
-use sprag_runtime::{RunInput, workflow::StepResult};
+use sprag_runtime::{PendingRequest, RunInput, workflow::StepResult};
 use sprag_store::query::{EventFilter, Page};
 use sprag_transport::{Part, Peeked};
 use sprag_worker::workflows::WorkflowRecords;
@@ -48,6 +49,19 @@ pub(super) const UNREACHABLE: &str = "unreachable";
 /// Steps whose names begin with this increment the state key of that name, after their request.
 pub(super) const COUNTER: &str = "count";
 
+/// Reads the counter before its request. List it as local, because it asks by itself whether it may send.
+pub(super) const READ_THEN_REQUEST: &str = "count, then request";
+
+async fn read_counter(input: &RunInput) -> (Bytes, StateRead) {
+    let (value, version) =
+        input.state.get(&input.endpoint, COUNTER).await.expect("the store answers").unwrap_or_default();
+    (value, StateRead::Key { key: COUNTER.to_owned(), version })
+}
+
+fn counter_write(value: &[u8]) -> StateWrite {
+    StateWrite { key: COUNTER.to_owned(), value: Some(Bytes::copy_from_slice(value)), ttl: None }
+}
+
 type Function = Box<dyn Fn(Context) -> BoxFuture<'static, Result<Ending, Raised>> + Send + Sync>;
 
 /// A step publishes and returns its name.
@@ -68,6 +82,12 @@ struct Recorder {
 impl Recorder {
     async fn run(&self, name: &str, key: String, input: &RunInput) -> Result<UnitOfWork, Failure> {
         self.tries.lock().push((name.to_owned(), key));
+        let reads_first = name == READ_THEN_REQUEST;
+        let early_count = if reads_first { Some(read_counter(input).await) } else { None };
+        if let Some((_, read)) = &early_count {
+            let request = PendingRequest { input, reads: std::slice::from_ref(read), is_repeatable: true };
+            assert!(input.state.may_send_request(&request).await, "no other run has a lock");
+        }
         let mut held = self.held.subscribe();
         held.wait_for(|held| !held.contains(name)).await.expect("the recorder has the sender");
         if self.broken.lock().contains(name) {
@@ -75,14 +95,12 @@ impl Recorder {
         }
         let mut unit = effects(input, name);
         if name.starts_with(COUNTER) {
-            let (value, version) =
-                input.state.get(&input.endpoint, COUNTER).await.expect("the store answers").unwrap_or_default();
-            unit.reads.push(StateRead::Key { key: COUNTER.to_owned(), version });
-            unit.writes.push(StateWrite {
-                key: COUNTER.to_owned(),
-                value: Some([&value, &b"+"[..]].concat().into()),
-                ttl: None,
-            });
+            let (value, read) = match early_count {
+                Some(found) => found,
+                None => read_counter(input).await,
+            };
+            unit.reads.push(read);
+            unit.writes.push(counter_write(&[&value, &b"+"[..]].concat()));
         }
         if self.misdirected.lock().contains(name) {
             unit.outgoing[0].entity = "nowhere".into();
@@ -262,6 +280,18 @@ impl Fixture {
         self.recorder.tries.lock().iter().map(|(_, key)| key).collect::<BTreeSet<_>>().len()
     }
 
+    pub(super) async fn counter(&self) -> usize {
+        let found = self.world.store.state_get(&self.world.endpoint.name, COUNTER).await.expect("the store answers");
+        found.map_or(0, |found| found.value.len())
+    }
+
+    /// Writes without a lock, as an operator does.
+    pub(super) async fn set_counter(&self, count: usize) {
+        let unit = UnitOfWork { writes: vec![counter_write("+".repeat(count).as_bytes())], ..UnitOfWork::default() };
+        let write = StoreWrite { unit, ..StoreWrite::default() };
+        self.world.store.write(&self.world.endpoint.name, write).await.expect("the store answers");
+    }
+
     /// The names of the steps that have committed.
     pub(super) async fn published(&self) -> Vec<String> {
         let name = |peeked: &Peeked| match &peeked.message.body {
@@ -330,7 +360,7 @@ impl Fixture {
         self.until_workflow(session, has_ended).await.phase
     }
 
-    /// Each committed turn is one event.
+    /// Each delivery is one event.
     pub(super) async fn count_events(&self, session: &str) -> usize {
         let filter = EventFilter { session: Some(session.into()), ..EventFilter::default() };
         self.world.store.events(&filter, &Page::default()).await.expect("the store answers").items.len()

@@ -217,7 +217,11 @@ impl TurnContext for Driver {
         self.cart.is_some()
     }
 
-    fn may_share_commit(&self, _: &str) -> bool {
+    fn may_save(&self) -> bool {
+        false
+    }
+
+    fn may_run_ahead(&self) -> bool {
         false
     }
 

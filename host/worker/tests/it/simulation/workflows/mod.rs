@@ -67,7 +67,7 @@ impl Scenario for Workflows {
     }
 
     fn expected_occurrences(_: Topology) -> Vec<&'static str> {
-        [&occurrences::ALL[..], &operator::OCCURRENCES, &mover::OCCURRENCES, &[program::ABORTED_STEP]].concat()
+        [&occurrences::ALL[..], &operator::OCCURRENCES, &mover::OCCURRENCES].concat()
     }
 
     async fn workload(&self, cluster: &Cluster) {

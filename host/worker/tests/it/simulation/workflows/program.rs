@@ -10,7 +10,7 @@ use futures_util::future::join;
 use sprag_core::{
     outcome::Failure,
     run::{End, UnitOfWork},
-    workflow::{Ending, Resolution},
+    workflow::{Ending, Resolution, keys},
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{RunInput, workflow::StepResult};
@@ -36,9 +36,6 @@ pub(super) const SHIPPED: &str = "shipped";
 pub(super) const COMPENSATED: &str = "compensated";
 /// The kind of the planned failures.
 pub(super) const FAILURE_KIND: &str = "planned";
-
-/// An occurrence.
-pub(super) const ABORTED_STEP: &str = "step ended before its request";
 
 /// The handlers of one process.
 pub(super) struct Orders {
@@ -122,19 +119,17 @@ impl Program for Orders {
         self.scenario.plan.order(&context.session).local_steps.contains(name)
     }
 
-    fn observe_abort(&self) {
-        self.scenario.trace.count(ABORTED_STEP);
-    }
-
     async fn step(&self, step: StepTry) -> StepResult {
         let StepTry { context, name, key, input, seen, .. } = step;
         let length = self.scenario.plan.order(&context.session).result_length;
         let version = context.version;
         let seen = lasting(&seen);
-        if !self.is_local(&context, &name) {
-            self.check_durable(&context.session, &name, &seen).await;
+        let is_ahead = !self.is_durable(&context, &seen).await;
+        if is_ahead && !self.is_local(&context, &name) {
+            let violation =
+                format!("requests: {name} of {} began before what led to it had committed", context.session);
+            self.scenario.record.lock().violations.push(violation);
         }
-        let is_ahead = input.speculative;
         let key = Some(key);
         let begun = Try { session: context.session, step: name, key, version, seen, is_ahead, ..Try::default() };
         let (result, label) = self.run(begun).await;
@@ -211,16 +206,16 @@ impl Orders {
         (planned.result, label)
     }
 
-    /// Precedes a request, which may depend on the results of all earlier steps.
-    async fn check_durable(&self, session: &str, step: &str, seen: &[Seen]) {
-        let Some(label) = seen.iter().rev().find_map(step_result) else { return };
+    /// Whether the step before has committed, or for the first step, the start.
+    async fn is_durable(&self, context: &Context, seen: &[Seen]) -> bool {
+        let record =
+            || keys::record(&context.session.as_str().into(), &keys::slot(&context.event_type.as_str().into()));
+        let key = seen.iter().rev().find_map(step_result).unwrap_or_else(record);
         let endpoint = ENDPOINT.into();
-        let read = self.storage.store.state_get(&endpoint, &label);
-        let Ok(stored) = self.process.run(read).await else { return pending().await };
-        if stored.expect(READABLE).is_none() {
-            let violation = format!("requests: {step} of {session} began before {label} had committed");
-            self.scenario.record.lock().violations.push(violation);
-        }
+        let Ok(stored) = self.process.run(self.storage.store.state_get(&endpoint, &key)).await else {
+            return pending().await;
+        };
+        stored.expect(READABLE).is_some()
     }
 
     async fn has_committed(&self, begun: &Try) -> bool {
