@@ -2,7 +2,9 @@
 
 /* global SPRAG_UTIL_SOURCE, spragSourceLines */
 
+import "./abi-message.mjs";
 import "./dates.mjs";
+import { direct } from "./abi-calls.mjs";
 import { engine, hasTasks, queueTask } from "./event-loop.mjs";
 import { runHandler } from "./pending-work.mjs";
 import { findSource } from "./source-lines.mjs";
@@ -47,6 +49,7 @@ Reflect.set(globalThis, Symbol.for("sprag.runtime"), {
   format: util.format,
   util,
   run: runHandler,
+  direct,
   refuse,
   describePlace,
   warmUps,

@@ -73,8 +73,7 @@ pub trait WorkflowFunction: Send {
     /// Tries an open step. The function gets its result only through [`Self::resume`].
     async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult;
 
-    /// Whether the last try has attempted neither HTTP nor SQL. An instance that can tell this also ends a
-    /// [speculative](RunInput::speculative) try before either takes effect.
+    /// Whether the last try has attempted neither HTTP nor SQL.
     fn was_try_local(&self) -> bool {
         false
     }
@@ -91,6 +90,12 @@ pub trait WorkflowFunction: Send {
     /// The digests of the handler's values, and which of them the function has read so far.
     fn settings(&self) -> Settings {
         Settings::default()
+    }
+
+    /// After a try that was undone: in how many lines of 128 bytes the function's memory differs from its image. Unlike a
+    /// time, this measure of the guest's work does not depend on the machine's load.
+    fn changed_lines(&self) -> Option<usize> {
+        None
     }
 
     /// Differs between two loads of one component, which can have different grants and settings.

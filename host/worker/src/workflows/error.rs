@@ -26,6 +26,9 @@ pub enum WorkflowError {
     /// The store has failed during a step, or has found a conflict.
     #[error("{text}")]
     Interrupted { text: String, store_failed: bool },
+    /// The delivery knows the cause.
+    #[error("the turn could not save")]
+    Unsaved,
     #[error("the host had no memory for a step")]
     LackedMemory,
     /// The function has passed this part of its journal before, so the cause is the host's load or its limits.
@@ -68,7 +71,7 @@ impl WorkflowError {
         match self {
             Self::Store(_) | Self::Transport(_) => RunOutput { store_failed: true, ..not_run(End::transient(text)) },
             Self::Interrupted { store_failed, .. } => RunOutput { store_failed, ..not_run(End::transient(text)) },
-            Self::ReplayLimit(_) | Self::NotCopied(_) => not_run(End::transient(text)),
+            Self::Unsaved | Self::ReplayLimit(_) | Self::NotCopied(_) => not_run(End::transient(text)),
             Self::LackedMemory => RunOutput::without_memory(Duration::ZERO, true),
             Self::Unreadable { .. } | Self::Missing(_) | Self::Message(_) => {
                 not_run(End::failed(kind::UNAVAILABLE, text))
