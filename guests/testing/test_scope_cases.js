@@ -183,6 +183,11 @@ export function createCases({ failed, parseJson, stringifyJson, state, Cancelled
       await first;
       return w.step("second", async () => (await first) + 1);
     }),
+    "a step that lets a scope's body end": completes(1, [], async (w) => {
+      let open;
+      w.scope(() => new Promise((resolve) => (open = resolve)));
+      return w.step("open", () => open() ?? 1);
+    }),
     "a step beside an unhandled failure": completes([1, "no"], [10], async (w) => {
       const failure = fail(w);
       await w.sleep(10);

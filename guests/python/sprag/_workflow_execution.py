@@ -155,7 +155,9 @@ class Scope:
 
     def close(self, *, has_failed: bool) -> None:
         self.is_closed = True
-        host.add_request(host.Request_CloseScope(host.ScopeClosing(self.id, has_failed)))
+        # In a unit test, the garbage collector can close a coroutine of an earlier execution.
+        if not self._execution.loop.is_closed():
+            host.add_request(host.Request_CloseScope(host.ScopeClosing(self.id, has_failed)))
 
     def note_failure(self, error: BaseException, operation: HostOperation | None = None) -> None:
         """Of a shielded operation or a nested scope. After the body's end, no code may be left to read it."""

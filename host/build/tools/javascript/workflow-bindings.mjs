@@ -27,16 +27,16 @@ export const bindings = {
 
   /** @type {(id: number, scope: number, name: string) => void} */
   openStep(id, scope, name) {
-    const length = slot.write(name);
     hooks.beforeImport?.();
+    const length = slot.write(name);
     workflow.openStep(id, scope, slot.address, length);
     if (slot.address !== slot.home) finishCall(0);
   },
 
   /** @param {string} text */
   returnJson(text) {
-    const length = slot.write(text);
     hooks.beforeImport?.();
+    const length = slot.write(text);
     workflow.returnJson(slot.address, length);
     if (slot.address !== slot.home) finishCall(0);
   },
