@@ -347,11 +347,11 @@ def test_a_plain_handler_reads_the_progress() -> None:
     [
         (lambda w, _: w.sleep(5), "delay must be a timedelta"),
         (lambda w, _: w.step("pay", 5), "code must be a function"),
-        (lambda w, _: w.receive("Other"), "add it to `receives`"),
+        (lambda w, _: w.receive("Other"), "add it to the workflow's `receives`"),
         (lambda w, _: w.sleep(timedelta(days=3651)), "more than 3650 days"),
         (lambda w, _: w.step("two\nlines", print), "control characters"),
         (lambda w, _: w.receive("Go", key={"id": "x" * 1024}), "at most 1024 bytes"),
-        (lambda w, _: w.receive([]), "must not be empty"),
+        (lambda w, _: w.receive([]), "needs a type"),
         (lambda w, _: w.set_status("x" * 65_535), "the limit is 65536"),
         (lambda w, _: sprag.handoff("job"), "cannot return handoff"),
         (lambda w, _: asyncio.Event().wait(), "waits for something that is not a step"),
