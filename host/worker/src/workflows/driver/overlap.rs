@@ -181,7 +181,7 @@ impl Driver<'_> {
     }
 
     async fn take_result(&mut self, run: &TurnRun, tried: Try, result: TaskResult) -> Result<Event, WorkflowError> {
-        let mut ended = result?;
+        let ended = result?;
         if tried.access.is_released() {
             tried.access.adopt(self.delivery, self.resources);
             self.tries.adopted = Some(tried.ticket.due.id);

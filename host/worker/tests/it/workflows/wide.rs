@@ -8,6 +8,7 @@ use sprag_core::{
     workflow::{ALREADY_ANSWERED, Ending},
 };
 use sprag_store::query::{EventFilter, Page};
+use sprag_worker::workflows::WorkflowRecords;
 use tokio::time::sleep;
 
 use super::fixture::{Fixture, PLAIN, VALUE, completed};
@@ -17,7 +18,7 @@ use crate::{
 };
 
 simulated! {
-    parallel_steps_need_no_replay_and_share_their_turns
+    parallel_steps_need_no_replay_and_share_their_commits
     one_replay_serves_the_steps_that_another_host_has_left
     steps_of_different_responses_need_no_replay
     without_room_for_all_checkpoints_one_replay_serves_several_steps
@@ -66,13 +67,15 @@ async fn finish(fixture: &Fixture, tries: usize) {
     assert_eq!((fixture.tries().len(), fixture.distinct_keys()), (tries, tries));
 }
 
-async fn parallel_steps_need_no_replay_and_share_their_turns() {
+async fn parallel_steps_need_no_replay_and_share_their_commits() {
     let fixture = Fixture::start(Bench::Embedded, join_steps).await;
     fixture.send("o", "start", ORDER, "").await;
     finish(&fixture, STEPS).await;
     assert_eq!(fixture.starts(), 1);
-    let turns = fixture.count_events("o").await;
-    assert!(turns <= STEPS / 25, "{turns}");
+    let records = WorkflowRecords(&fixture.world.endpoint).of_session(&"o".into()).await.expect("the store answers");
+    // Every write in the store takes a new version.
+    let writes = records[0].version.0;
+    assert!(writes <= 10, "{writes}");
     fixture.world.end().await;
 }
 
