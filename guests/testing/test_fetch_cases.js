@@ -29,7 +29,7 @@ const cases = {
     return [await echo(request, { method: "PUT" }), request.bodyUsed, await attempt(() => fetch(request))];
   },
   longArguments: (a) =>
-    echo(`${a}/echo?${"ü".repeat(500)}`, { ...post, headers: { "X-Key": "k".repeat(3000) }, body: "ü".repeat(5000) }),
+    echo(`${a}/echo?${"ü".repeat(500)}`, { ...post, headers: { Accept: "k".repeat(3000) }, body: "ü".repeat(5000) }),
   putRedirect: (a) => echo(a + to(302, "/echo"), { ...post, method: "PUT" }),
   otherOrigin: (a, b) => echo(a + to(307, b + to(307, `${a}/echo`)), post),
   followed: async (a) => head((await fetch(a + to(302, "/echo#x"))).clone()),
@@ -78,7 +78,7 @@ const cases = {
         { "X-Key": 7 },
         { "X-Key": "a\nb" },
         { "X-Key": "a\0Cookie\0b" },
-        { "X-Key": undefined },
+        { Accept: undefined },
         { Cookie: "a", cookie: "b" },
         { "X-Key": "€" },
         { "X Key": "a" },

@@ -87,6 +87,9 @@ for (const { prototype } of [Request, Response]) {
 const redirectModes = new WeakMap();
 /** @type {WeakMap<object, string | Uint8Array | undefined>} With these, `fetch` need not wait to read a body. */
 const knownBodies = new WeakMap();
+/** @type {WeakSet<object>} The requests whose known body another has taken over. Nothing reads their streams. */
+const emptied = new WeakSet();
+const isBodyUsed = Object.getOwnPropertyDescriptor(Request.prototype, "bodyUsed")?.get;
 const cloneRequest = Request.prototype.clone;
 
 /** @param {Request} request */
@@ -100,12 +103,16 @@ globalThis.Request = new Proxy(Request, {
     redirectModes.set(request, mode);
     const body = init?.body ?? undefined;
     knownBodies.set(request, body === undefined ? knownBodies.get(input) : copyBody(body));
+    if (body === undefined && knownBodies.get(input) !== undefined) emptied.add(input);
     return request;
   },
 });
 
 define(Request.prototype, {
   constructor: Request,
+  get bodyUsed() {
+    return emptied.has(this) || isBodyUsed?.call(this);
+  },
   get redirect() {
     return redirectModes.get(this);
   },
