@@ -266,13 +266,22 @@ pub(super) struct IdleInstance {
     pub(super) instance: Option<Instance>,
 }
 
+fn origin_of(handler: &dyn Handler) -> Option<(Digest, usize)> {
+    handler.workflow_function().map(|function| (handler.digest(), function.load_id()))
+}
+
 impl IdleInstance {
     /// Closes the instance unless it is this handler's.
     pub(super) fn switch_to(&mut self, handler: &dyn Handler) {
-        let origin = handler.workflow_function().map(|function| (handler.digest(), function.load_id()));
+        let origin = origin_of(handler);
         if std::mem::replace(&mut self.origin, origin) != origin {
             self.close();
         }
+    }
+
+    /// Whether this is the load that the workflow has last run on.
+    pub(super) fn is_of(&self, handler: &dyn Handler) -> bool {
+        self.origin == origin_of(handler)
     }
 
     /// Does not delay the turn's commit.

@@ -214,7 +214,6 @@ pub(crate) async fn route(
         digest,
         is_first_delivery: machine::may_run_ahead(arrival, state),
         can_carry_wake: can_carry_wake(services, arrival),
-        handler_changes: *services.handlers.changes().borrow(),
         saved: None.into(),
         is_cancelled: false.into(),
     };

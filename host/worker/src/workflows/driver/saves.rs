@@ -68,12 +68,8 @@ impl Driver<'_> {
 
     /// Whether a wake would run the same code, with the same grants and settings.
     fn is_serving(&self, workflow: &Workflow) -> bool {
-        let (handlers, own) = (&*self.services.handlers, workflow.version.as_ref());
-        let is_known =
-            |digest: &String| own.is_some_and(|own| own.digest == *digest || own.unfit.as_ref() == Some(digest));
-        *handlers.changes().borrow() == self.turn.handler_changes
-            && serving_version(handlers, &self.services.config.name, workflow)
-                .is_none_or(|(_, it)| is_known(&it.digest))
+        serving_version(&*self.services.handlers, &self.services.config.name, workflow)
+            .is_some_and(|(handler, _)| self.idle.is_of(&*handler))
     }
 
     /// This precedes the save, whose steps count as begun even if a cancellation has been queued by then.

@@ -52,6 +52,8 @@ pub(super) const COUNTER: &str = "count";
 /// Steps whose names begin with this have no effects.
 pub(super) const VALUE: &str = "value";
 
+/// Reads the counter before it can be held.
+pub(super) const READ_THEN_WAIT: &str = "count, then wait";
 /// Reads the counter before its request. List it as local, because it asks by itself whether it may send.
 pub(super) const READ_THEN_REQUEST: &str = "count, then request";
 
@@ -89,9 +91,9 @@ struct Recorder {
 impl Recorder {
     async fn run(&self, name: &str, key: String, input: &RunInput) -> Result<UnitOfWork, Failure> {
         self.tries.lock().push((name.to_owned(), key));
-        let reads_first = name == READ_THEN_REQUEST;
+        let reads_first = [READ_THEN_WAIT, READ_THEN_REQUEST].contains(&name);
         let early_count = if reads_first { Some(read_counter(input).await) } else { None };
-        if let Some((_, read)) = &early_count {
+        if let Some((_, read)) = early_count.as_ref().filter(|_| name == READ_THEN_REQUEST) {
             let request = PendingRequest { input, reads: std::slice::from_ref(read), is_repeatable: true };
             assert!(input.state.may_send_request(&request).await, "no other run has a lock");
         }

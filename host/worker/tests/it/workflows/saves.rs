@@ -11,7 +11,7 @@ use sprag_core::{
 use sprag_transport::Part;
 
 use super::{
-    fixture::{BROKEN, Fixture, PLAIN, READ_THEN_REQUEST, completed, error_kind, final_answer},
+    fixture::{BROKEN, Fixture, PLAIN, READ_THEN_REQUEST, READ_THEN_WAIT, completed, error_kind, final_answer},
     on_atomic_engines, three_steps,
 };
 use crate::{
@@ -117,17 +117,16 @@ async fn a_request_can_follow_a_read_of_uncommitted_state(bench: Bench) {
 async fn a_conflict_after_a_save_repeats_only_its_step(bench: Bench) {
     let fixture = Fixture::start(bench, |context| async move {
         context.step("reserve").await?;
-        context.step(READ_THEN_REQUEST).await?;
+        context.step(READ_THEN_WAIT).await?;
         Ok(returned("done"))
     })
     .await;
-    fixture.set_local_steps(&[READ_THEN_REQUEST]);
-    start_and_hold(&fixture, READ_THEN_REQUEST).await;
+    start_and_hold(&fixture, READ_THEN_WAIT).await;
     until("it has read the counter", async || fixture.held_tries() == 1).await;
     fixture.set_counter(1).await;
-    fixture.release_step(READ_THEN_REQUEST);
+    fixture.release_step(READ_THEN_WAIT);
     assert_eq!(fixture.until_ended("o").await, completed("done"));
-    assert_eq!(fixture.tries(), ["reserve", READ_THEN_REQUEST, READ_THEN_REQUEST]);
+    assert_eq!(fixture.tries(), ["reserve", READ_THEN_WAIT, READ_THEN_WAIT]);
     assert_eq!((fixture.counter().await, fixture.count_events("o").await), (2, 1));
     fixture.world.end().await;
 }
