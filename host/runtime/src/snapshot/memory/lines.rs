@@ -8,12 +8,14 @@ const WORD: usize = size_of::<u32>();
 /// Compares inline. `==` would call `memcmp` for each line, which costs more than the comparison.
 #[inline]
 pub(super) fn is_same_line(line: &[u8; LINE], other: &[u8; LINE]) -> bool {
-    let (words, others) = (line.as_chunks::<16>().0, other.as_chunks::<16>().0);
+    const COUNT: usize = LINE / size_of::<u128>();
+    // Safe conversions and iterators are calls in an unoptimised build, where they would be much slower than `==`.
+    // SAFETY: the sizes are equal, and any bytes are a valid integer.
+    let [words, others] = unsafe { std::mem::transmute::<[[u8; LINE]; 2], [[u128; COUNT]; 2]>([*line, *other]) };
     let mut difference = 0;
     let mut index = 0;
-    // Iterator adapters would be slow in an unoptimised build.
-    while index < LINE / 16 {
-        difference |= u128::from_ne_bytes(words[index]) ^ u128::from_ne_bytes(others[index]);
+    while index < COUNT {
+        difference |= words[index] ^ others[index];
         index += 1;
     }
     difference == 0
