@@ -117,9 +117,18 @@ class WorkflowContext {
     const member = { code, decode: decodeResult, promise: undefined, resolve: undefined, reject: undefined };
     if (options === undefined) return this.#execution.openStep(this.#scope, text, member);
 
-    const checked = check.toOptions("options", options, ["giveUpAfter", "timeout", "maxAttempts", "cancellable", "args"]);
+    const checked = check.toOptions("options", options, [
+      "giveUpAfter",
+      "timeout",
+      "maxAttempts",
+      "cancellable",
+      "args",
+    ]);
     const giveUpAfter = check.optional(check.toDuration, "giveUpAfter", checked.giveUpAfter);
-    const limits = { timeout: toTimeout(checked), maxAttempts: check.optional(toCount, "maxAttempts", checked.maxAttempts) };
+    const limits = {
+      timeout: toTimeout(checked),
+      maxAttempts: check.optional(toCount, "maxAttempts", checked.maxAttempts),
+    };
     const captured = toArguments(checked);
     if (captured) member.code = (key) => code(key, ...captured.copy());
     const operation = { tag: "step", val: { name: text, giveUpAfter, cancellable: true } };
@@ -163,7 +172,11 @@ class WorkflowContext {
         throw Object.assign(failed("bad-reply", text), { cause: error });
       }
     };
-    return this.#open(checked, { operation: { tag: "call", val }, arguments: toArguments(checked)?.encoded }, { decode });
+    return this.#open(
+      checked,
+      { operation: { tag: "call", val }, arguments: toArguments(checked)?.encoded },
+      { decode },
+    );
   }
 
   /** @type {(body: (w: WorkflowContext) => unknown, options?: object, ...extra: unknown[]) => Promise<unknown>} */
@@ -284,10 +297,21 @@ function decodeSignal({ tag, val }) {
 // engine loads a built-in such as `Array.from` on its first call, which every instance would otherwise repeat.
 /** @type {WorkflowFunction[]} */
 const WARM_UPS = [
-  async (w) => ({ a: await w.step("b", () => ({ c: 1 })) }),
+  async (w, message) => {
+    const names = Object.keys(message.json());
+    for (const name of names) await w.step(name, () => ({ b: 1 }));
+    return { c: 1 };
+  },
   async (w) => {
     const names = Array.from({ length: 1 }, (_, index) => `a${index}`);
     await Promise.all(names.map((name) => w.step(name, async () => ({ b: await true }))));
+  },
+  async (w) => {
+    const step = w.step("a", (_, value) => value, { args: [{ b: 1 }], maxAttempts: 2 });
+    w.sleep(1);
+    w.receive("c", { timeout: 1 });
+    w.call("d", { type: "e", json: { f: 1 } });
+    w.setStatus(await step);
   },
 ];
 const warmUps = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.warmUps;
