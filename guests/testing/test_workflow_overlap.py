@@ -1,11 +1,11 @@
 """Overlapping steps, their limits and progress, and long-lived instances. `run` copies this into a new project."""
 
 import asyncio
-import warnings
 import gc
 import random
 import urllib.request
 import uuid
+import warnings
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial

@@ -46,7 +46,9 @@ test("a forgotten await is logged, unless the step is shielded", async () => {
     w.step("shielded", () => null, { cancellable: false });
   });
   await host.deliver("Flow", { sessionId: "s" });
-  assert.deepEqual(host.warnings, ["the workflow ended before these ran: step forgotten, call Ship; is an await missing?"]);
+  assert.deepEqual(host.warnings, [
+    "the workflow ended before these ran: step forgotten, call Ship; is an await missing?",
+  ]);
   assert.deepEqual(
     host.workflow("Flow", "s").tries.map(({ name }) => name),
     ["shielded"],

@@ -40,7 +40,7 @@ announce_compilers() {
 build_core_handlers() {
   guests/test/build
   "$sprag" build guests/conformance/{rust,javascript} --out guests/out
-  "$sprag" build guests/workflows/{rust,javascript} --out guests/out
+  "$sprag" build guests/workflows/{rust,javascript,javascript-requests} --out guests/out
   "$sprag" build tests/compatibility/checkout/rust --out guests/out
   "$sprag" invoke guests/out/conformance-javascript.wasm --config guests/conformance/invoke.toml \
     --type Conformance --body '{}'

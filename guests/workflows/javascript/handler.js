@@ -37,14 +37,6 @@ export const { describe, handle } = handler({
   Script: workflow({ receives: ["Go", "Stop", "Item"] }, runScript),
   Other: workflow({ receives: ["Item"] }, runScript),
 
-  // The workflow of the benchmark, for the test that counts its changes to memory.
-  Requests: workflow({}, async (w, message) => {
-    const { url, steps } = message.json();
-    const names = Array.from({ length: steps }, (_, n) => `s${n}`);
-    for (const name of names) await w.step(name, () => post(url));
-    return { steps };
-  }),
-
   Progress() {
     const progress = workflowProgress("Script");
     if (!progress) return void reply({ eventType: "Reply", json: null });
@@ -359,11 +351,6 @@ async function checkIds({ w }, count) {
   const steps = Array.from({ length: count }, () => w.step("id", () => [...draw(), drawBytes()]));
   const ids = [own, ...(await Promise.all(steps)), draw()].flat();
   return new Set(ids).size === ids.length;
-}
-
-/** @param {string} url */
-async function post(url) {
-  return (await fetch(url, { method: "POST", body: "{}" })).json();
 }
 
 function drawBytes() {

@@ -255,7 +255,12 @@ export class WorkflowRelay {
     const ended = await this.#execute(run, input?.raw ?? withOnlyType(run));
     if (isReplay) run.logs.length = logged;
     const refused = instance.problem && { result: { tag: "failed", val: instance.problem }, isRaised: false };
-    return { ...(refused ?? ended), addedRequests: instance.requests, error: instance.errorDetails, effects: NO_EFFECTS };
+    return {
+      ...(refused ?? ended),
+      addedRequests: instance.requests,
+      error: instance.errorDetails,
+      effects: NO_EFFECTS,
+    };
   }
 
   /** @type {(task: any) => Promise<object>} */

@@ -91,7 +91,7 @@ function fail(thrown, step) {
 }
 
 /** @type {(error: unknown) => Variant} An unexpected error is retried. */
-const toHostFailure = (error) => failureOf(error, (text) => failureOf(transient(text)));
+const toHostFailure = (error) => /** @type {Variant} */ (failureOf(error, (text) => failureOf(transient(text))));
 
 /**
  * Turns a library's error into a failure if its response says that a retry is useless, or when to retry.

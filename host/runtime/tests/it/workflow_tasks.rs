@@ -204,7 +204,7 @@ async fn a_javascript_workflow_has_changed_few_lines_by_its_third_step() {
     let server = http::Server::start().await;
     let config =
         HandlerConfig { config: Some([].into()), ..http::with(&[server.grant("127.0.0.1")], Limits::default()) };
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../guests/out/workflows-javascript.wasm");
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../guests/out/workflows-javascript-requests.wasm");
     let handler = runtime().load(&std::fs::read(file).unwrap(), untimed(config), |_| {}).unwrap();
     let body = json!({ "url": server.url("/login"), "steps": 3 }).to_string();
     let start = || RunInput { event_type: "Requests".into(), ..input(&body) };
