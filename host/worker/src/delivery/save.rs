@@ -84,7 +84,9 @@ impl<'c, 'a, 'm> DeliverySaver<'c, 'a, 'm> {
 impl Saver for DeliverySaver<'_, '_, '_> {
     async fn may_continue(&mut self, summary: &RunSummary) -> bool {
         let claim = self.context.claim;
-        if self.saves == MAX_SAVES || !claim.is_admitted() || claim.must_yield(self.began, TURN) {
+        // The age of a queued message tells operators that a session is stuck.
+        let is_old = self.began.elapsed() >= claim.endpoint.lock_duration;
+        if self.saves == MAX_SAVES || is_old || !claim.is_admitted() || claim.must_yield(self.began, TURN) {
             return false;
         }
         // A circuit's probe ends with its first verdict.

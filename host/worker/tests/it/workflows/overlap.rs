@@ -69,7 +69,7 @@ async fn each_step_commits_when_it_ends() {
     }
     assert_eq!(fixture.until_ended("o").await, completed("a b c"));
     assert_eq!((fixture.tries().len(), fixture.distinct_keys()), (3, 3));
-    assert_eq!(fixture.count_events("o").await, 1, "waiting needs no turn");
+    assert_eq!(fixture.count_events("o").await, 3, "waiting needs no turn");
     fixture.world.end().await;
 }
 
