@@ -54,6 +54,7 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
     `Cases: async (message) => sdk.publish({ entity: "q", eventType: "T", json: await runCases(message.json()) }),
      Get: async (message) => void (await (await fetch(message.text())).text()),
      Bytes: (message) => console.log("is bytes:", http.get(message.text()).body instanceof Uint8Array),
+     Clone: (message) => console.log("cloned:", structuredClone(message).eventType),
      Method: (message) => fetch(message.text(), { method: "a b" }).catch((error) => console.log(error.cause.code)),
      Order: (message) => {
        const responses = orderedPosts.map((post) => {
@@ -78,6 +79,7 @@ test("fetch behaves as Node's does, and its errors become results", async (t) =>
     orderedPosts.flatMap(() => ["?first", "?second"]),
   );
   assert.match(await invoke("Bytes", `${a}/bytes`), /is bytes: true/);
+  assert.match(await invoke("Clone", a), /cloned: Clone/);
   assert.match(await invoke("Method", `${a}/echo`), /HTTP-request-invalid/);
   assert.match(await invoke("Timeout", `${a}/silent`), /transient.*timed out/);
   const denied = await invoke("Get", `${a}/redirect?status=302&location=${ungranted}`);

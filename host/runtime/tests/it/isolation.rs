@@ -126,3 +126,17 @@ async fn resident_memory_is_flat() {
     let more = resident().saturating_sub(after_warm_up);
     assert!(more < 8 << 20, "{} KiB more after {} runs", more >> 10, rounds * u32::from(components));
 }
+
+/// The JavaScript SDK decodes a message's members on use, from memory that the next message must not take.
+#[tokio::test]
+async fn a_reused_javascript_instance_can_keep_an_earlier_message() {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../guests/out/conformance-javascript.wasm");
+    let granted = crate::http::with(&["http:unused.invalid".into()], sprag_runtime::Limits::default());
+    let config = HandlerConfig { isolation: Isolation::Pooled, config: Some([].into()), ..granted };
+    let handler = runtime().load(&std::fs::read(file).unwrap(), untimed(config), |_| {}).unwrap();
+    let code = "return (globalThis.kept ??= []).push(message) && kept.map((it) => it.json().steps[0].mark)";
+    for (mark, expected) in [("a", &["a"][..]), ("b", &["a", "b"]), ("c", &["a", "b", "c"])] {
+        let steps = serde_json::json!([{"op": "eval", "code": code, "mark": mark}]);
+        assert_eq!(crate::restore::results(&handler, steps).await[0], serde_json::json!(expected));
+    }
+}
