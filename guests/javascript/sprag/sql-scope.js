@@ -5,7 +5,7 @@
 /** @type {{ sqlScope?: SqlScope }} */
 const component = { sqlScope: undefined };
 
-/** @type {(() => typeof component) | undefined} The runs of several test hosts can overlap, so each has its own scope. */
+/** @type {(() => typeof component) | undefined} Runs of test hosts can overlap, so each has its own scope. */
 const findRun = Reflect.get(globalThis, Symbol.for("sprag.runtime"))?.findRun;
 
 export const currentSqlScope = () => (findRun?.() ?? component).sqlScope;

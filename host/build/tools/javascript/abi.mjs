@@ -14,7 +14,7 @@
 //
 // - Look a function up on its interface for each call. The build replaces it at the top level, during the warm-up
 //   (whose fake results are in warm-up.mjs), and while dropped timers are tried.
-// - Pass 32-bit integers, and BigInts for 64 bits. The engine converts nothing: a double or `undefined` becomes garbage.
+// - Pass 32-bit integers, and BigInts for 64 bits. The engine converts nothing: any other value becomes garbage.
 // - A result of several values is returned by its address. The caller owns it, and each string or list in it whose
 //   length is not zero. They stay valid until they are freed, also after `handle` has returned, so a member can be
 //   decoded when it is first used.
@@ -39,7 +39,7 @@ const memory = host.engine.memory;
 export const bytes = new Uint8Array(memory);
 export const words = new Int32Array(memory);
 
-/** @type {(size: number) => number} The size must not be zero. The block is not cleared, and lasts until it is freed. */
+/** @type {(size: number) => number} The size must not be zero. The block is not cleared, and must be freed. */
 export const allocate = host.allocate;
 /** @type {(address: number) => void} */
 export const free = host.free;
@@ -92,7 +92,10 @@ export function finishCall(result) {
   while (longArguments.length > 0) free(/** @type {number} */ (longArguments.pop()));
 }
 
-/** @param {() => void} callback Makes a call from `hooks.beforeImport`, when another one may have written its arguments. */
+/**
+ * Makes a call from `hooks.beforeImport`, when another call may have written its arguments already.
+ * @param {() => void} callback
+ */
 export function interruptCall(callback) {
   const interrupted = longArguments.splice(0);
   callback();

@@ -1,5 +1,5 @@
-//! The host's part of JavaScript's `fetch`. Each hop of a redirect is a request like any other: it needs a grant, counts
-//! towards the limits, and is recorded.
+//! The host's part of JavaScript's `fetch`. Each hop of a redirect is a request like any other: it needs a grant,
+//! counts towards the limits, and is recorded.
 
 mod request;
 

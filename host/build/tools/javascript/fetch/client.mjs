@@ -92,7 +92,7 @@ const isTimeout = (error) =>
     (name) => typeof name === "string" && /timed?_?out|^AbortError$|^ECONNABORTED$/i.test(name),
   );
 
-/** @type {(body: any) => string | Uint8Array | undefined} Undefined if there is none, or reading it takes a promise. */
+/** @type {(body: any) => string | Uint8Array | undefined} Undefined if there is none, or it must be awaited. */
 export function copyBody(body) {
   if (typeof body === "string" || body instanceof URLSearchParams) return `${body}`;
   if (body instanceof ArrayBuffer) return new Uint8Array(body).slice();

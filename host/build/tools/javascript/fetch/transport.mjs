@@ -134,7 +134,7 @@ function keepResolvers(resolve, reject) {
   awaited.reject = reject;
 }
 
-/** One call of `fetch`, from its arguments to the end of the response's body. Most members appear only when they are set. */
+/** One call of `fetch`, from its arguments to the end of the response. Most members are added when they are set. */
 export class Exchange {
   /**
    * @param {string} url It changes with each redirect.
