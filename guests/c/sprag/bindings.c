@@ -89,6 +89,9 @@ extern void __wasm_import_sprag_handler_context_refuse(uint8_t *, size_t, uint8_
 __attribute__((__import_module__("sprag:handler/context@0.1.7"), __import_name__("classify")))
 extern void __wasm_import_sprag_handler_context_classify(int32_t, uint8_t *, size_t, int64_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, int32_t, int32_t, uint8_t *);
 
+__attribute__((__import_module__("sprag:handler/context@0.1.7"), __import_name__("is-plain-json")))
+extern int32_t __wasm_import_sprag_handler_context_is_plain_json(uint8_t *, size_t);
+
 // Imported Functions from `sprag:handler/envelope@0.1.7`
 
 __attribute__((__import_module__("sprag:handler/envelope@0.1.7"), __import_name__("payload")))
@@ -154,11 +157,23 @@ extern void __wasm_import_sprag_handler_workflow_get_step_progress(uint8_t *, si
 __attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("get-task")))
 extern void __wasm_import_sprag_handler_workflow_get_task(uint8_t *);
 
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("add-request")))
+extern void __wasm_import_sprag_handler_workflow_add_request(uint8_t *);
+
 __attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("submit")))
 extern void __wasm_import_sprag_handler_workflow_submit(uint8_t *, size_t);
 
 __attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("set-step-result")))
 extern void __wasm_import_sprag_handler_workflow_set_step_result(int32_t, int32_t, uint8_t *, size_t, uint8_t *, size_t);
+
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("get-task-summary")))
+extern void __wasm_import_sprag_handler_workflow_get_task_summary(uint8_t *);
+
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("open-step")))
+extern void __wasm_import_sprag_handler_workflow_open_step(int32_t, int32_t, uint8_t *, size_t);
+
+__attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("return-json")))
+extern void __wasm_import_sprag_handler_workflow_return_json(uint8_t *, size_t);
 
 __attribute__((__import_module__("sprag:handler/workflow@0.1.7"), __import_name__("restrict-random-bytes")))
 extern void __wasm_import_sprag_handler_workflow_restrict_random_bytes(void);
@@ -1409,6 +1424,11 @@ void sprag_handler_context_classify(sprag_handler_context_request_error_t *error
   *ret = variant21;
 }
 
+bool sprag_handler_context_is_plain_json(bindings_list_u8_t *text) {
+  int32_t ret = __wasm_import_sprag_handler_context_is_plain_json((uint8_t *) (*text).ptr, (*text).len);
+  return ret;
+}
+
 bool sprag_handler_envelope_payload(bindings_list_u8_t *ret) {
   __attribute__((__aligned__(sizeof(void*))))
   uint8_t ret_area[(3*sizeof(void*))];
@@ -2321,6 +2341,245 @@ void sprag_handler_workflow_get_task(sprag_handler_workflow_task_t *ret) {
   *ret = variant10;
 }
 
+void sprag_handler_workflow_add_request(sprag_handler_workflow_request_t *request) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[(64+20*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  switch ((int32_t) (*request).tag) {
+    case 0: {
+      const sprag_handler_workflow_operation_request_t *payload = &(*request).val.open;
+      *((int8_t*)(ptr + 0)) = 0;
+      *((int32_t*)(ptr + 8)) = (int32_t) (((*payload).member).id);
+      *((int32_t*)(ptr + 12)) = (int32_t) (((*payload).member).scope);
+      *((int8_t*)(ptr + 16)) = ((*payload).member).cancellable;
+      switch ((int32_t) ((*payload).operation).tag) {
+        case 0: {
+          const sprag_handler_workflow_step_t *payload0 = &((*payload).operation).val.step;
+          *((int8_t*)(ptr + 24)) = 0;
+          *((size_t*)(ptr + (32+1*sizeof(void*)))) = ((*payload0).name).len;
+          *((uint8_t **)(ptr + 32)) = (uint8_t *) ((*payload0).name).ptr;
+          if (((*payload0).give_up_after).is_some) {
+            const uint64_t *payload2 = &((*payload0).give_up_after).val;
+            *((int8_t*)(ptr + (32+2*sizeof(void*)))) = 1;
+            *((int64_t*)(ptr + (40+2*sizeof(void*)))) = (int64_t) (*payload2);
+          } else {
+            *((int8_t*)(ptr + (32+2*sizeof(void*)))) = 0;
+          }
+          *((int8_t*)(ptr + (48+2*sizeof(void*)))) = (*payload0).cancellable;
+          break;
+        }
+        case 1: {
+          const uint64_t *payload3 = &((*payload).operation).val.sleep;
+          *((int8_t*)(ptr + 24)) = 1;
+          *((int64_t*)(ptr + 32)) = (int64_t) (*payload3);
+          break;
+        }
+        case 2: {
+          const sprag_handler_workflow_receive_t *payload4 = &((*payload).operation).val.receive;
+          *((int8_t*)(ptr + 24)) = 2;
+          *((size_t*)(ptr + (32+1*sizeof(void*)))) = ((*payload4).event_types).len;
+          *((uint8_t **)(ptr + 32)) = (uint8_t *) ((*payload4).event_types).ptr;
+          if (((*payload4).timeout).is_some) {
+            const uint64_t *payload6 = &((*payload4).timeout).val;
+            *((int8_t*)(ptr + (32+2*sizeof(void*)))) = 1;
+            *((int64_t*)(ptr + (40+2*sizeof(void*)))) = (int64_t) (*payload6);
+          } else {
+            *((int8_t*)(ptr + (32+2*sizeof(void*)))) = 0;
+          }
+          break;
+        }
+        case 3: {
+          const sprag_handler_workflow_call_t *payload7 = &((*payload).operation).val.call;
+          *((int8_t*)(ptr + 24)) = 3;
+          *((size_t*)(ptr + (32+1*sizeof(void*)))) = ((*payload7).entity).len;
+          *((uint8_t **)(ptr + 32)) = (uint8_t *) ((*payload7).entity).ptr;
+          *((size_t*)(ptr + (32+3*sizeof(void*)))) = ((*payload7).event_type).len;
+          *((uint8_t **)(ptr + (32+2*sizeof(void*)))) = (uint8_t *) ((*payload7).event_type).ptr;
+          if (((*payload7).session_id).is_some) {
+            const bindings_string_t *payload9 = &((*payload7).session_id).val;
+            *((int8_t*)(ptr + (32+4*sizeof(void*)))) = 1;
+            *((size_t*)(ptr + (32+6*sizeof(void*)))) = (*payload9).len;
+            *((uint8_t **)(ptr + (32+5*sizeof(void*)))) = (uint8_t *) (*payload9).ptr;
+          } else {
+            *((int8_t*)(ptr + (32+4*sizeof(void*)))) = 0;
+          }
+          if (((*payload7).input).is_some) {
+            const sprag_handler_workflow_document_t *payload11 = &((*payload7).input).val;
+            *((int8_t*)(ptr + (32+7*sizeof(void*)))) = 1;
+            if (((*payload11).content_type).is_some) {
+              const bindings_string_t *payload13 = &((*payload11).content_type).val;
+              *((int8_t*)(ptr + (32+8*sizeof(void*)))) = 1;
+              *((size_t*)(ptr + (32+10*sizeof(void*)))) = (*payload13).len;
+              *((uint8_t **)(ptr + (32+9*sizeof(void*)))) = (uint8_t *) (*payload13).ptr;
+            } else {
+              *((int8_t*)(ptr + (32+8*sizeof(void*)))) = 0;
+            }
+            *((size_t*)(ptr + (32+12*sizeof(void*)))) = ((*payload11).body).len;
+            *((uint8_t **)(ptr + (32+11*sizeof(void*)))) = (uint8_t *) ((*payload11).body).ptr;
+          } else {
+            *((int8_t*)(ptr + (32+7*sizeof(void*)))) = 0;
+          }
+          *((int8_t*)(ptr + (32+13*sizeof(void*)))) = (*payload7).cancellable;
+          break;
+        }
+      }
+      if (((*payload).arguments).is_some) {
+        const bindings_list_u8_t *payload15 = &((*payload).arguments).val;
+        *((int8_t*)(ptr + (32+14*sizeof(void*)))) = 1;
+        *((size_t*)(ptr + (32+16*sizeof(void*)))) = (*payload15).len;
+        *((uint8_t **)(ptr + (32+15*sizeof(void*)))) = (uint8_t *) (*payload15).ptr;
+      } else {
+        *((int8_t*)(ptr + (32+14*sizeof(void*)))) = 0;
+      }
+      if (((*payload).key).is_some) {
+        const bindings_string_t *payload17 = &((*payload).key).val;
+        *((int8_t*)(ptr + (32+17*sizeof(void*)))) = 1;
+        *((size_t*)(ptr + (32+19*sizeof(void*)))) = (*payload17).len;
+        *((uint8_t **)(ptr + (32+18*sizeof(void*)))) = (uint8_t *) (*payload17).ptr;
+      } else {
+        *((int8_t*)(ptr + (32+17*sizeof(void*)))) = 0;
+      }
+      if (((*payload).limits).is_some) {
+        const sprag_handler_workflow_step_limits_t *payload19 = &((*payload).limits).val;
+        *((int8_t*)(ptr + (32+20*sizeof(void*)))) = 1;
+        if (((*payload19).timeout).is_some) {
+          const uint64_t *payload21 = &((*payload19).timeout).val;
+          *((int8_t*)(ptr + (40+20*sizeof(void*)))) = 1;
+          *((int64_t*)(ptr + (48+20*sizeof(void*)))) = (int64_t) (*payload21);
+        } else {
+          *((int8_t*)(ptr + (40+20*sizeof(void*)))) = 0;
+        }
+        if (((*payload19).max_attempts).is_some) {
+          const uint32_t *payload23 = &((*payload19).max_attempts).val;
+          *((int8_t*)(ptr + (56+20*sizeof(void*)))) = 1;
+          *((int32_t*)(ptr + (60+20*sizeof(void*)))) = (int32_t) (*payload23);
+        } else {
+          *((int8_t*)(ptr + (56+20*sizeof(void*)))) = 0;
+        }
+      } else {
+        *((int8_t*)(ptr + (32+20*sizeof(void*)))) = 0;
+      }
+      break;
+    }
+    case 1: {
+      const sprag_handler_workflow_scope_request_t *payload24 = &(*request).val.open_scope;
+      *((int8_t*)(ptr + 0)) = 1;
+      *((int32_t*)(ptr + 8)) = (int32_t) (((*payload24).member).id);
+      *((int32_t*)(ptr + 12)) = (int32_t) (((*payload24).member).scope);
+      *((int8_t*)(ptr + 16)) = ((*payload24).member).cancellable;
+      if (((*payload24).timeout).is_some) {
+        const uint64_t *payload26 = &((*payload24).timeout).val;
+        *((int8_t*)(ptr + 24)) = 1;
+        *((int64_t*)(ptr + 32)) = (int64_t) (*payload26);
+      } else {
+        *((int8_t*)(ptr + 24)) = 0;
+      }
+      break;
+    }
+    case 2: {
+      const sprag_handler_workflow_scope_closing_t *payload27 = &(*request).val.close_scope;
+      *((int8_t*)(ptr + 0)) = 2;
+      *((int32_t*)(ptr + 8)) = (int32_t) ((*payload27).id);
+      *((int8_t*)(ptr + 12)) = (*payload27).failed;
+      break;
+    }
+    case 3: {
+      const uint32_t *payload28 = &(*request).val.cancel;
+      *((int8_t*)(ptr + 0)) = 3;
+      *((int32_t*)(ptr + 8)) = (int32_t) (*payload28);
+      break;
+    }
+    case 4: {
+      const uint32_t *payload29 = &(*request).val.drop;
+      *((int8_t*)(ptr + 0)) = 4;
+      *((int32_t*)(ptr + 8)) = (int32_t) (*payload29);
+      break;
+    }
+    case 5: {
+      const sprag_handler_workflow_option_document_t *payload30 = &(*request).val.set_status;
+      *((int8_t*)(ptr + 0)) = 5;
+      if ((*payload30).is_some) {
+        const sprag_handler_workflow_document_t *payload32 = &(*payload30).val;
+        *((int8_t*)(ptr + 8)) = 1;
+        if (((*payload32).content_type).is_some) {
+          const bindings_string_t *payload34 = &((*payload32).content_type).val;
+          *((int8_t*)(ptr + (8+1*sizeof(void*)))) = 1;
+          *((size_t*)(ptr + (8+3*sizeof(void*)))) = (*payload34).len;
+          *((uint8_t **)(ptr + (8+2*sizeof(void*)))) = (uint8_t *) (*payload34).ptr;
+        } else {
+          *((int8_t*)(ptr + (8+1*sizeof(void*)))) = 0;
+        }
+        *((size_t*)(ptr + (8+5*sizeof(void*)))) = ((*payload32).body).len;
+        *((uint8_t **)(ptr + (8+4*sizeof(void*)))) = (uint8_t *) ((*payload32).body).ptr;
+      } else {
+        *((int8_t*)(ptr + 8)) = 0;
+      }
+      break;
+    }
+    case 6: {
+      const sprag_handler_workflow_ending_t *payload35 = &(*request).val.end;
+      *((int8_t*)(ptr + 0)) = 6;
+      switch ((int32_t) (*payload35).tag) {
+        case 0: {
+          const sprag_handler_workflow_option_document_t *payload36 = &(*payload35).val.returned;
+          *((int8_t*)(ptr + 8)) = 0;
+          if ((*payload36).is_some) {
+            const sprag_handler_workflow_document_t *payload38 = &(*payload36).val;
+            *((int8_t*)(ptr + (8+1*sizeof(void*)))) = 1;
+            if (((*payload38).content_type).is_some) {
+              const bindings_string_t *payload40 = &((*payload38).content_type).val;
+              *((int8_t*)(ptr + (8+2*sizeof(void*)))) = 1;
+              *((size_t*)(ptr + (8+4*sizeof(void*)))) = (*payload40).len;
+              *((uint8_t **)(ptr + (8+3*sizeof(void*)))) = (uint8_t *) (*payload40).ptr;
+            } else {
+              *((int8_t*)(ptr + (8+2*sizeof(void*)))) = 0;
+            }
+            *((size_t*)(ptr + (8+6*sizeof(void*)))) = ((*payload38).body).len;
+            *((uint8_t **)(ptr + (8+5*sizeof(void*)))) = (uint8_t *) ((*payload38).body).ptr;
+          } else {
+            *((int8_t*)(ptr + (8+1*sizeof(void*)))) = 0;
+          }
+          break;
+        }
+        case 1: {
+          const bindings_string_t *payload41 = &(*payload35).val.discarded;
+          *((int8_t*)(ptr + 8)) = 1;
+          *((size_t*)(ptr + (8+2*sizeof(void*)))) = (*payload41).len;
+          *((uint8_t **)(ptr + (8+1*sizeof(void*)))) = (uint8_t *) (*payload41).ptr;
+          break;
+        }
+        case 2: {
+          *((int8_t*)(ptr + 8)) = 2;
+          break;
+        }
+        case 3: {
+          const sprag_handler_workflow_option_document_t *payload43 = &(*payload35).val.restarted;
+          *((int8_t*)(ptr + 8)) = 3;
+          if ((*payload43).is_some) {
+            const sprag_handler_workflow_document_t *payload45 = &(*payload43).val;
+            *((int8_t*)(ptr + (8+1*sizeof(void*)))) = 1;
+            if (((*payload45).content_type).is_some) {
+              const bindings_string_t *payload47 = &((*payload45).content_type).val;
+              *((int8_t*)(ptr + (8+2*sizeof(void*)))) = 1;
+              *((size_t*)(ptr + (8+4*sizeof(void*)))) = (*payload47).len;
+              *((uint8_t **)(ptr + (8+3*sizeof(void*)))) = (uint8_t *) (*payload47).ptr;
+            } else {
+              *((int8_t*)(ptr + (8+2*sizeof(void*)))) = 0;
+            }
+            *((size_t*)(ptr + (8+6*sizeof(void*)))) = ((*payload45).body).len;
+            *((uint8_t **)(ptr + (8+5*sizeof(void*)))) = (uint8_t *) ((*payload45).body).ptr;
+          } else {
+            *((int8_t*)(ptr + (8+1*sizeof(void*)))) = 0;
+          }
+          break;
+        }
+      }
+      break;
+    }
+  }
+  __wasm_import_sprag_handler_workflow_add_request(ptr);
+}
+
 void sprag_handler_workflow_submit(sprag_handler_workflow_list_request_t *requests) {
   __wasm_import_sprag_handler_workflow_submit((uint8_t *) (*requests).ptr, (*requests).len);
 }
@@ -2366,6 +2625,26 @@ void sprag_handler_workflow_set_step_result(sprag_handler_workflow_document_t *m
     option10 = 0;
   }
   __wasm_import_sprag_handler_workflow_set_step_result(option5, option6, option7, option8, option9, option10);
+}
+
+void sprag_handler_workflow_get_task_summary(sprag_handler_workflow_task_summary_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(8+2*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_sprag_handler_workflow_get_task_summary(ptr);
+  *ret = (sprag_handler_workflow_task_summary_t) {
+    (sprag_handler_workflow_task_kind_t) (int32_t) *((uint8_t*) (ptr + 0)),
+    (uint32_t) (uint32_t) (*((int32_t*) (ptr + 4))),
+    (bindings_string_t) (bindings_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 8))), (*((size_t*) (ptr + (8+1*sizeof(void*))))) },
+  };
+}
+
+void sprag_handler_workflow_open_step(uint32_t id, uint32_t scope, bindings_string_t *name) {
+  __wasm_import_sprag_handler_workflow_open_step((int32_t) (id), (int32_t) (scope), (uint8_t *) (*name).ptr, (*name).len);
+}
+
+void sprag_handler_workflow_return_json(bindings_string_t *text) {
+  __wasm_import_sprag_handler_workflow_return_json((uint8_t *) (*text).ptr, (*text).len);
 }
 
 void sprag_handler_workflow_restrict_random_bytes(void) {
@@ -2616,14 +2895,14 @@ void __component_type_object_force_link_bindings_public_use_in_this_compilation_
   __component_type_object_force_link_bindings();
 }
 
-// The component's type, of the contract with the SHA-256 bdff0683fe07807144398e7de1a5c70481282863963f25f49bee02bb7befbd49
+// The component's type, of the contract with the SHA-256 6b1a76bf6c131c4851d5b6dfc95398a7539f2256e50b31f5ec31a81e6b8fa1c6
 
 void __component_type_object_force_link_bindings(void) {}
 
 __asm__(
   ".section \".custom_section.component-type:bindings\",\"\",@\n"
   ".byte 0,97,115,109,13,0,1,0,0,25,22,119,105,116,45,99,111,109,112,111,110,101,110,116,45,101,110,99,111,100,105,110\n"
-  ".byte 103,4,0,7,130,44,1,65,2,1,65,32,1,66,24,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
+  ".byte 103,4,0,7,239,45,1,65,2,1,65,32,1,66,24,1,112,125,1,114,2,3,107,101,121,115,5,118,97,108,117,101\n"
   ".byte 0,4,0,5,101,110,116,114,121,3,0,1,1,113,2,7,105,110,118,97,108,105,100,1,115,0,11,117,110,97,118,97\n"
   ".byte 105,108,97,98,108,101,0,0,4,0,11,115,116,97,116,101,45,101,114,114,111,114,3,0,3,1,107,0,1,106,1,5\n"
   ".byte 1,4,1,64,1,3,107,101,121,115,0,6,4,0,3,103,101,116,1,7,1,106,0,1,4,1,64,2,3,107,101,121\n"
@@ -2679,7 +2958,7 @@ __asm__(
   ".byte 121,0,63,4,0,12,114,111,108,108,45,98,97,99,107,45,116,111,1,64,3,0,23,115,112,114,97,103,58,104,97,110\n"
   ".byte 100,108,101,114,47,115,113,108,64,48,46,49,46,55,5,1,1,66,7,1,107,115,1,64,1,3,107,101,121,115,0,0\n"
   ".byte 4,0,3,103,101,116,1,1,1,111,2,115,115,1,112,2,1,64,0,0,3,4,0,3,97,108,108,1,4,3,0,26\n"
-  ".byte 115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,102,105,103,64,48,46,49,46,55,5,2,1,66,30,1\n"
+  ".byte 115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,102,105,103,64,48,46,49,46,55,5,2,1,66,33,1\n"
   ".byte 107,115,1,114,2,11,116,114,97,99,101,112,97,114,101,110,116,115,10,116,114,97,99,101,115,116,97,116,101,0,4,0\n"
   ".byte 13,116,114,97,99,101,45,99,111,110,116,101,120,116,3,0,1,1,107,119,1,111,2,115,115,1,112,4,1,112,115,1\n"
   ".byte 114,7,6,115,116,97,116,117,115,123,11,114,101,116,114,121,45,97,102,116,101,114,3,7,104,101,97,100,101,114,115,5\n"
@@ -2693,7 +2972,8 @@ __asm__(
   ".byte 116,1,15,1,64,0,0,119,4,0,9,114,101,109,97,105,110,105,110,103,1,16,1,107,2,1,64,0,0,17,4,0\n"
   ".byte 5,116,114,97,99,101,1,18,4,0,7,101,100,105,116,105,111,110,1,15,1,64,2,4,110,97,109,101,115,4,116,101\n"
   ".byte 120,116,115,1,0,4,0,6,114,101,102,117,115,101,1,19,1,64,1,5,101,114,114,111,114,11,0,13,4,0,8,99\n"
-  ".byte 108,97,115,115,105,102,121,1,20,3,0,27,115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,116,101,120\n"
+  ".byte 108,97,115,115,105,102,121,1,20,1,112,125,1,64,1,4,116,101,120,116,21,0,127,4,0,13,105,115,45,112,108,97\n"
+  ".byte 105,110,45,106,115,111,110,1,22,3,0,27,115,112,114,97,103,58,104,97,110,100,108,101,114,47,99,111,110,116,101,120\n"
   ".byte 116,64,48,46,49,46,55,5,3,1,66,28,1,112,125,1,113,9,4,110,117,108,108,0,0,7,98,111,111,108,101,97\n"
   ".byte 110,1,127,0,7,105,110,116,101,103,101,114,1,120,0,8,117,110,115,105,103,110,101,100,1,119,0,5,102,108,111,97\n"
   ".byte 116,1,117,0,4,116,101,120,116,1,115,0,5,98,121,116,101,115,1,0,0,9,116,105,109,101,115,116,97,109,112,1\n"
@@ -2746,7 +3026,7 @@ __asm__(
   ".byte 4,0,12,99,97,110,99,101,108,45,116,105,109,101,114,1,21,1,64,0,0,121,4,0,4,109,97,114,107,1,22,1\n"
   ".byte 64,1,4,109,97,114,107,121,1,0,4,0,9,114,111,108,108,45,98,97,99,107,1,23,4,0,7,114,101,108,101,97\n"
   ".byte 115,101,1,23,3,0,28,115,112,114,97,103,58,104,97,110,100,108,101,114,47,111,117,116,103,111,105,110,103,64,48,46\n"
-  ".byte 49,46,55,5,8,2,3,0,4,7,109,101,115,115,97,103,101,1,66,82,2,3,2,1,9,4,0,7,109,101,115,115\n"
+  ".byte 49,46,55,5,8,2,3,0,4,7,109,101,115,115,97,103,101,1,66,94,2,3,2,1,9,4,0,7,109,101,115,115\n"
   ".byte 97,103,101,3,0,0,1,107,115,1,112,125,1,114,2,12,99,111,110,116,101,110,116,45,116,121,112,101,2,4,98,111\n"
   ".byte 100,121,3,4,0,8,100,111,99,117,109,101,110,116,3,0,4,1,107,119,1,114,3,4,110,97,109,101,115,13,103,105\n"
   ".byte 118,101,45,117,112,45,97,102,116,101,114,6,11,99,97,110,99,101,108,108,97,98,108,101,127,4,0,4,115,116,101,112\n"
@@ -2780,26 +3060,32 @@ __asm__(
   ".byte 114,2,2,105,100,121,6,102,97,105,108,101,100,127,4,0,13,115,99,111,112,101,45,99,108,111,115,105,110,103,3,0\n"
   ".byte 51,1,113,7,4,111,112,101,110,1,48,0,10,111,112,101,110,45,115,99,111,112,101,1,50,0,11,99,108,111,115,101\n"
   ".byte 45,115,99,111,112,101,1,52,0,6,99,97,110,99,101,108,1,121,0,4,100,114,111,112,1,121,0,10,115,101,116,45\n"
-  ".byte 115,116,97,116,117,115,1,12,0,3,101,110,100,1,18,0,4,0,7,114,101,113,117,101,115,116,3,0,53,1,64,2\n"
-  ".byte 10,101,118,101,110,116,45,116,121,112,101,115,8,114,101,99,101,105,118,101,115,9,1,0,4,0,7,100,101,99,108,97\n"
-  ".byte 114,101,1,55,1,64,1,7,100,101,116,97,105,108,115,36,1,0,4,0,14,100,101,115,99,114,105,98,101,45,101,114\n"
-  ".byte 114,111,114,1,56,1,64,0,0,2,4,0,10,101,114,114,111,114,45,100,97,116,97,1,57,1,107,41,1,64,1,10\n"
-  ".byte 101,118,101,110,116,45,116,121,112,101,115,0,58,4,0,12,103,101,116,45,112,114,111,103,114,101,115,115,1,59,1,64\n"
-  ".byte 1,5,118,97,108,117,101,5,1,0,4,0,15,114,101,112,111,114,116,45,112,114,111,103,114,101,115,115,1,60,1,112\n"
-  ".byte 34,1,64,1,10,101,118,101,110,116,45,116,121,112,101,115,0,61,4,0,17,103,101,116,45,115,116,101,112,45,112,114\n"
-  ".byte 111,103,114,101,115,115,1,62,1,64,0,0,43,4,0,8,103,101,116,45,116,97,115,107,1,63,1,112,54,1,64,1\n"
-  ".byte 8,114,101,113,117,101,115,116,115,192,0,1,0,4,0,6,115,117,98,109,105,116,1,65,1,64,1,5,118,97,108,117\n"
-  ".byte 101,12,1,0,4,0,15,115,101,116,45,115,116,101,112,45,114,101,115,117,108,116,1,66,1,64,0,1,0,4,0,21\n"
-  ".byte 114,101,115,116,114,105,99,116,45,114,97,110,100,111,109,45,98,121,116,101,115,1,67,1,64,1,6,111,114,105,103,105\n"
-  ".byte 110,115,1,0,4,0,18,99,104,101,99,107,45,114,97,110,100,111,109,45,98,121,116,101,115,1,68,1,64,1,4,110\n"
-  ".byte 97,109,101,2,1,0,4,0,18,110,111,116,101,45,118,97,114,105,97,98,108,101,45,114,101,97,100,1,69,3,0,28\n"
-  ".byte 115,112,114,97,103,58,104,97,110,100,108,101,114,47,119,111,114,107,102,108,111,119,64,48,46,49,46,55,5,10,2,3\n"
-  ".byte 0,4,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0\n"
-  ".byte 11,3,0,7,109,101,115,115,97,103,101,3,0,9,2,3,0,4,7,115,117,99,99,101,115,115,3,0,7,115,117,99\n"
-  ".byte 99,101,115,115,3,0,14,2,3,0,4,7,102,97,105,108,117,114,101,3,0,7,102,97,105,108,117,114,101,3,0,16\n"
-  ".byte 1,64,0,0,12,4,0,8,100,101,115,99,114,105,98,101,1,18,1,106,1,15,1,17,1,64,1,7,109,101,115,115\n"
-  ".byte 97,103,101,13,0,19,4,0,6,104,97,110,100,108,101,1,20,4,0,18,115,112,114,97,103,58,115,100,107,47,98,105\n"
-  ".byte 110,100,105,110,103,115,4,0,11,14,1,0,8,98,105,110,100,105,110,103,115,3,0,0,0,47,9,112,114,111,100,117\n"
-  ".byte 99,101,114,115,1,12,112,114,111,99,101,115,115,101,100,45,98,121,1,13,119,105,116,45,99,111,109,112,111,110,101,110\n"
-  ".byte 116,7,48,46,50,53,52,46,50\n"
+  ".byte 115,116,97,116,117,115,1,12,0,3,101,110,100,1,18,0,4,0,7,114,101,113,117,101,115,116,3,0,53,1,109,4\n"
+  ".byte 5,115,116,97,114,116,8,114,117,110,45,115,116,101,112,8,114,101,116,117,114,110,101,100,5,111,116,104,101,114,4,0\n"
+  ".byte 9,116,97,115,107,45,107,105,110,100,3,0,55,1,114,3,4,107,105,110,100,56,2,105,100,121,4,116,101,120,116,115\n"
+  ".byte 4,0,12,116,97,115,107,45,115,117,109,109,97,114,121,3,0,57,1,64,2,10,101,118,101,110,116,45,116,121,112,101\n"
+  ".byte 115,8,114,101,99,101,105,118,101,115,9,1,0,4,0,7,100,101,99,108,97,114,101,1,59,1,64,1,7,100,101,116\n"
+  ".byte 97,105,108,115,36,1,0,4,0,14,100,101,115,99,114,105,98,101,45,101,114,114,111,114,1,60,1,64,0,0,2,4\n"
+  ".byte 0,10,101,114,114,111,114,45,100,97,116,97,1,61,1,107,41,1,64,1,10,101,118,101,110,116,45,116,121,112,101,115\n"
+  ".byte 0,62,4,0,12,103,101,116,45,112,114,111,103,114,101,115,115,1,63,1,64,1,5,118,97,108,117,101,5,1,0,4\n"
+  ".byte 0,15,114,101,112,111,114,116,45,112,114,111,103,114,101,115,115,1,64,1,112,34,1,64,1,10,101,118,101,110,116,45\n"
+  ".byte 116,121,112,101,115,0,193,0,4,0,17,103,101,116,45,115,116,101,112,45,112,114,111,103,114,101,115,115,1,66,1,64\n"
+  ".byte 0,0,43,4,0,8,103,101,116,45,116,97,115,107,1,67,1,64,1,7,114,101,113,117,101,115,116,54,1,0,4,0\n"
+  ".byte 11,97,100,100,45,114,101,113,117,101,115,116,1,68,1,112,54,1,64,1,8,114,101,113,117,101,115,116,115,197,0,1\n"
+  ".byte 0,4,0,6,115,117,98,109,105,116,1,70,1,64,1,5,118,97,108,117,101,12,1,0,4,0,15,115,101,116,45,115\n"
+  ".byte 116,101,112,45,114,101,115,117,108,116,1,71,1,64,0,0,58,4,0,16,103,101,116,45,116,97,115,107,45,115,117,109\n"
+  ".byte 109,97,114,121,1,72,1,64,3,2,105,100,121,5,115,99,111,112,101,121,4,110,97,109,101,115,1,0,4,0,9,111\n"
+  ".byte 112,101,110,45,115,116,101,112,1,73,1,64,1,4,116,101,120,116,115,1,0,4,0,11,114,101,116,117,114,110,45,106\n"
+  ".byte 115,111,110,1,74,1,64,0,1,0,4,0,21,114,101,115,116,114,105,99,116,45,114,97,110,100,111,109,45,98,121,116\n"
+  ".byte 101,115,1,75,1,64,1,6,111,114,105,103,105,110,115,1,0,4,0,18,99,104,101,99,107,45,114,97,110,100,111,109\n"
+  ".byte 45,98,121,116,101,115,1,76,1,64,1,4,110,97,109,101,2,1,0,4,0,18,110,111,116,101,45,118,97,114,105,97\n"
+  ".byte 98,108,101,45,114,101,97,100,1,77,3,0,28,115,112,114,97,103,58,104,97,110,100,108,101,114,47,119,111,114,107,102\n"
+  ".byte 108,111,119,64,48,46,49,46,55,5,10,2,3,0,4,12,104,97,110,100,108,101,114,45,105,110,102,111,3,0,12,104\n"
+  ".byte 97,110,100,108,101,114,45,105,110,102,111,3,0,11,3,0,7,109,101,115,115,97,103,101,3,0,9,2,3,0,4,7\n"
+  ".byte 115,117,99,99,101,115,115,3,0,7,115,117,99,99,101,115,115,3,0,14,2,3,0,4,7,102,97,105,108,117,114,101\n"
+  ".byte 3,0,7,102,97,105,108,117,114,101,3,0,16,1,64,0,0,12,4,0,8,100,101,115,99,114,105,98,101,1,18,1\n"
+  ".byte 106,1,15,1,17,1,64,1,7,109,101,115,115,97,103,101,13,0,19,4,0,6,104,97,110,100,108,101,1,20,4,0\n"
+  ".byte 18,115,112,114,97,103,58,115,100,107,47,98,105,110,100,105,110,103,115,4,0,11,14,1,0,8,98,105,110,100,105,110\n"
+  ".byte 103,115,3,0,0,0,47,9,112,114,111,100,117,99,101,114,115,1,12,112,114,111,99,101,115,115,101,100,45,98,121,1\n"
+  ".byte 13,119,105,116,45,99,111,109,112,111,110,101,110,116,7,48,46,50,53,52,46,50\n"
 );

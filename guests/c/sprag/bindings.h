@@ -901,11 +901,11 @@ typedef struct sprag_handler_workflow_task_t {
   } val;
 } sprag_handler_workflow_task_t;
 
-// Run the function with the message until it cannot continue, call `submit`, and return `done`.
+// Run the function with the message until it cannot continue, pass on its requests, and return `done`.
 #define SPRAG_HANDLER_WORKFLOW_TASK_START 0
 // Pass the outcome to the function, and continue as for `start`. The message has only its type.
 #define SPRAG_HANDLER_WORKFLOW_TASK_RESUME 1
-// Run the code of a step that the last `submit` has opened, call `set-step-result`, and return `done`; or return
+// Run the code of a step that the previous task has opened, call `set-step-result`, and return `done`; or return
 // the try's failure. The message has only its type. The host then undoes the call's changes to memory.
 #define SPRAG_HANDLER_WORKFLOW_TASK_RUN_STEP 2
 
@@ -970,8 +970,25 @@ typedef struct sprag_handler_workflow_request_t {
 #define SPRAG_HANDLER_WORKFLOW_REQUEST_DROP 4
 // Sets what `get-progress` returns as `status`. At most 64 KiB.
 #define SPRAG_HANDLER_WORKFLOW_REQUEST_SET_STATUS 5
-// The last request. Unless nothing is open, it follows the outcome of scope 0.
+// The last request. In `submit`, it must follow the outcome of scope 0 unless nothing is open.
 #define SPRAG_HANDLER_WORKFLOW_REQUEST_END 6
+
+typedef uint8_t sprag_handler_workflow_task_kind_t;
+
+#define SPRAG_HANDLER_WORKFLOW_TASK_KIND_START 0
+// The text is the step's key.
+#define SPRAG_HANDLER_WORKFLOW_TASK_KIND_RUN_STEP 1
+// A `resume` with the outcome `returned`. The text is empty if that has no value. Otherwise it is the JSON value,
+// and a double holds each of its numbers exactly.
+#define SPRAG_HANDLER_WORKFLOW_TASK_KIND_RETURNED 2
+// Any other `resume`. Call `get-task`.
+#define SPRAG_HANDLER_WORKFLOW_TASK_KIND_OTHER 3
+
+typedef struct sprag_handler_workflow_task_summary_t {
+  sprag_handler_workflow_task_kind_t   kind;
+  uint32_t   id;
+  bindings_string_t   text;
+} sprag_handler_workflow_task_summary_t;
 
 typedef struct {
   bool is_some;
@@ -1069,6 +1086,9 @@ extern uint32_t sprag_handler_context_edition(void);
 extern void sprag_handler_context_refuse(bindings_string_t *name, bindings_string_t *text);
 // Decides whether the error of an HTTP request is transient.
 extern void sprag_handler_context_classify(sprag_handler_context_request_error_t *error, sprag_handler_context_error_class_t *ret);
+// Whether this is UTF-8 in which a double holds each JSON number exactly. If so, an interpreter can use its built-in
+// parser. The text need not be valid JSON, and the result can be false for an ordinary text.
+extern bool sprag_handler_context_is_plain_json(bindings_list_u8_t *text);
 
 // Imported Functions from `sprag:handler/envelope@0.1.7`
 // The business payload without its envelope. None: `message.body` is the payload.
@@ -1119,10 +1139,26 @@ extern void sprag_handler_workflow_report_progress(sprag_handler_workflow_docume
 extern void sprag_handler_workflow_get_step_progress(bindings_string_t *event_type, sprag_handler_workflow_list_step_progress_t *ret);
 // What this call of `handle` has to do.
 extern void sprag_handler_workflow_get_task(sprag_handler_workflow_task_t *ret);
-// Passes what the function has requested during this task. Call it once, unless the task is a step.
+// Passes one request of the function. The host collects these until `handle` returns, and keeps track of what is
+// open. A request during a step is undone with the try.
+// 
+// When the function ends, request `end`, or after an error `close-scope` for scope 0. If something is still open,
+// the host closes scope 0 in place of the `end`. Scope 0 gets its outcome once no other outcome can continue the
+// function, also if the function has not ended. In that task, return the function's failure, or request `end` again.
+// Otherwise the function is stuck, and fails as `workflow-invalid`.
+extern void sprag_handler_workflow_add_request(sprag_handler_workflow_request_t *request);
+// Passes all requests of this task at once, in place of `add-request`. The component then keeps track of what is
+// open itself, and calls this in every task that is not a step. Scope 0 gets an outcome only after it has been closed.
 extern void sprag_handler_workflow_submit(sprag_handler_workflow_list_request_t *requests);
 // Sets the result of a step's try. The function gets it only from a later `resume`.
 extern void sprag_handler_workflow_set_step_result(sprag_handler_workflow_document_t *maybe_value);
+// The usual tasks in a form that an interpreter reads faster. It can precede `get-task`.
+extern void sprag_handler_workflow_get_task_summary(sprag_handler_workflow_task_summary_t *ret);
+// Short for `add-request` with a cancellable step that has no arguments and no limits.
+extern void sprag_handler_workflow_open_step(uint32_t id, uint32_t scope, bindings_string_t *name);
+// Short for `set-step-result` in a step, and otherwise for `add-request` with the ending `returned`. The text is
+// JSON, or empty for no value.
+extern void sprag_handler_workflow_return_json(bindings_string_t *text);
 // Every step starts from the function's memory, so a generator that the function has seeded would give them all the
 // same values. After this call, the function fails as `needs-step` if it uses `wasi:random/random`. Steps still can.
 extern void sprag_handler_workflow_restrict_random_bytes(void);
