@@ -8,7 +8,7 @@ use sprag_core::{
     workflow::{Command, Document, Ending, Resolution},
 };
 use sprag_runtime::{
-    Handler, HandlerConfig, Limits, RunInput, Runtime,
+    Handler, HandlerConfig, Limits, RequestMemory, RunInput, Runtime,
     workflow::{FunctionCheckpoint, Moment, Response, StepResult, WorkflowFunction},
 };
 
@@ -105,6 +105,25 @@ async fn a_copy_has_the_memory_of_its_response_after_the_function_has_continued(
     }
     assert_eq!(handler.restored_instances(), 2);
     assert_eq!(Function::start(&handler, "").await.resume("count").await, "1");
+}
+
+#[tokio::test]
+async fn checkpoints_and_copies_are_charged_while_they_exist() {
+    const GROWTH: usize = 2 << 20;
+    let charged = || RequestMemory::balance().charged;
+    let mut function = Function::start(&handler(), "grow").await;
+    let at_start = charged();
+    let first = function.checkpoint().await;
+    assert!(charged() >= at_start + GROWTH);
+    function.resume("count").await;
+    let second = function.checkpoint().await;
+    assert!(charged() < at_start + GROWTH * 9 / 8, "the second has only its differences");
+
+    let mut copy = Function::copy(&second).await;
+    assert!(charged() >= at_start + 2 * GROWTH);
+    drop((first, second));
+    assert_eq!(copy.step("count").await, "2");
+    assert!(charged() < at_start + GROWTH / 2, "only a restored instance is left");
 }
 
 #[tokio::test]
