@@ -6,8 +6,10 @@ use sprag_core::{
     action::{Action, ActionState},
     call::StoredCall,
     machine::{self, Arrival, CrashEvidence, Crashes, Known},
+    message::MessageType,
     session_state::SessionState,
     time::Timestamp,
+    workflow::control::Control,
 };
 use sprag_engine::Provenance;
 
@@ -186,7 +188,7 @@ async fn query(
         Some(id) => config.store.action(id).await?,
         None => None,
     };
-    let evidence = evidence(endpoint, provenance);
+    let evidence = evidence(endpoint, arrival, provenance);
     let mut crashes = Crashes::default();
     if !evidence.is_empty() && answer.decision.is_none() {
         let history = config.store.history(&config.name, &arrival.event_id).await?;
@@ -216,7 +218,7 @@ async fn query(
     })
 }
 
-fn evidence(Endpoint { config, recorder, .. }: &Endpoint, provenance: Provenance) -> CrashEvidence {
+fn evidence(Endpoint { config, recorder, .. }: &Endpoint, arrival: &Arrival, provenance: Provenance) -> CrashEvidence {
     // A service's job cannot crash the host.
     if config.service.is_some() {
         return CrashEvidence::default();
@@ -224,7 +226,11 @@ fn evidence(Endpoint { config, recorder, .. }: &Endpoint, provenance: Provenance
     let recorded = recorder.ended(&config.name, provenance.key);
     let recorded_alone = recorded > 0 && recorder.ended_alone(&config.name, provenance.key);
     let recorded = recorded.max(provenance.crashed_claims);
-    CrashEvidence { recorded, recorded_alone, deliveries: provenance.counted_deliveries }
+    let inherited = match Control::of(&arrival.message) {
+        Some(Control::Wake { crashes: Some(crashes), .. }) if arrival.kind == MessageType::Event => crashes.get(),
+        _ => 0,
+    };
+    CrashEvidence { recorded, recorded_alone, deliveries: provenance.counted_deliveries, inherited }
 }
 
 fn can_run_ahead(endpoint: &Endpoint, arrival: &Arrival, state: &SessionState) -> bool {
@@ -240,7 +246,7 @@ pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming]
     let is_eligible = |Incoming { delivery, arrival, .. }: &&Incoming| {
         machine::may_run_ahead(arrival, state)
             && !machine::copies_former_blocker(arrival, context.former_blockers())
-            && evidence(endpoint, claim.provenance(delivery)).is_empty()
+            && evidence(endpoint, arrival, claim.provenance(delivery)).is_empty()
             && !endpoint.store_faults.is_suspect(claim.provenance(delivery).key)
             && nimbus::Request::recognize(config, arrival, state).is_none()
             && can_run_ahead(endpoint, arrival, state)

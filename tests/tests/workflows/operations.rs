@@ -129,7 +129,7 @@ fn an_order_leads_to_the_response_on_which_its_shipment_keeps_failing() {
     let spans = traces.spans("each try has a span", tries, |span| span.name == "step book");
     assert_eq!(spans.iter().filter(|span| span.error.is_none()).count(), 1, "{spans:#?}");
     let turn = traces.spans("the first try has a parent", 1, |span| span.id == spans[0].parent);
-    assert_eq!(turn[0].get("sprag.event.type"), "Script.continue");
+    assert_eq!(turn[0].get("sprag.event.type"), "Script");
 
     // A stop sends the notifications that are still queued.
     assert_eq!(host.stop(), Some(0));
@@ -176,9 +176,11 @@ fn a_timeline_has_every_kind_of_operation_and_is_paged() {
     assert_eq!(Vec::from_iter(timeline.as_array().unwrap().iter().map(describe)), expected);
     assert_eq!(timeline[4]["call"]["session"], "stock");
     for failed in [&timeline[1], &timeline[9]] {
-        let event = host.get(&format!("/api/events/{}", failed["event_id"].as_str().unwrap()));
-        assert_eq!(texts(&failed["tries"], "event_id"), [event["event_id"].as_str().unwrap()]);
-        assert!(event["recording"]["result"].as_str().unwrap().starts_with("failed"), "{event}");
+        assert_eq!(failed["tries"].as_array().unwrap().len(), 1);
+        for id in [&failed["event_id"], &failed["tries"][0]["event_id"]] {
+            let event = host.get(&format!("/api/events/{}", id.as_str().unwrap()));
+            assert!(event["recording"]["result"].as_str().unwrap().starts_with("failed"), "{event}");
+        }
     }
     assert_eq!(texts(&host.get("/api/workflows?waiting_for=ship")["items"], "session"), ["a"]);
     let printed = sprag(&place, "sessions show a").done().stdout;

@@ -52,6 +52,8 @@ pub struct CrashEvidence {
     pub recorded_alone: bool,
     /// Earlier deliveries, if they may have gone to other hosts.
     pub deliveries: Option<u32>,
+    /// The crashes of the message whose place this wake has taken.
+    pub inherited: u32,
 }
 
 /// The host crashes that count against a delivery.
@@ -66,7 +68,7 @@ pub struct Crashes {
 
 impl CrashEvidence {
     pub fn is_empty(&self) -> bool {
-        self.recorded == 0 && self.deliveries.unwrap_or(0) == 0
+        self.recorded == 0 && self.inherited == 0 && self.deliveries.unwrap_or(0) == 0
     }
 
     /// Other hosts' crashes are the deliveries that the broker has counted and the event's history does not explain.
@@ -79,12 +81,13 @@ impl CrashEvidence {
             |line: &HistoryLine, text| line.kind == HistoryKind::Transient && line.reason.as_deref() == Some(text);
         let explained = history.iter().filter(|line| !says(line, ISOLATED) && !says(line, SHARED)).count();
         let explained = u32::try_from(explained).unwrap_or(u32::MAX);
-        let count = self.recorded.max(self.deliveries.unwrap_or(0).saturating_sub(explained));
+        let count =
+            self.recorded.max(self.deliveries.unwrap_or(0).saturating_sub(explained)).saturating_add(self.inherited);
         let crashed_alone = history.last().is_some_and(|line| says(line, ISOLATED)) || self.recorded_alone;
         // After its last delivery the broker would dead-letter the message, and its session would lose its order.
         let is_last_delivery = self.deliveries.is_some() && arrival.last_delivery;
         // A crash also costs every prefetched message one delivery, although it never ran.
-        let may_be_prefetched = rules.sessions && count == 1 && self.recorded == 0;
+        let may_be_prefetched = rules.sessions && count == 1 && self.recorded == 0 && self.inherited == 0;
         if may_be_prefetched && !is_last_delivery {
             return Crashes::default();
         }

@@ -38,15 +38,15 @@ pub fn conclude_saved(rules: &Rules, arrival: &Arrival, known: &Known<'_>, mut e
     commit
 }
 
-/// Completes a message whose turn was interrupted after a save, and sends a wake in its place. That wake has no failed
-/// deliveries, and can fail without involving the message's event.
+/// Completes a message whose turn was interrupted after a save, and sends a wake in its place. That wake can fail
+/// without involving the message's event. A turn saves only in a first delivery, so any crash has followed its last save.
 pub(super) fn replace_carrier(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Option<Commit> {
     let stored = known.workflow?;
     if arrival.kind != MessageType::Event || !stored.workflow.as_ref()?.is_carried_by(&arrival.event_id) {
         return None;
     }
     let mut turn = Turn::resume(stored, known.now)?;
-    turn.replace_carrier();
+    turn.replace_carrier(known.host_ended);
     let mut write = StoreWrite::default();
     turn.finish(&mut write.unit);
     Some(build::complete_with(rules, arrival, known, write))

@@ -264,7 +264,7 @@ impl Turn {
         call.answered_at = None;
         let Some((sent, event)) = call.sent.clone().zip(call.failed_wake().cloned()) else { return };
         let id = format!("retry-{}", self.workflow.next_id()).into();
-        let mark = Control::Wake { has_caller: true, limit_key: None, repair: None, is_requested: true };
+        let mark = Control::Wake { has_caller: true, limit_key: None, repair: None, is_requested: true, crashes: None };
         let mut message = mark.message(id, &sent.session, &format!("{}.continue", sent.event_type), None);
         event.sign(&mut message, MessageType::Retry, event.event_id.as_str(), event.attempts, seal);
         self.note(format!("retrying the failed event {} of {}", event.event_id, sent.entity));

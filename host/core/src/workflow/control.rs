@@ -1,5 +1,7 @@
 //! The messages that the host sends for workflows. They go straight to an endpoint's source, as timers do.
 
+use std::num::NonZeroU32;
+
 use serde::{Deserialize, Serialize};
 
 use super::{keys, protocol::Document};
@@ -33,6 +35,9 @@ pub enum Control {
         /// Its caller has been resubmitted. Counts only in a signed retry.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_requested: bool,
+        /// The host crashes that have counted against the message whose place it takes.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        crashes: Option<NonZeroU32>,
     },
     /// A call whose answer is sent to a workflow.
     Call(ReturnAddress),
@@ -110,7 +115,7 @@ impl SignalRepair {
 /// Returns whether the message is a wake.
 fn set_repair(message: &mut Message, repair: Option<SignalRepair>) -> bool {
     let Some(Control::Wake { has_caller, limit_key, .. }) = Control::of(message) else { return false };
-    Control::Wake { has_caller, limit_key, repair, is_requested: false }.mark(message);
+    Control::Wake { has_caller, limit_key, repair, is_requested: false, crashes: None }.mark(message);
     true
 }
 

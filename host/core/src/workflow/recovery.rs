@@ -52,8 +52,13 @@ impl Workflow {
     /// The valid wake, for delivery at once.
     pub fn copy_of_wake(&self, source: &EntityName) -> Option<Outgoing> {
         let has_caller = self.caller.is_some();
-        let control =
-            Control::Wake { has_caller, limit_key: self.limit_key.clone(), repair: None, is_requested: false };
+        let control = Control::Wake {
+            has_caller,
+            limit_key: self.limit_key.clone(),
+            repair: None,
+            is_requested: false,
+            crashes: None,
+        };
         Some(self.message_to_self(source, &control, self.wake.as_ref()?.id.clone(), "continue"))
     }
 

@@ -4,6 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    num::NonZeroU32,
     time::Duration,
 };
 
@@ -136,12 +137,12 @@ impl Turn {
 
     /// Sends the wake of a turn that was interrupted after a save. Other messages may now precede that wake, so the steps
     /// that have begun count as running: they are repeated before a cancellation takes effect.
-    pub(crate) fn replace_carrier(&mut self) {
+    pub(crate) fn replace_carrier(&mut self, crashes: u32) {
         for id in self.workflow.carrier().map(|carrier| carrier.steps.clone()).unwrap_or_default() {
             self.set_running(id, true);
         }
         self.note("the turn was interrupted after a save".to_owned());
-        self.send_wake(self.now);
+        self.send_wake_after_crashes(self.now, crashes);
     }
 
     fn split_journal(&mut self) {
@@ -243,6 +244,10 @@ impl Turn {
     }
 
     pub(super) fn send_wake(&mut self, at: Timestamp) {
+        self.send_wake_after_crashes(at, 0);
+    }
+
+    fn send_wake_after_crashes(&mut self, at: Timestamp, crashes: u32) {
         self.clear_wake();
         let id = self.new_wake_id();
         let workflow = &self.workflow;
@@ -251,6 +256,7 @@ impl Turn {
             limit_key: workflow.limit_key.clone(),
             repair: None,
             is_requested: false,
+            crashes: NonZeroU32::new(crashes),
         };
         let event_type = format!("{}.continue", workflow.event_type);
         let mut message = control.message(id.clone(), &workflow.session, &event_type, None);

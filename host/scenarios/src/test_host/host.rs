@@ -263,7 +263,7 @@ impl Messenger {
             let rows = self.client.engine()?.find_events(wake).await.map_err(Problem::error)?;
             let row = rows.iter().find(|row| row.outcome.event_id.as_str() == wake).ok_or_else(no_failure)?;
             let has_caller = workflow.caller.is_some();
-            let mark = Control::Wake { has_caller, limit_key: None, repair: None, is_requested: true };
+            let mark = Control::Wake { has_caller, limit_key: None, repair: None, is_requested: true, crashes: None };
             let mut retry =
                 mark.message(self.next_id().into(), &workflow.session, row.outcome.event_type.as_str(), None);
             let event = FailedEvent { event_id: wake.into(), attempts: row.outcome.attempts };

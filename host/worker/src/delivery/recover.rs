@@ -8,10 +8,7 @@ use sprag_engine::CommitError;
 use tracing::debug;
 
 use super::{context::DeliveryContext, run::Run, store_errors};
-use crate::{
-    context::Step,
-    workflows::{PlannedTurn, WorkflowRecords},
-};
+use crate::{context::Step, workflows::WorkflowRecords};
 
 pub(super) enum Recovery {
     TryAgain,
@@ -98,9 +95,11 @@ async fn is_outdated(context: &DeliveryContext<'_, '_>, error: &CommitError) -> 
 async fn has_workflow_changed(context: &DeliveryContext<'_, '_>) -> bool {
     let records = WorkflowRecords(&context.claim.endpoint.config);
     let Some(workflow) = context.workflow else { return false };
-    let saved = workflow.turn.as_ref().and_then(PlannedTurn::saved_version);
+    if let Some(turn) = workflow.turn.as_ref().filter(|_| context.has_saved) {
+        return !turn.reload_saved(&context.facts.arrival().event_id).await.is_ok_and(|is_carried| is_carried);
+    }
     for seen in &*workflow.records {
-        if !records.read(seen.key.clone()).await.is_ok_and(|now| now.version == saved.unwrap_or(seen.version)) {
+        if !records.read(seen.key.clone()).await.is_ok_and(|now| now.version == seen.version) {
             return true;
         }
     }

@@ -212,7 +212,7 @@ pub(crate) async fn route(
         role,
         name,
         digest,
-        is_first_delivery: machine::may_run_ahead(arrival, state),
+        is_first_delivery: machine::may_run_ahead(arrival, state) && known.host_ended == 0,
         can_carry_wake: can_carry_wake(services, arrival),
         saved: None.into(),
         is_cancelled: false.into(),

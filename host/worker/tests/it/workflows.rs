@@ -376,7 +376,8 @@ async fn assert_refused(bench: Bench, setup: Setup, reason: &str) {
     assert!(failure.text.contains(reason), "{failure:?}");
     // A wake from before the configuration changed must stay repairable.
     let mut wake = message("other", WAKE, "Order.continue", "");
-    Control::Wake { has_caller: false, limit_key: None, repair: None, is_requested: false }.mark(&mut wake);
+    Control::Wake { has_caller: false, limit_key: None, repair: None, is_requested: false, crashes: None }
+        .mark(&mut wake);
     fixture.world.send(vec![wake]).await;
     fixture.world.until_outcome(WAKE, outcome).await;
     assert_eq!(fixture.starts(), 0);

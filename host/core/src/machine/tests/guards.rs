@@ -66,7 +66,7 @@ fn only_a_crash_in_isolation_or_the_last_delivery_reaches_the_crash_limit() {
         (0, false, Some(1), true, vec![], 1, false),
         (0, false, Some(2), false, vec![crashed, of_a_copy], 2, true),
     ] {
-        let evidence = CrashEvidence { recorded, recorded_alone, deliveries };
+        let evidence = CrashEvidence { recorded, recorded_alone, deliveries, inherited: 0 };
         assert!(!evidence.is_empty());
         let crashes = evidence.weigh(&rules(true), &Arrival { last_delivery, ..event() }, history);
         assert_eq!((crashes.count, crashes.is_last_try), (count, is_last_try), "{evidence:?}");
