@@ -37,13 +37,18 @@ impl SavedMemory {
     }
 }
 
-/// The copies of one instance's memory that are still in use, oldest first.
+/// The copies of one instance's memory.
 #[derive(Default)]
-pub(crate) struct SavedMemories(Vec<Weak<SavedMemory>>);
+pub(crate) struct SavedMemories {
+    /// Those that are still in use, oldest first.
+    copies: Vec<Weak<SavedMemory>>,
+    /// The size of the last one, if it had no room.
+    refused_bytes: Option<usize>,
+}
 
 impl SavedMemories {
     pub(crate) fn bytes(&self) -> usize {
-        self.0.iter().filter_map(Weak::upgrade).map(|saved| saved.charge.bytes()).sum()
+        self.copies.iter().filter_map(Weak::upgrade).map(|saved| saved.charge.bytes()).sum()
     }
 
     /// `None` if there is no room. A single copy always has room, because it is no larger than its instance.
@@ -55,32 +60,39 @@ impl SavedMemories {
         modified: &[Range<usize>],
         original: &[u8],
     ) -> Option<Arc<SavedMemory>> {
-        self.0.retain(|saved| saved.strong_count() > 0);
+        self.copies.retain(|saved| saved.strong_count() > 0);
+        // Finding the changes takes long, and the next copy is about as large as the last.
+        if self.refused_bytes.is_some_and(|bytes| self.charge(bytes).is_none()) {
+            return None;
+        }
         let base = self.choose_base();
         let no_lines = ChangedLines::default();
         let base_lines = base.as_ref().map_or(&no_lines, |base| &base.changes);
         let blocks = sorted(blocks_in(modified).chain(blocks_in(&base_lines.ranges)));
         let changes = ChangedLines::find(contents, blocks.into_iter(), original, base_lines);
         let bytes = changes.saved_bytes();
-        let charge = if self.0.is_empty() {
-            BUDGET.charge_now(bytes)
-        } else if self.bytes() + bytes <= headroom::max_parked_bytes() / 2 {
-            // The instance can then still be kept between turns, together with its copies.
-            BUDGET.try_charge(bytes)?
-        } else {
-            return None;
-        };
+        let charge = self.charge(bytes);
+        self.refused_bytes = charge.is_none().then_some(bytes);
+        let charge = charge?;
         let written = sorted(blocks_in(&changes.ranges).chain(blocks_in(&base_lines.ranges)));
         let modified_image_bytes = written.partition_point(|offset| *offset < original.len()) * BLOCK;
         let saved = Arc::new(SavedMemory { size: contents.len(), modified_image_bytes, base, changes, charge });
-        self.0.push(Arc::downgrade(&saved));
+        self.copies.push(Arc::downgrade(&saved));
         Some(saved)
+    }
+
+    /// The limit lets the instance be kept between turns, together with its copies.
+    fn charge(&self, bytes: usize) -> Option<Charge> {
+        if self.copies.is_empty() {
+            return Some(BUDGET.charge_now(bytes));
+        }
+        BUDGET.try_charge(bytes).filter(|_| self.bytes() + bytes <= headroom::max_parked_bytes() / 2)
     }
 
     /// The last complete copy, until the differences from it take more room than a new one would.
     fn choose_base(&self) -> Option<Arc<SavedMemory>> {
         let mut differences = 0;
-        for saved in self.0.iter().rev().filter_map(Weak::upgrade) {
+        for saved in self.copies.iter().rev().filter_map(Weak::upgrade) {
             if saved.base.is_none() {
                 return (differences < saved.charge.bytes()).then_some(saved);
             }
