@@ -17,6 +17,7 @@ mod exchanges;
 mod fetch;
 mod gate;
 mod grant;
+mod hops;
 mod import;
 mod length;
 mod linker;
@@ -113,7 +114,7 @@ struct Run {
     gate: Option<Arc<RequestGate>>,
     stub: Option<Arc<dyn Environment>>,
     exchanges: Exchanges,
-    hops: fetch::Hops,
+    hops: hops::Hops,
     upload: Upload,
     memo: Option<Arc<Memo>>,
 }
@@ -137,7 +138,7 @@ impl Http {
             gate: input.request_gate.clone(),
             stub: input.environment.clone().filter(|environment| !environment.uses_network()),
             exchanges: Exchanges::default(),
-            hops: fetch::Hops::new(),
+            hops: hops::Hops::new(),
             upload: Upload::new(limits.memory),
             memo: memos.map(|memos| memos.begin((input.id_seed.clone(), input.attempt), max_kept_responses(limits))),
         });

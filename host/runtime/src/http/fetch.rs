@@ -1,28 +1,21 @@
 //! The host's part of JavaScript's `fetch`. Each hop of a redirect is a request like any other: it needs a grant,
 //! counts towards the limits, and is recorded.
 
-mod request;
-
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use self::request::FetchRequest;
-use super::{exchanges::empty_part, import::Outcome, pending::PendingResponse};
+use super::{
+    exchanges::empty_part,
+    hops::{FetchRequest, Hop},
+    import::Outcome,
+    pending::PendingResponse,
+};
 use crate::{
     bindings::sprag::handler::http::{self as wit, BodyType, FetchPart, HttpError, Part},
     run_state::RunState,
     suspension::Suspension,
 };
-
-/// The hops whose head the handler has not asked for yet, by their ids.
-pub(super) type Hops = BTreeMap<u32, Hop>;
-
-pub(super) struct Hop {
-    is_head_request: bool,
-    /// Has a value, before the head arrives, if that is a redirect.
-    next: oneshot::Receiver<Result<FetchRequest, HttpError>>,
-}
 
 impl RunState {
     pub(super) async fn start_fetch(

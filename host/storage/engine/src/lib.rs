@@ -119,12 +119,6 @@ pub trait Claim: Fencing {
     /// a later call on the claim fails, and the redelivered message is recognised.
     async fn commit(&self, batch: Vec<Decided>) -> Result<Committed, CommitError>;
 
-    /// Commits a decision that leaves its message unsettled. An engine that can save a round trip also returns the new
-    /// version of a state key that the decision writes.
-    async fn save(&self, decided: Decided, _key: &str) -> Result<(Committed, Option<Version>), CommitError> {
-        Ok((self.commit(vec![decided]).await?, None))
-    }
-
     /// Waits on the engine's clock before a message without a session is put back. Cancelling the call loses nothing.
     async fn hold(&self, delay: Duration) {
         tokio::time::sleep(delay).await;
@@ -164,6 +158,9 @@ pub struct Committed {
     pub written: Written,
     /// Published messages that the commit itself delivered. The others are in the outbox.
     pub sent: u64,
+    /// The new version of the workflow's record. An atomic engine reports it at least for a commit that leaves its
+    /// message unsettled.
+    pub record_version: Option<Version>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

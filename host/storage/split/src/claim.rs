@@ -206,7 +206,7 @@ impl Claim for SplitClaim {
             self.clear_crashes().await;
         }
         let written = result.map_err(|_| CommitError::Unavailable("the commit task ended early".to_owned()))??;
-        Ok(Committed { written, sent: 0 })
+        Ok(Committed { written, sent: 0, record_version: None })
     }
 
     async fn put_back(&self, delivery: &Delivery, counts_as_delivery: bool) -> Result<(), Error> {

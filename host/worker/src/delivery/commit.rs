@@ -17,7 +17,7 @@ use tracing::warn;
 use super::{
     batch::{Batch, Staged},
     context::DeliveryContext,
-    run::Run,
+    finished::Run,
     service,
     unapplied::Unapplied,
 };
@@ -61,28 +61,27 @@ pub(super) async fn commit(
     if output.is_some_and(|output| output.end == End::Done) {
         context.claim.prefetch_successor();
     }
-    apply(context, prepared, verdict, None).await?;
+    apply(context, prepared, verdict).await?;
     Ok(Step::Settled)
 }
 
-/// Commits part of a turn, and leaves its message unsettled. Returns the new version of `key` if the engine knows it.
+/// Commits part of a turn, and leaves its message unsettled. Returns the new version of its record.
 pub(super) async fn commit_save(
     context: &mut DeliveryContext<'_, '_>,
     concluded: Concluded,
     run: &Run,
-    key: &str,
-) -> Result<Option<Version>, CommitError> {
+) -> Result<Version, CommitError> {
     let Concluded::Commit(mut commit) = concluded else { unreachable!("only a transient result decides nothing") };
     machine::leave_unsettled(&mut commit);
     let prepared = prepare(context, commit, Some(run)).await?;
     let verdict = verdict_of(&context.claim.endpoint.config, run);
-    let (committed, version) = apply(context, prepared, Some(verdict), Some(key)).await?;
+    let committed = apply(context, prepared, Some(verdict)).await?;
     if committed.written == Written::AlreadyDecided {
         return Err(CommitError::EventChanged);
     }
     context.has_saved = true;
     context.observer.note_saved();
-    Ok(version)
+    committed.record_version.ok_or_else(|| CommitError::Unavailable("the engine has not reported a version".to_owned()))
 }
 
 fn verdict_of(config: &EndpointConfig, run: &Run) -> Verdict {
@@ -149,13 +148,11 @@ async fn prepare(
     Ok(Prepared { commit, answered, after })
 }
 
-/// `saved_key` is the record's key if this is a save.
 async fn apply(
     context: &mut DeliveryContext<'_, '_>,
     Prepared { commit, answered, after }: Prepared,
     verdict: Option<Verdict>,
-    saved_key: Option<&str>,
-) -> Result<(Committed, Option<Version>), CommitError> {
+) -> Result<Committed, CommitError> {
     let (endpoint, arrival) = (context.claim.endpoint, context.facts.arrival());
     let config = &endpoint.config;
     let (ends_lease, began) = (commit.write().is_some_and(|write| write.lease.is_some()), Instant::now());
@@ -164,9 +161,7 @@ async fn apply(
     let unapplied = Unapplied::of(arrival, context.workflow, &commit);
     let writes_record = |call: &&StoredCall| calls::is_written(&commit, &call.key);
     let call = context.call().filter(|call| !context.has_saved || writes_record(call)).map(|call| call.key.clone());
-    let result = submit(context, commit, answered, saved_key).await;
-    let version = result.as_ref().ok().and_then(|(_, version)| *version);
-    let result = result.map(|(committed, _)| committed);
+    let result = submit(context, commit, answered).await;
     config.notify_change(changed_session);
     for key in call.iter().chain(callers.iter().flatten()) {
         calls::notify_key(config, key);
@@ -183,7 +178,7 @@ async fn apply(
         Box::pin(unapplied.report(endpoint, &context.facts.identified)).await;
     }
     *context.live = after;
-    Ok((committed, version))
+    Ok(committed)
 }
 
 /// The decision matters more than the response in `answered`, so a refused commit is tried again without it. A SQL
@@ -192,17 +187,12 @@ async fn submit(
     context: &DeliveryContext<'_, '_>,
     commit: Commit,
     answered: Option<Commit>,
-    saved_key: Option<&str>,
-) -> Result<(Committed, Option<Version>), CommitError> {
+) -> Result<Committed, CommitError> {
     let (claim, delivery, arrival) = (&context.claim, context.delivery, context.facts.arrival());
-    let commit_one = async |commit| match saved_key {
-        Some(key) => claim.claim.save(decided(delivery, arrival, commit), key).await,
-        None => Ok((claim.commit_one(delivery, arrival, commit).await?, None)),
-    };
-    let Some(answered) = answered else { return commit_one(commit).await };
-    match commit_one(answered).await {
+    let Some(answered) = answered else { return claim.commit_one(delivery, arrival, commit).await };
+    match claim.commit_one(delivery, arrival, answered).await {
         Err(CommitError::Refused(why)) if commit.write().is_none_or(|write| write.unit.transaction.is_none()) => {
-            let committed = commit_one(commit).await?;
+            let committed = claim.commit_one(delivery, arrival, commit).await?;
             let config = &claim.endpoint.config;
             match config.resolver {
                 Some(_) => resolver::log_unanswered(config, arrival, &why),

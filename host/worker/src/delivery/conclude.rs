@@ -8,7 +8,7 @@ use sprag_core::{
 use sprag_runtime::RunOutput;
 use tracing::warn;
 
-use super::{context::DeliveryContext, run::Run};
+use super::{context::DeliveryContext, finished::Run};
 
 /// Moves the run's unit of work into the result. Its recording stays, in case the run is concluded again.
 pub(super) fn conclude(context: &DeliveryContext<'_, '_>, run: &mut Run, attempt: u32) -> Concluded {

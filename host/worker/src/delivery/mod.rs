@@ -20,6 +20,7 @@ mod commit;
 mod conclude;
 mod context;
 mod decide;
+mod finished;
 mod interruption;
 mod last_try;
 mod recover;
@@ -45,8 +46,9 @@ use self::{
     conclude::conclude,
     context::DeliveryContext,
     decide::{Decision, decide},
+    finished::Run,
     recover::{Recovery, recover},
-    run::{Ran, Run, run},
+    run::{Ran, run},
 };
 use crate::{
     context::{ClaimContext, Incoming, Live, Processed, Step},

@@ -7,7 +7,7 @@ use sprag_core::{machine, run::End};
 use sprag_engine::CommitError;
 use tracing::debug;
 
-use super::{context::DeliveryContext, run::Run, store_errors};
+use super::{context::DeliveryContext, finished::Run, store_errors};
 use crate::{context::Step, workflows::WorkflowRecords};
 
 pub(super) enum Recovery {

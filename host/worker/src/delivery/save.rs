@@ -6,7 +6,7 @@ use sprag_core::{
     run::{End, UnitOfWork, Version},
     time::Timestamp,
 };
-use sprag_engine::{CommitError, commit_error};
+use sprag_engine::CommitError;
 use sprag_macros::async_trait;
 use sprag_runtime::RunOutput;
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use super::{
     commit::commit_save,
     conclude::conclude,
     context::DeliveryContext,
-    run::{Run, count_for_limits, end_run, record_capacity, report_run},
+    finished::{Run, count_for_limits, end_run, record_capacity, report_run},
 };
 use crate::{
     context::TURN,
@@ -62,21 +62,14 @@ impl<'c, 'a, 'm> DeliverySaver<'c, 'a, 'm> {
         self.unsaved
     }
 
-    async fn commit(&mut self, run: &mut Run, key: &str) -> Result<Version, CommitError> {
+    async fn commit(&mut self, run: &mut Run) -> Result<Version, CommitError> {
         let context = &mut *self.context;
         if let Some(error) = run.store_error() {
             return Err(error);
         }
-        let record = run.output.unit.writes.iter().find(|write| write.key == key).and_then(|it| it.value.clone());
         run.summary.note_result(&context.facts.arrival().event_id, &run.output.end);
         let concluded = conclude(context, run, self.attempt);
-        if let Some(version) = commit_save(context, concluded, run, key).await? {
-            return Ok(version);
-        }
-        let config = &context.claim.endpoint.config;
-        let found = config.store.state_get(&config.name, key).await.map_err(commit_error)?;
-        // Otherwise the record has been changed again, and the message is decided anew.
-        found.filter(|it| record.as_ref() == Some(&it.value)).map(|it| it.version).ok_or(CommitError::EventChanged)
+        commit_save(context, concluded, run).await
     }
 }
 
@@ -101,7 +94,6 @@ impl Saver for DeliverySaver<'_, '_, '_> {
         &mut self,
         unit: UnitOfWork,
         summary: RunSummary,
-        key: &str,
         is_during_try: bool,
     ) -> Result<Version, SaveFailed> {
         let output = RunOutput { unit, took: self.since.elapsed(), external: true, ..not_run(End::Done) };
@@ -115,7 +107,7 @@ impl Saver for DeliverySaver<'_, '_, '_> {
         report_run(self.context, &output, &summary, self.attempt);
         let mut run =
             Run::new(output, summary, self.started_at, self.transaction.clone()).prepare_commit(endpoint, arrival);
-        let version = match self.commit(&mut run, key).await {
+        let version = match self.commit(&mut run).await {
             Ok(version) => version,
             Err(error) => {
                 self.unsaved = Some(Unsaved::Commit(Box::new(run), error));

@@ -108,7 +108,7 @@ pub(super) async fn commit(
             standings.iter_mut().skip(1).for_each(Standing::forget_event);
             standings
         };
-        let committed = Committed { written: Written::Done, sent: 0 };
+        let committed = Committed { written: Written::Done, sent: 0, record_version: None };
         let mut progress = Progress { standings: standings.into_iter(), state: stored_state.clone(), committed };
         for (plan, target) in plans.iter().zip(&targets) {
             apply(tx, &endpoint, plan, target, &mut progress)?;
@@ -168,8 +168,9 @@ fn apply(
         match step {
             Step::Store(write) => {
                 let standing = standings.next().expect("one was taken for each");
-                let Committed { written, sent } = tracking::write(tx, endpoint, write, standing, true)?;
+                let Committed { written, sent, record_version } = tracking::write(tx, endpoint, write, standing, true)?;
                 committed.sent += sent;
+                committed.record_version = record_version;
                 if written == Written::AlreadyDecided {
                     committed.written = written;
                 }

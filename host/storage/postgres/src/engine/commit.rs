@@ -180,13 +180,12 @@ impl Claim for LaneClaim {
     }
 
     async fn commit(&self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
-        self.commit_in_task(batch, None).await
-    }
-
-    async fn save(&self, decided: Decided, key: &str) -> Result<(Committed, Option<Version>), CommitError> {
-        let request = self.read_back(key);
-        let committed = self.commit_in_task(vec![decided], Some(Arc::clone(&request))).await?;
-        Ok((committed, *request.version.lock()))
+        let is_batch = batch.len() > 1;
+        match tokio::spawn(self.clone().write(batch)).await {
+            Ok(Err(CommitError::Refused(_))) if is_batch => Err(CommitError::StateConflict),
+            Ok(result) => result,
+            Err(error) => Err(CommitError::Unavailable(format!("the commit was aborted: {error}"))),
+        }
     }
 
     fn can_delay(&self) -> bool {
@@ -229,26 +228,13 @@ impl LaneClaim {
         Arc::new(read_back::Request { endpoint: self.endpoint.clone(), key: key.to_owned(), version: Mutex::default() })
     }
 
-    async fn commit_in_task(
-        &self,
-        batch: Vec<Decided>,
-        read_back: Option<Arc<read_back::Request>>,
-    ) -> Result<Committed, CommitError> {
-        let is_batch = batch.len() > 1;
-        match tokio::spawn(self.clone().write(batch, Change { read_back, ..Change::default() })).await {
-            Ok(Err(CommitError::Refused(_))) if is_batch => Err(CommitError::StateConflict),
-            Ok(result) => result,
-            Err(error) => Err(CommitError::Unavailable(format!("the commit was aborted: {error}"))),
-        }
-    }
-
-    async fn write(self, batch: Vec<Decided>, mut change: Change) -> Result<Committed, CommitError> {
+    async fn write(self, batch: Vec<Decided>) -> Result<Committed, CommitError> {
         let Self { endpoint, lease, had_conflict, .. } = &self;
         if let Some(run_time) = groupable_run_time(&batch) {
             lease.queues.0.commit_groups.join(run_time).await;
         }
         wait_for_database(&lease.queues, lease.remaining()).await;
-        let (mut writes, mut transaction) = (Vec::new(), None);
+        let (mut change, mut writes, mut transaction) = (Change::default(), Vec::new(), None);
         let (is_batch, mut outboxed) = (batch.len() > 1, Vec::new());
         for Decided { delivery, mut message_id, commit } in batch {
             let (delivery, mut target) = (lease.unsettled(delivery.lock).map_err(refused)?, None);
@@ -297,6 +283,10 @@ impl LaneClaim {
         let was_optimistic = writes.iter().all(|write| write.is_optimistic);
         let records = call_records(&writes);
         change.has_call_record = !records.is_empty();
+        let mut keys = writes.iter().flat_map(|write| &write.writes).map(|it| &it.key);
+        let saved = keys.find(|key| change.moves.is_empty() && key.starts_with(workflow::keys::RECORDS));
+        let read_back = saved.map(|key| self.read_back(key));
+        change.read_back.clone_from(&read_back);
         let result = lease.commit(change, writes, transaction).await;
         match result {
             Ok(Written::Done) => {
@@ -310,7 +300,10 @@ impl LaneClaim {
         }
         had_conflict.fetch_or(matches!(result, Err(sprag_store::Error::StateConflict)), Relaxed);
         match result {
-            Ok(written) => Ok(Committed { written, sent: if written == Written::Done { sent } else { 0 } }),
+            Ok(written) => {
+                let record_version = read_back.and_then(|request| *request.version.lock());
+                Ok(Committed { written, sent: if written == Written::Done { sent } else { 0 }, record_version })
+            }
             Err(sprag_store::Error::EventChanged) if is_batch => Err(CommitError::StateConflict),
             Err(error) => Err(sprag_engine::commit_error(error)),
         }

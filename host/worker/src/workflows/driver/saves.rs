@@ -49,8 +49,8 @@ impl Driver<'_> {
         let value = record.expect("a save writes the record");
         let summary = self.summary.split_off(is_during_try);
         let version =
-            self.saver.save(unit, summary, key, is_during_try).await.map_err(|SaveFailed| WorkflowError::Unsaved)?;
-        *self.turn.saved.lock() = Some(SavedRecord { value, version });
+            self.saver.save(unit, summary, is_during_try).await.map_err(|SaveFailed| WorkflowError::Unsaved)?;
+        *self.saved.lock() = Some(SavedRecord { value, version });
         self.tries.settle();
         (self.overlay, self.bytes, self.has_outside_effects) = (None, 0, false);
         self.may_join_results = !is_during_try;

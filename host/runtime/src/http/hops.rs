@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use bytes::Bytes;
 use hyper::{Response, StatusCode, header::LOCATION};
 use percent_encoding::{AsciiSet, percent_encode};
+use tokio::sync::oneshot;
 use url::Url;
 
 use crate::bindings::sprag::handler::http::{self as wit, BodyType, HttpError, Negotiation, RedirectMode};
@@ -30,6 +31,15 @@ const CONNECTION_HEADERS: [&str; 11] = [
 ];
 const BODY_HEADERS: [&str; 4] = ["content-encoding", "content-language", "content-location", "content-type"];
 const CREDENTIAL_HEADERS: [&str; 2] = ["authorization", "cookie"];
+
+/// The hops whose head the handler has not asked for yet, by their ids.
+pub(super) type Hops = BTreeMap<u32, Hop>;
+
+pub(super) struct Hop {
+    pub(super) is_head_request: bool,
+    /// Has a value, before the head arrives, if that is a redirect.
+    pub(super) next: oneshot::Receiver<Result<FetchRequest, HttpError>>,
+}
 
 /// One hop of a `fetch`.
 pub(super) struct FetchRequest {
