@@ -228,6 +228,10 @@ mod bare {
         fn classify(&mut self, _: context::RequestError) -> context::ErrorClass {
             panic!("the bare benchmark host sends no requests")
         }
+        fn is_plain_json(&mut self, _: Vec<u8>) -> bool {
+            // The contract allows this answer for any text. The handler then checks the numbers itself.
+            false
+        }
     }
     impl envelope::Host for State {
         fn payload(&mut self) -> Option<Vec<u8>> {
