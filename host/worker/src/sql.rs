@@ -16,7 +16,10 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{RunSql, execution_gate::Entered, waiting};
-use sprag_store::{Sql, Store, Suspension, run_history::{Findings, RunHistory}};
+use sprag_store::{
+    Sql, Store, Suspension,
+    run_history::{Findings, RunHistory},
+};
 
 use crate::resource::Resource;
 
