@@ -81,3 +81,12 @@ test("a request that is aborted before it starts never reaches the host", async 
   execute();
   assert.deepEqual(calls.splice(0), ["execute"]);
 });
+
+test("an aborted request does not start when an earlier listener calls the host", async () => {
+  const controller = new AbortController();
+  controller.signal.addEventListener("abort", execute);
+  const response = send(controller.signal);
+  controller.abort();
+  await assert.rejects(response, { name: "AbortError" });
+  assert.deepEqual(calls.splice(0), ["execute"]);
+});

@@ -78,14 +78,6 @@ export class TextSlot {
   }
 }
 
-/** @type {(text: string) => number} Stores a constant permanently, and returns its address. */
-export function storeConstant(text) {
-  const encoded = encoder.encode(text);
-  const address = allocate(encoded.length);
-  bytes.set(encoded, address);
-  return address;
-}
-
 /** @param {number} result The address that the import has returned, or 0 if it returns none. */
 export function finishCall(result) {
   free(result);

@@ -81,6 +81,8 @@ export function abandonExchanges() {
 
 function startPostponed() {
   const exchange = /** @type {Exchange} */ (postponed);
+  // An earlier listener of the signal can call the host before this request's own listener has run.
+  if (exchange.signal?.aborted) return exchange.abort();
   interruptCall(() => exchange.start(0));
   exchange.resume();
 }
@@ -286,6 +288,7 @@ export class Exchange {
   }
 
   abort() {
+    if (this.reject === undefined) return;
     lastAborted = this;
     this.fail(this.signal?.reason);
     this.close();
