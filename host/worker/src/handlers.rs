@@ -70,8 +70,15 @@ impl RunSummary {
         match (&self.kind, end) {
             (RunKind::Turn { retried: Some(error), .. }, End::Done) => Some(Cow::Owned(End::transient(error))),
             (RunKind::Turn { .. } | RunKind::Start, End::Done) if self.steps.is_empty() => None,
+            _ if self.has_committed_failure(end) => None,
             _ => Some(Cow::Borrowed(end)),
         }
+    }
+
+    /// Whether a step's final failure has been stored. It is no success, and the next wake fails unless it is handled.
+    fn has_committed_failure(&self, end: &End) -> bool {
+        let is_retried = matches!(self.kind, RunKind::Turn { retried: Some(_), .. });
+        *end == End::Done && !is_retried && self.steps.last().is_some_and(|step| step.error.is_some())
     }
 
     /// Rate limits count a workflow's start and its steps.
@@ -93,7 +100,7 @@ impl RunSummary {
     }
 
     pub(crate) fn note_result(&self, event: &EventId, end: &End) {
-        if let Some(version) = &self.version {
+        if let Some(version) = self.version.as_ref().filter(|_| !self.has_committed_failure(end)) {
             version.note_result(event, self.observed_end(end).as_deref().unwrap_or(end));
         }
     }

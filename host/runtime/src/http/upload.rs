@@ -16,7 +16,7 @@ pub(super) struct Upload {
     staged: Option<StagedBody>,
 }
 
-/// Returns its share of the budget when the connection has written it.
+/// Returns its share of the budget when the connection has written it. `fetch` also keeps it for a redirect.
 struct StagedBody {
     bytes: Vec<u8>,
     permit: OwnedSemaphorePermit,

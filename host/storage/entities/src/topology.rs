@@ -181,6 +181,13 @@ impl Topology {
         self.find(name.as_str())
     }
 
+    /// Whether the entity, or its topic, gives the messages that it receives a time to live.
+    pub fn has_default_ttl(&self, name: &EntityName) -> Result<bool, Error> {
+        let spec = &self.entities[self.address(name)?.entity].spec;
+        let topic = spec.topic_name().and_then(|topic| self.find(topic));
+        Ok(spec.default_ttl.is_some() || topic.is_some_and(|topic| self.entities[topic].spec.default_ttl.is_some()))
+    }
+
     /// The entity, and all others whose messages can reach it through subscriptions and forwarding.
     pub fn upstream_of(&self, entity: EntityIndex) -> Vec<EntityIndex> {
         let mut found = vec![entity];
@@ -273,5 +280,23 @@ impl Topology {
             }
         }
         on_loop
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::filter::FilterSpec;
+
+    #[test]
+    fn a_subscription_has_the_time_to_live_of_its_topic() {
+        for default_ttl in [None, Some(Duration::from_secs(60))] {
+            let topic = EntitySpec { default_ttl, ..EntitySpec::topic("orders") };
+            let subscription = EntitySpec::subscription(&topic.name, "billing", FilterSpec::All);
+            let topology = Topology::new([topic, subscription].map(|spec| Entity::new(spec, Timestamp(0))).into());
+            assert_eq!(topology.has_default_ttl(&"orders/billing".into()).unwrap(), default_ttl.is_some());
+        }
     }
 }

@@ -23,7 +23,7 @@ pub trait StepSupport: Send + Sync {
         from: SequenceNumber,
     ) -> Result<Option<SequenceNumber>, Error>;
 
-    /// Whether the source gives the messages that it receives a time to live.
+    /// Whether the source, or its topic, gives the messages that it receives a time to live.
     fn has_default_ttl(&self, source: &EntityName) -> Result<bool, Error>;
 
     /// The tries that run on this host.

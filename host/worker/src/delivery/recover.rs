@@ -96,7 +96,7 @@ async fn has_workflow_changed(context: &DeliveryContext<'_, '_>) -> bool {
     let records = WorkflowRecords(&context.claim.endpoint.config);
     let Some(workflow) = context.workflow else { return false };
     if let Some(turn) = workflow.turn.as_ref().filter(|_| context.has_saved) {
-        return !turn.reload_saved(&context.facts.arrival().event_id).await.is_ok_and(|is_carried| is_carried);
+        return !turn.reload_saved().await.is_ok_and(|is_carried| is_carried);
     }
     for seen in &*workflow.records {
         if !records.read(seen.key.clone()).await.is_ok_and(|now| now.version == seen.version) {

@@ -210,6 +210,7 @@ pub(crate) async fn route(
         step_tries: Arc::clone(step_tries),
         records: Arc::clone(&facts.records),
         role,
+        event_id: arrival.event_id.clone(),
         name,
         digest,
         is_first_delivery: machine::may_run_ahead(arrival, state) && known.host_ended == 0,

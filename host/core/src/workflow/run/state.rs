@@ -157,6 +157,7 @@ impl TurnRun {
             has_concluded: workflow.has_concluded,
         };
         let earlier_failure = workflow.failure.clone().map(|failure| (failure, details));
+        let has_saved = workflow.is_carried_by(&event_id);
         let horizon = if trigger == Trigger::Start { turn.now() } else { turn.wake() };
         let stage = if turn.workflow.is_running() {
             Stage::Load
@@ -179,7 +180,7 @@ impl TurnRun {
             settings: Settings::default(),
             progress: Progress::None,
             has_run_ahead: false,
-            has_saved: false,
+            has_saved,
             has_waited_for_try: false,
             has_awaited_steps: false,
             is_spent: false,

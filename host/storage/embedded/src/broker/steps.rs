@@ -24,8 +24,7 @@ impl StepSupport for Engine {
     }
 
     fn has_default_ttl(&self, source: &EntityName) -> Result<bool, Error> {
-        let topology = self.shared.topology();
-        Ok(topology.entities[topology.address(source)?.entity].spec.default_ttl.is_some())
+        self.shared.topology().has_default_ttl(source)
     }
 
     fn local_steps(&self) -> &LocalSteps {

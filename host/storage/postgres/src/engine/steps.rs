@@ -71,7 +71,7 @@ impl StepSupport for Queues {
     }
 
     fn has_default_ttl(&self, source: &EntityName) -> Result<bool, Error> {
-        Ok(self.catalog().get(source)?.spec.default_ttl.is_some())
+        self.catalog().topology.has_default_ttl(source)
     }
 
     fn local_steps(&self) -> &LocalSteps {

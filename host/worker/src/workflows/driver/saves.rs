@@ -53,7 +53,7 @@ impl Driver<'_> {
         *self.saved.lock() = Some(SavedRecord { value, version });
         self.tries.settle();
         (self.overlay, self.bytes, self.has_outside_effects) = (None, 0, false);
-        self.may_join_results = !is_during_try;
+        self.may_join_results = !is_during_try && self.services.config.limiter.is_none();
         Ok(Some(version))
     }
 

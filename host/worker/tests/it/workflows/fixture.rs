@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicU8, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering},
     },
 };
 
@@ -81,6 +81,7 @@ struct Recorder {
     /// The name and the key of each try.
     tries: Mutex<Vec<(String, String)>>,
     broken: Mutex<BTreeSet<String>>,
+    breaks_repeats: AtomicBool,
     held: watch::Sender<BTreeSet<String>>,
     /// The steps that send no request.
     local: Mutex<BTreeSet<String>>,
@@ -90,6 +91,7 @@ struct Recorder {
 
 impl Recorder {
     async fn run(&self, name: &str, key: String, input: &RunInput) -> Result<UnitOfWork, Failure> {
+        let is_repeat = self.tries.lock().iter().any(|(_, earlier)| *earlier == key);
         self.tries.lock().push((name.to_owned(), key));
         let reads_first = [READ_THEN_WAIT, READ_THEN_REQUEST].contains(&name);
         let early_count = if reads_first { Some(read_counter(input).await) } else { None };
@@ -99,7 +101,7 @@ impl Recorder {
         }
         let mut held = self.held.subscribe();
         held.wait_for(|held| !held.contains(name)).await.expect("the recorder has the sender");
-        if self.broken.lock().contains(name) {
+        if self.broken.lock().contains(name) || (is_repeat && self.breaks_repeats.load(Ordering::SeqCst)) {
             return Err(Failure::new(BROKEN, name));
         }
         let mut unit = if name.starts_with(VALUE) { UnitOfWork::default() } else { effects(input, name) };
@@ -221,6 +223,7 @@ impl Fixture {
             setting: Mutex::default(),
             tries: Mutex::default(),
             broken: Mutex::default(),
+            breaks_repeats: AtomicBool::new(false),
             held: watch::Sender::new(BTreeSet::new()),
             local: Mutex::default(),
             misdirected: Mutex::default(),
@@ -273,6 +276,11 @@ impl Fixture {
     /// The step fails until it is repaired.
     pub(super) fn break_step(&self, name: &str) {
         self.recorder.broken.lock().insert(name.to_owned());
+    }
+
+    /// Every step fails from its second try on.
+    pub(super) fn break_repeats(&self) {
+        self.recorder.breaks_repeats.store(true, Ordering::SeqCst);
     }
 
     pub(super) fn repair_step(&self, name: &str) {

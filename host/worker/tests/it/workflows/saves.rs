@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use sprag_core::{
-    message::Message,
+    circuit::Settings,
+    message::{Message, Value},
     outcome::{Outcome, kind},
     workflow::{CANCEL_TYPE, Ending, Phase},
 };
@@ -28,6 +29,7 @@ on_atomic_engines! {
     a_message_during_a_step_precedes_the_next
     a_cancellation_during_a_step_keeps_the_next_from_sending
     a_conflict_after_a_save_repeats_only_its_step
+    a_step_that_fails_in_a_repeated_turn_is_not_tried_again
     a_copy_of_a_start_that_has_saved_is_a_duplicate
 }
 
@@ -36,6 +38,7 @@ simulated! {
     local_steps_share_the_commit_of_the_start
     a_crash_in_any_step_repeats_only_that_step
     a_step_that_a_crash_interrupts_precedes_a_cancellation
+    a_start_that_shares_its_id_continues_after_a_crash
     a_failed_save_loses_and_repeats_no_effect
     steps_after_a_signal_stay_in_its_wake
     parallel_steps_begin_in_the_delivery_of_the_start
@@ -48,6 +51,7 @@ simulated! {
     a_stop_ends_the_turn_after_its_step
     a_message_that_can_expire_does_not_stand_for_a_wake
     a_limit_counts_every_step
+    a_failed_step_is_no_success_for_the_circuit
     a_workflow_that_is_discarded_keeps_its_steps
 }
 
@@ -131,6 +135,23 @@ async fn a_conflict_after_a_save_repeats_only_its_step(bench: Bench) {
     fixture.world.end().await;
 }
 
+async fn a_step_that_fails_in_a_repeated_turn_is_not_tried_again(bench: Bench) {
+    let fixture = Fixture::start(bench, |context| async move {
+        context.step("reserve").await?;
+        context.step(READ_THEN_WAIT).await?;
+        Ok(returned("done"))
+    })
+    .await;
+    start_and_hold(&fixture, READ_THEN_WAIT).await;
+    until("it has read the counter", async || fixture.held_tries() == 1).await;
+    fixture.set_counter(1).await;
+    fixture.break_repeats();
+    fixture.release_step(READ_THEN_WAIT);
+    assert_eq!(error_kind(&fixture.until_event("o", Outcome::Failed).await), BROKEN);
+    assert_eq!(fixture.tries(), ["reserve", READ_THEN_WAIT, READ_THEN_WAIT]);
+    fixture.world.end().await;
+}
+
 async fn a_copy_of_a_start_that_has_saved_is_a_duplicate(bench: Bench) {
     let fixture = Fixture::start(bench, three_steps).await;
     start_and_hold(&fixture, "pay").await;
@@ -195,6 +216,31 @@ async fn a_step_that_a_crash_interrupts_precedes_a_cancellation() {
     assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
     assert_eq!(fixture.tries(), ["reserve", "pay", "pay"]);
     assert_eq!(fixture.published().await, ["reserve", "pay"]);
+    fixture.world.end().await;
+}
+
+/// CloudEvents with one id and different sources are different events.
+async fn a_start_that_shares_its_id_continues_after_a_crash() {
+    let start = |session: &str| {
+        let mut event = Message { session_id: Some(session.into()), ..Message::default() };
+        for (name, text) in [("specversion", "1.0"), ("type", ORDER), ("id", "1"), ("source", session)] {
+            event.set_property(&format!("cloudEvents:{name}"), Value::string(text));
+        }
+        vec![event]
+    };
+    let fixture = Fixture::start(Bench::Embedded, three_steps).await;
+    fixture.world.send(start("first")).await;
+    assert_eq!(fixture.until_ended("first").await, completed("shipped"));
+
+    fixture.hold_step("pay");
+    fixture.world.send(start("second")).await;
+    until("the request is in flight", async || fixture.held_tries() == 1).await;
+    fixture.send("second", "cancel", CANCEL_TYPE, "").await;
+    fixture.world.kill().await;
+    fixture.release_step("pay");
+    fixture.start_host().await;
+    assert!(matches!(fixture.until_ended("second").await, Phase::Cancelled(_)));
+    assert_eq!(fixture.tries()[STEPS.len()..], ["reserve", "pay", "pay"]);
     fixture.world.end().await;
 }
 
@@ -395,6 +441,18 @@ async fn a_limit_counts_every_step() {
     fixture.send("o", "start", ORDER, "").await;
     assert_eq!(fixture.until_ended("o").await, completed("shipped"));
     assert_eq!(began.elapsed().as_secs(), 3, "the start and each step take one of the rate's seconds");
+    fixture.world.end().await;
+}
+
+async fn a_failed_step_is_no_success_for_the_circuit() {
+    let circuit = Some(Settings { minimum_runs: 2, failure_percentage: 100, ..Settings::default() });
+    let fixture = Fixture::start_with(Bench::Embedded, Setup { circuit, ..Setup::default() }, three_steps).await;
+    fixture.break_step("reserve");
+    for session in ["o", "p"] {
+        fixture.send(session, session, ORDER, "").await;
+        fixture.until_event(session, Outcome::Failed).await;
+    }
+    until("the circuit opens", async || fixture.world.count(|it| &it.circuit_opened) == 1).await;
     fixture.world.end().await;
 }
 
