@@ -212,6 +212,17 @@ def test_an_uncaught_timeout_has_its_kind() -> None:
     assert not issubclass(TimedOut, Cancelled)
 
 
+def test_a_wait_tells_a_result_of_none_from_its_timeout() -> None:
+    async def function(w: Workflow, _: Message) -> object:
+        shipped = w.step("ship", nothing)
+        in_time = [await w.wait([shipped], timeout=SECOND) for _ in range(2)]
+        return [*in_time, await w.wait([w.sleep(HOUR)], timeout=SECOND), await w.wait([w.sleep(SECOND)])]
+
+    host = start(function)
+    host.advance(2 * SECOND)
+    assert flow(host).output == [True, True, None, None]
+
+
 def test_a_wait_cancels_nothing_and_drops_its_timer() -> None:
     async def function(w: Workflow, _: Message) -> object:
         signals = [w.receive("Go"), w.receive("Stop")]

@@ -161,10 +161,16 @@ export interface WorkflowContext<Signal extends string = string> {
     promises: T,
     options?: WaitOptions & { timeout?: undefined },
   ): Promise<Awaited<T[number]>>;
-  /** Gives the first promise's value or error, or undefined after `timeout` milliseconds. It cancels nothing. */
-  wait<T extends readonly unknown[] | []>(promises: T, options: WaitOptions): Promise<Awaited<T[number]> | undefined>;
+  /**
+   * Gives the first promise's value or error, or undefined after `timeout` milliseconds. A promise without a value gives
+   * `true`. It cancels nothing.
+   */
+  wait<T extends readonly unknown[] | []>(
+    promises: T,
+    options: WaitOptions,
+  ): Promise<OrTrue<Awaited<T[number]>> | undefined>;
   /** As for an array, with a set or another iterable of promises. */
-  wait<T>(promises: Iterable<T>, options?: WaitOptions): Promise<Awaited<T> | undefined>;
+  wait<T>(promises: Iterable<T>, options?: WaitOptions): Promise<OrTrue<Awaited<T>> | undefined>;
   /** Sets the JSON value that {@link workflowProgress} returns as `status`. At most 64 KiB. */
   setStatus(status: unknown): void;
   /**
@@ -187,6 +193,8 @@ export interface ScopeOptions extends OperationOptions {
   /** Milliseconds after which the scope is cancelled. */
   timeout?: number;
 }
+
+type OrTrue<T> = T extends void ? true : T;
 
 /** The options of `w.wait`. The timeout is a sleep in the scope of `w`, and `cancellable` applies to that sleep. */
 export interface WaitOptions extends OperationOptions {

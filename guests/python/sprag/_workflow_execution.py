@@ -104,7 +104,7 @@ class Scope:
     def open_wait(self, awaitables: Iterable[Awaitable[Any]], timeout: int | None, cancellable: bool) -> Wait:
         execution = self._execution
         futures: list[asyncio.Future[Any]] = [asyncio.ensure_future(it, loop=execution.loop) for it in awaitables]
-        wait = Wait(execution.loop, execution, cancellable, futures)
+        wait = Wait(execution.loop, execution, cancellable, futures, has_timeout=timeout is not None)
         if _is_task_cancelled():
             wait.cancel()
         if timeout is not None and not wait.done():

@@ -76,10 +76,16 @@ class Wait(_Awaited):
     """Ends like the first of some futures, and cancels none of them. The failures of the others are only logged."""
 
     def __init__(
-        self, loop: ScopedLoop, steps: StepRunner, cancellable: bool, futures: list[asyncio.Future[Any]]
+        self,
+        loop: ScopedLoop,
+        steps: StepRunner,
+        cancellable: bool,
+        futures: list[asyncio.Future[Any]],
+        has_timeout: bool,
     ) -> None:
         super().__init__(loop, steps, cancellable)
         self._futures = futures
+        self._has_timeout = has_timeout
         self._first: asyncio.Future[Any] | None = None
         self.add_done_callback(self._detach)
         for future in futures:
@@ -107,6 +113,9 @@ class Wait(_Awaited):
             asyncio.Future.cancel(self)
         elif error := future.exception():
             self.set_exception(error)
+        elif future.result() is None and self._has_timeout and future in self._futures:
+            # None stands for the timeout.
+            self.set_result(True)
         else:
             self.set_result(future.result())
 

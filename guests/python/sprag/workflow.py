@@ -197,8 +197,9 @@ class Workflow:
     ) -> Operation:
         """Gives the result or the error of the first awaitable that ends, or None after `timeout`. It cancels nothing.
 
-        If several have ended already, the first in the list counts. A coroutine is started as a task. If another
-        awaitable fails, that is logged as a warning, and fails the workflow only if you await it."""
+        With a timeout, a result of None becomes True. If several have ended already, the first in the list counts. A
+        coroutine is started as a task. If another awaitable fails, that is logged as a warning, and fails the workflow
+        only if you await it."""
         self._scope.check_outside_step()
         if inspect.isawaitable(awaitables) or not isinstance(awaitables, Iterable):
             raise _check.wrong_type("awaitables", "a list of operations, tasks or coroutines", awaitables)

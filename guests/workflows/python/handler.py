@@ -105,7 +105,10 @@ class Interpreter:
                 await asyncio.sleep(0)
                 return None
             case {"wait": names}:
-                return await w.wait([self.opened[name][1] for name in names], timeout=to_delay(node.get("timeout")))
+                tasks = [self.opened[name][1] for name in names]
+                first = await w.wait(tasks, timeout=to_delay(node.get("timeout")))
+                # A branch without a value gives null in the other languages' scripts.
+                return None if first is True else first
             case {"lock": name, "do": body}:
                 lock = self.locks.setdefault(name, Lock(node.get("size", 1)))
                 return await getattr(lock, f"run_{node.get('style', 'queue')}")(partial(self.evaluate, body))

@@ -168,12 +168,13 @@ export class Execution {
         wait.hasEnded = true;
         if (timers.length > 0 && this.#open.delete(timerId)) host.addRequest({ tag: "drop", val: timerId });
       };
-      const onValue = (/** @type {unknown} */ value) => {
-        end();
-        resolve(value);
-      };
-      for (const value of [...values, ...timers]) {
-        const promise = NativePromise.resolve(value);
+      for (const item of [...values, ...timers]) {
+        const promise = NativePromise.resolve(item);
+        const onValue = (/** @type {unknown} */ value) => {
+          end();
+          // With a timeout, only that gives undefined.
+          resolve(value === undefined && timers.length > 0 && item !== timers[0] ? true : value);
+        };
         latestWaits.set(promise, wait);
         promise.then(onValue, (error) => {
           if (wait.hasEnded && latestWaits.get(promise) === wait && !(error instanceof Cancelled)) {
