@@ -95,3 +95,19 @@ test("advancing the clock fires recurring timers and expires keys", async () => 
   assert.equal((await host.advance(2500)).length, 2);
   assert.deepEqual([[...host.state.keys()], host.timers[0].message.at - now], [["2000"], 3000]);
 });
+
+test("a timer under a second recurs only 32 times", async () => {
+  for (const [delay, results] of [
+    [999, [...Array(31).fill("done"), "failed"]],
+    [1000, Array(40).fill("done")],
+  ]) {
+    const host = new TestHost(handler({ Tick: () => setTimer("tick", delay, { eventType: "Tick" }) }), { now });
+    await host.deliver("Tick", { sessionId: "s" });
+    const runs = await host.advance(40_000);
+    assert.deepEqual(
+      runs.map((run) => run.result),
+      results,
+    );
+    assert.equal((await host.deliver("Tick", { sessionId: "s" })).result, "done");
+  }
+});

@@ -61,8 +61,13 @@ static sprag_end note(const sprag_message *message) {
   return sprag_done();
 }
 
+static sprag_end tick(const sprag_message *message) {
+  sprag_set_timer("tick", message->body.length > 0 ? 1000 : 999, .event_type = "Tick", .bytes = message->body);
+  return sprag_done();
+}
+
 SPRAG_HANDLERS({"Placed", place}, {"Paid", pay}, {"TimedOut", time_out}, {"Report", report}, {"Ask", ask},
-               {"Note", note})
+               {"Note", note}, {"Tick", tick})
 
 static sprag_test_run deliver_note(sprag_test_host *host, const char *session, const char *key) {
   return sprag_test_deliver(host, .event_type = "Note", .session_id = session, .body = sprag_bytes_of(key));
@@ -102,6 +107,15 @@ static sprag_test_run order(sprag_test_host *host, const char *session, const ch
                             .body = sprag_bytes_of(id), .reply_to = reply_to);
 }
 
+// Returns how many timers fire, up to 40. A body makes their delay a whole second.
+static int count_ticks(const char *body) {
+  sprag_test_host host = {0};
+  sprag_test_deliver(&host, .event_type = "Tick", .session_id = "a", .body = sprag_bytes_of(body));
+  int count = 0;
+  for (; host.timer_count > 0 && count < 40; count++) sprag_test_fire_timer(&host);
+  return count;
+}
+
 static void check_numbers(void) {
   const sprag_json *numbers = sprag_json_read(sprag_bytes_of("{\"id\":820982911946154508,\"big\":9223372036854775808}"));
   ASSERT_TEXT(sprag_json_write(sprag_json_of_integer(sprag_json_integer(numbers, "id", 0))), "820982911946154508");
@@ -112,6 +126,7 @@ static void check_numbers(void) {
 }
 
 int main(void) {
+  assert(count_ticks("") == 32 && count_ticks("slow") == 40);
   check_numbers();
   check_requests();
   check_session_state();

@@ -81,6 +81,18 @@ def test_mistakes_in_a_test_are_reported() -> None:
         state.get("key")
 
 
+@pytest.mark.parametrize(("delay", "results"), [(999, ["done"] * 31 + ["failed"]), (1000, ["done"] * 40)])
+def test_a_timer_under_a_second_recurs_only_32_times(delay: int, results: list[str]) -> None:
+    @sprag.on("Tick")
+    def tick(_: sprag.Message) -> None:
+        sprag.set_timer("tick", timedelta(milliseconds=delay), "Tick")
+
+    host = TestHost(sprag, now=NOW)
+    host.deliver("Tick", session_id="s")
+    assert [run.result for run in host.advance(timedelta(seconds=40))] == results
+    assert host.deliver("Tick", session_id="s").result == "done"
+
+
 def test_advancing_the_clock_fires_recurring_timers_and_expires_keys() -> None:
     @sprag.on("Tick")
     def tick(_: sprag.Message) -> None:

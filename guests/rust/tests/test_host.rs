@@ -76,6 +76,30 @@ fn advancing_the_clock_fires_recurring_timers_and_expires_keys() {
 }
 
 #[test]
+fn a_timer_under_a_second_recurs_only_32_times() {
+    struct Ticker;
+
+    impl Handler for Ticker {
+        const EVENT_TYPES: &[&str] = &["Tick"];
+
+        fn handle(message: Message) -> Result<Success, Failure> {
+            let delay: u64 = message.json()?;
+            set_timer("tick", Duration::from_millis(delay), Content::new("Tick").json(&delay)?)?;
+            Ok(Success::Done)
+        }
+    }
+    for (delay, runs, failures) in [("999", 32, 1), ("1000", 40, 0)] {
+        let mut host = TestHost::new::<Ticker>();
+        host.now = Some(UNIX_EPOCH);
+        let start = Message { session_id: Some("s".into()), ..Message::new("Tick", delay) };
+        host.deliver(start.clone());
+        let fired = host.advance(Duration::from_secs(40));
+        assert_eq!((fired.len(), fired.iter().filter(|run| run.result.is_err()).count()), (runs, failures));
+        assert!(host.deliver(start).result.is_ok());
+    }
+}
+
+#[test]
 #[should_panic = "run this code through TestHost::deliver"]
 fn a_request_outside_a_run_does_not_reach_the_network() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

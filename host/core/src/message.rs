@@ -11,6 +11,9 @@ use crate::{
     time::Timestamp,
 };
 
+/// A longer chain of handlers is treated as a loop.
+pub const MAX_HOPS: i64 = 32;
+
 /// Names of application properties that have a meaning to the host. They are NimBus's, so that both understand each other.
 pub mod property {
     pub const MESSAGE_TYPE: &str = "MessageType";

@@ -10,7 +10,7 @@ use sprag_core::{
     identity::{MAX_MESSAGE_ID, outgoing_id, utf16_len},
     ids::{EntityName, MessageId, SessionId},
     limits::Violation,
-    message::{Body, Message, Properties, Value, property},
+    message::{Body, MAX_HOPS, Message, Properties, Value, property},
     run::Outgoing,
     time::Timestamp,
     timer::{self, Timer},
@@ -32,8 +32,6 @@ use crate::{
     run_state::RunState,
 };
 
-/// A message may come through this many handlers before the host takes it for a loop (spec 9).
-const MAX_HOPS: i64 = 32;
 /// Longest session, correlation and content type, in UTF-16 units: Service Bus's limit for a session id.
 const MAX_SHORT: usize = 128;
 /// Service Bus's limit for the name of a queue or topic.

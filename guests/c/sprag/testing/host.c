@@ -31,6 +31,11 @@ static sprag_test_host staged;
 static sprag_message delivered;
 static sprag_test_run output;
 static unsigned next_id;
+// Of the timer that is firing.
+static unsigned hops;
+
+// A longer chain of messages is a loop, unless a timer in it has this delay in milliseconds.
+enum { MAX_HOPS = 32, RECURRING_DELAY = 1000 };
 
 // Returns a copy of an array with `removed` items left out at `index`, and `item` inserted there unless it is NULL.
 static const void *spliced(const void *array, size_t *count, size_t size, size_t index, size_t removed, const void *item) {
@@ -98,12 +103,14 @@ sprag_test_run sprag_test_deliver_message(sprag_test_host *host, sprag_message m
     output.published_count = 0;
   }
   staged = (sprag_test_host){0};
+  hops = 0;
   return output;
 }
 
 sprag_test_run sprag_test_fire_timer(sprag_test_host *host) {
   assert(host->timer_count > 0 && "no timer is pending");
   sprag_outgoing due = host->timers[0].message;
+  hops = host->timers[0].hops;
   SPLICE(host->timers, host->timer_count, 0, 1, NULL);
   if (host->now < due.at) host->now = due.at;
   return sprag_test_deliver(host, .message_id = due.message_id, .event_type = due.event_type, .body = due.bytes,
@@ -213,7 +220,13 @@ static bool check_present(const char *text, const char *problem, publish_error *
   return !equal(text, "");
 }
 
-static bool add_published(sprag_outgoing message, wit_string *id) {
+static bool check_hops(const char *problem, publish_error *failure) {
+  *failure = (publish_error){SPRAG_HANDLER_OUTGOING_PUBLISH_ERROR_NOT_ALLOWED, {string(problem)}};
+  return hops < MAX_HOPS;
+}
+
+static bool add_published(sprag_outgoing message, wit_string *id, publish_error *failure) {
+  if (!check_hops("the message has passed through 32 handlers, which indicates a loop", failure)) return false;
   SPLICE(output.published, output.published_count, output.published_count, 0, &message);
   *id = string(message.message_id);
   return true;
@@ -229,7 +242,7 @@ static sprag_outgoing build_outgoing(const wit_outgoing *given, uint64_t at) {
 
 bool sprag_handler_outgoing_schedule(wit_outgoing *given, uint64_t at, wit_string *id, publish_error *failure) {
   sprag_outgoing message = build_outgoing(given, at);
-  return check_present(message.entity, "the message has no entity", failure) && add_published(message, id);
+  return check_present(message.entity, "the message has no entity", failure) && add_published(message, id, failure);
 }
 
 bool sprag_handler_outgoing_publish_request(wit_outgoing *given, sprag_handler_outgoing_reply_address_t *address,
@@ -243,7 +256,8 @@ bool sprag_handler_outgoing_publish_request(wit_outgoing *given, sprag_handler_o
     return false;
   }
   return check_present(message.entity, "the message has no entity", failure) &&
-         check_present(message.reply_to, "a reply-to address must not be blank", failure) && add_published(message, id);
+         check_present(message.reply_to, "a reply-to address must not be blank", failure) &&
+         add_published(message, id, failure);
 }
 
 bool sprag_handler_outgoing_publish(wit_outgoing *given, wit_string *id, publish_error *failure) {
@@ -254,7 +268,8 @@ bool sprag_handler_outgoing_reply(wit_content *content, wit_string *id, publish_
   sprag_outgoing reply = build_message(delivered.reply_to, content, 0);
   reply.session_id = either(staged.reply_to_session_id, reply.session_id);
   reply.correlation_id = either(reply.correlation_id, delivered.message_id);
-  return check_present(reply.entity, "cannot reply: the message has no reply-to address", failure) && add_published(reply, id);
+  return check_present(reply.entity, "cannot reply: the message has no reply-to address", failure) &&
+         add_published(reply, id, failure);
 }
 
 bool sprag_handler_outgoing_cancel_timer(wit_string *name, publish_error *failure) {
@@ -267,11 +282,16 @@ bool sprag_handler_outgoing_cancel_timer(wit_string *name, publish_error *failur
 }
 
 bool sprag_handler_outgoing_set_timer(wit_string *name, uint64_t delay, wit_content *content, publish_error *failure) {
-  sprag_test_timer timer = {copy_text(*name), build_message("test", content, staged.now + delay)};
+  sprag_test_timer timer = {copy_text(*name), build_message("test", content, staged.now + delay), 0};
   if (!check_present(timer.message.event_type, "a timer needs an event type", failure)) return false;
   const char *needs_session =
       "a timer needs a session, but this message has no session id; send it with one, or use `schedule`";
   if (!check_present(timer.message.session_id, needs_session, failure)) return false;
+  if (delay < RECURRING_DELAY) {
+    const char *loop = "a timer may recur 32 times with a delay under 1 s; use a longer delay to recur forever";
+    if (!check_hops(loop, failure)) return false;
+    timer.hops = hops + 1;
+  }
   if (!sprag_handler_outgoing_cancel_timer(name, failure)) return false;
   size_t index = 0;
   while (index < staged.timer_count && staged.timers[index].message.at <= timer.message.at) index++;

@@ -17,6 +17,8 @@
 typedef struct sprag_test_timer {
   const char *name;
   sprag_outgoing message;
+  /// How many timers with a delay under 1 s have led to it, including itself.
+  unsigned hops;
 } sprag_test_timer;
 
 /// A test can change the members between deliveries.

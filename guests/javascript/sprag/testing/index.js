@@ -44,6 +44,7 @@ export class TestHost {
   #handler;
   #workflows;
   #deliveries = 0;
+  #timerHops = new Map();
   /** @type {Promise<unknown>} */
   #previous = Promise.resolve();
 
@@ -179,6 +180,7 @@ export class TestHost {
     this.#expireKeys();
     const run = new Run(/** @type {HostOptions} */ (this), this.state, message);
     run.timers = [...this.timers];
+    run.timerHops = this.#timerHops;
     run.getProgress = (eventType) => this.#workflows.findProgress(eventType, message.sessionId);
     return run;
   }

@@ -14,6 +14,9 @@ const CONTROL_TYPE =
   /^((Retry|Resubmission|Skip|Handoff(Completed|Failed)|(Skip|Mend)Session|ProcessDeferred)Request|HandoffExpired)$/;
 // The reply-to address of a call or a query.
 const CALLER = "$caller";
+// A longer chain of messages is a loop, unless a timer in it has this delay in milliseconds.
+const MAX_HOPS = 32;
+const RECURRING_DELAY = 1000;
 const MAX_LENGTHS = /** @type {const} */ ([
   ["messageId", 512],
   ["sessionId", 128],
@@ -32,6 +35,7 @@ export function publish(message, at) {
     run.deniedDestination ??= text;
     throw hostError("not-allowed", text);
   }
+  nextHop(run);
   const published = build(run, message, at);
   run.published.push(published);
   return published.messageId;
@@ -58,6 +62,7 @@ export function reply(content) {
   } else if (entity === "" || run.options.destinations?.includes(entity) === false) {
     throw hostError("invalid", "cannot reply: the reply-to address is missing or not allowed");
   }
+  nextHop(run);
   const published = build(run, { ...content, entity });
   published.sessionId = replyToSessionId || published.sessionId;
   published.correlationId ||= correlationId || messageId;
@@ -69,6 +74,14 @@ export function reply(content) {
 function checkCaller(run, at) {
   if (run.message.replyTo === CALLER && at === undefined && run.published.every((it) => it.entity !== CALLER)) return;
   const text = "only a call or a query can reply to $caller, once and without a schedule";
+  run.deniedDestination ??= text;
+  throw hostError("not-allowed", text);
+}
+
+/** @type {(run: Run, text?: string) => number} Returns the hop count of a message that the run sends. */
+function nextHop(run, text = `the message has passed through ${MAX_HOPS} handlers, which indicates a loop`) {
+  const hops = run.timerHops.get(run.message.messageId) ?? 0;
+  if (hops < MAX_HOPS) return hops + 1;
   run.deniedDestination ??= text;
   throw hostError("not-allowed", text);
 }
@@ -85,8 +98,11 @@ export function setTimer(name, delay, content) {
       "a timer needs a session, but this message has no session id; send it with one, or use `schedule`",
     );
   }
+  const refusal = `a timer may recur ${MAX_HOPS} times with a delay under 1 s; use a longer delay to recur forever`;
+  const hops = delay < RECURRING_DELAY ? nextHop(run, refusal) : 0;
   const message = build(run, { ...content, entity: run.options.endpoint ?? "test" }, BigInt(Date.now()) + delay);
   cancelTimer(name);
+  run.timerHops.set(message.messageId, hops);
   run.timers.push({ name, message });
   run.timers.sort((a, b) => Number(a.message.at) - Number(b.message.at));
 }

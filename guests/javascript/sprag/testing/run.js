@@ -37,6 +37,8 @@ export class Run {
   expiries = new Map();
   /** @type {Timer[]} All pending timers, with this run's changes. */
   timers = [];
+  /** @type {Map<string | undefined, number>} The test host's hop counts, by the ids of timers' messages. */
+  timerHops = new Map();
   /** Published messages and timers so far. */
   messages = 0;
   outputBytes = 0;

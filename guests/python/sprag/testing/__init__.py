@@ -123,6 +123,7 @@ class TestHost:
     """The host's warnings about workflows, such as a step that did not run because it had no shield. Each is also
     issued as a `UserWarning`."""
     _expiries: dict[str, int] = field(default_factory=dict, init=False)
+    _timer_hops: dict[str, int] = field(default_factory=dict, init=False)
     _deliveries: int = field(default=0, init=False)
 
     def deliver(

@@ -26,6 +26,11 @@ _CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _UUID = "(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _EFFECTS = ("published", "timers", "writes", "expiries", "output_bytes")
 _mark_ids = count(1)
+# A longer chain of messages is a loop, unless a timer in it has this delay in milliseconds.
+_MAX_HOPS = 32
+_RECURRING_DELAY = 1000
+_LOOP = f"the message has passed through {_MAX_HOPS} handlers, which indicates a loop"
+_TIMER_LOOP = f"a timer may recur {_MAX_HOPS} times with a delay under 1 s; use a longer delay to recur forever"
 _MAX_LENGTHS = {"message_id": 512, "session_id": 128, "correlation_id": 128, "content_type": 128}
 
 
@@ -37,6 +42,7 @@ def publish(message: outgoing.OutgoingMessage, at: int | None = None) -> str:
         _check_limits(run, message)
         run.denied_destination = f"{message.entity} is not one of the test host's destinations"
         raise Err(outgoing.PublishError_NotAllowed(run.denied_destination))
+    _next_hop(run, _LOOP)
     run.published.append(_build(run, message, at))
     return run.published[-1].message_id
 
@@ -64,6 +70,7 @@ def reply(content: outgoing.Content) -> str:
         _check_caller(run, None)
     elif not entity or _is_denied(run, entity):
         raise _invalid("cannot reply: the reply-to address is missing or not allowed")
+    _next_hop(run, _LOOP)
     published = _build(run, _addressed_to(entity, content), None)
     published.session_id = run.metadata["system_properties"].get("reply-to-session-id") or published.session_id
     published.correlation_id = published.correlation_id or run.message.correlation_id or run.message.message_id
@@ -99,8 +106,10 @@ def set_timer(name: str, delay: int, content: outgoing.Content) -> None:
         raise _invalid(
             "a timer needs a session, but this message has no session id; send it with one, or use `schedule`"
         )
+    hops = _next_hop(run, _TIMER_LOOP) if delay < _RECURRING_DELAY else 0
     message = _build(run, _addressed_to(run.host.endpoint, content), run.message.enqueued_at + delay)
     cancel_timer(name)
+    run.host._timer_hops[message.message_id] = hops
     run.timers = sorted([*run.timers, Timer(name, message)], key=lambda timer: timer.message.at or 0)
 
 
@@ -118,6 +127,15 @@ def _check_caller(run: Run, at: int | None) -> None:
     if run.message.reply_to != _CALLER or at is not None or any(it.entity == _CALLER for it in run.published):
         run.denied_destination = "only a call or a query can reply to $caller, once and without a schedule"
         raise Err(outgoing.PublishError_NotAllowed(run.denied_destination))
+
+
+def _next_hop(run: Run, refusal: str) -> int:
+    """Returns the hop count of a message that the run sends."""
+    hops = run.host._timer_hops.get(run.message.message_id or "", 0)
+    if hops >= _MAX_HOPS:
+        run.denied_destination = refusal
+        raise Err(outgoing.PublishError_NotAllowed(refusal))
+    return hops + 1
 
 
 def _is_denied(run: Run, entity: str) -> bool:

@@ -135,6 +135,8 @@ pub struct TestHost {
     /// The reply-to-session-id of delivered messages.
     pub reply_to_session_id: Option<String>,
     expiries: BTreeMap<String, SystemTime>,
+    /// Of the timer that is firing.
+    hops: u32,
     event_types: Vec<String>,
     workflows: &'static [Workflow],
     relay: relay::Relay,
@@ -175,6 +177,7 @@ impl TestHost {
             metadata: None,
             reply_to_session_id: None,
             expiries: BTreeMap::new(),
+            hops: 0,
             event_types: crate::__describe::<H>().event_types,
             workflows: H::WORKFLOWS,
             relay: relay::Relay::default(),
@@ -247,7 +250,8 @@ impl TestHost {
             }
             assert!(fired < 10_000, "10000 timers fired in one call of advance; does one recur without a delay?");
             fired += 1;
-            let timer = self.timers.remove(0).message;
+            let Timer { message: timer, hops, .. } = self.timers.remove(0);
+            self.hops = hops;
             self.now = self.now.max(timer.at);
             runs.push(self.deliver(Message {
                 message_id: Some(timer.message_id.clone()),
@@ -258,6 +262,7 @@ impl TestHost {
                 properties: timer.properties.into_iter().map(|(name, value)| Property { name, value }).collect(),
                 ..Message::new(timer.event_type, timer.body)
             }));
+            self.hops = 0;
         }
         self.now = Some(end);
         self.expire_keys();
@@ -281,6 +286,7 @@ impl TestHost {
 pub struct Timer {
     pub name: String,
     pub message: Published,
+    hops: u32,
 }
 
 /// The limits of one run, named as in `sprag.toml`. Sizes are in bytes.

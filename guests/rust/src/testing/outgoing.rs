@@ -26,6 +26,9 @@ const RESERVED: &[&str] = &[
 ];
 /// The reply-to address of a call or a query.
 const CALLER: &str = "$caller";
+/// A longer chain of messages is a loop, unless a timer in it has this delay in milliseconds.
+const MAX_HOPS: u32 = 32;
+const RECURRING_DELAY: u64 = 1000;
 const CONTROL_TYPES: &[&str] = &[
     "RetryRequest",
     "ResubmissionRequest",
@@ -108,6 +111,7 @@ pub fn reply(content: &Content) -> Result<String, PublishError> {
             ));
         }
         check_caller(run, &entity, None)?;
+        next_hop(run, describe_loop)?;
         let mut reply = build(run, addressed_to(entity, content), None)?;
         let Run { host, message, output, .. } = run;
         let id = reply.message_id.clone();
@@ -127,13 +131,14 @@ pub fn set_timer(name: &str, delay: u64, content: &Content) -> Result<(), Publis
         let text = "a timer needs a session, but this message has no session id; send it with one, or use `schedule`";
         return Err(PublishError::Invalid(text.to_owned()));
     }
+    let hops = if delay < RECURRING_DELAY { Run::with(|run| next_hop(run, describe_timer_loop))? } else { 0 };
     let message = Run::with(|run| {
         let at = run.host.time() + Duration::from_millis(delay);
         build(run, addressed_to(run.host.endpoint.clone(), content), Some(at))
     })?;
     cancel_timer(name)?;
     Run::with(|run| {
-        run.host.timers.push(Timer { name: name.to_owned(), message });
+        run.host.timers.push(Timer { name: name.to_owned(), message, hops });
         run.host.timers.sort_by_key(|timer| timer.message.at);
     });
     Ok(())
@@ -150,6 +155,22 @@ fn addressed_to(entity: String, content: &Content) -> OutgoingMessage {
     let Content { event_type, correlation_id, content_type, properties, body } = content.clone();
     let (message_id, session_id) = (None, None);
     OutgoingMessage { entity, event_type, message_id, session_id, correlation_id, content_type, properties, body }
+}
+
+/// Returns the hop count of a message that the run sends.
+fn next_hop(run: &mut Run, describe_refusal: fn() -> String) -> Result<u32, PublishError> {
+    if run.host.hops < MAX_HOPS {
+        return Ok(run.host.hops + 1);
+    }
+    Err(PublishError::NotAllowed(run.denied_destination.insert(describe_refusal()).clone()))
+}
+
+fn describe_loop() -> String {
+    format!("the message has passed through {MAX_HOPS} handlers, which indicates a loop")
+}
+
+fn describe_timer_loop() -> String {
+    format!("a timer may recur {MAX_HOPS} times with a delay under 1 s; use a longer delay to recur forever")
 }
 
 fn is_denied(run: &Run, entity: &str) -> bool {
@@ -173,6 +194,7 @@ fn add(run: &mut Run, message: OutgoingMessage, at: Option<SystemTime>) -> Resul
         let text = format!("{} is not one of the test host's destinations", message.entity);
         return Err(PublishError::NotAllowed(run.denied_destination.insert(text).clone()));
     }
+    next_hop(run, describe_loop)?;
     let published = build(run, message, at)?;
     let id = published.message_id.clone();
     run.output.published.push(published);

@@ -5,15 +5,13 @@ use std::time::Duration;
 use super::{Arrival, Rules};
 use crate::{
     effect::{HistoryKind, HistoryLine, OutcomeWrite, StoreWrite},
-    message::{Message, MessageType, Value, property},
+    message::{MAX_HOPS, Message, MessageType, Value, property},
     outcome::{Failure, kind},
     run::End,
     time::Timestamp,
     time::doubled,
 };
 
-/// A longer chain of handlers is treated as a loop.
-const MAX_HOPS: i64 = 32;
 const MAX_CONFLICTS: u32 = 10;
 /// The history entry before a try in isolation. It is stored, and other hosts compare it: do not reword it.
 const ISOLATED: &str = "retried alone after a host crash";

@@ -19,15 +19,13 @@ use crate::{
     call::{self, Ticket},
     identity::derived,
     ids::{EntityName, MessageId},
-    message::MessageType,
+    message::{MAX_HOPS, MessageType},
     outcome::{self, Failure},
     problem::Problem,
     seal::Seal,
     time::Timestamp,
 };
 
-/// As for published messages, so that endless recursion is stopped.
-const MAX_HOPS: i64 = 32;
 /// They say nothing about the callee's work, so they are no answer.
 const HOST_FAILURES: [&str; 3] = [outcome::kind::HOST_ENDED, outcome::kind::STORE_ERROR, call::kind::OUTCOME_UNKNOWN];
 
