@@ -54,6 +54,10 @@ struct Fixture {
 
 impl Fixture {
     fn start(backend: Backend) -> Self {
+        Self::start_with(backend, "conformance-rust")
+    }
+
+    fn start_with(backend: Backend, guest: &str) -> Self {
         let (gate, runtime) = (Gate::closed(), flow::runtime());
         let database = (backend != Backend::Embedded).then(|| runtime.block_on(migrated_database()));
         let store = if backend == Backend::Split { ", store = 'db'" } else { "" };
@@ -62,7 +66,7 @@ impl Fixture {
             config = config.replace("embedded = {", "# {") + "engine = 'db'\n";
         }
         config += if database.is_some() { "[store.db]\nkind = 'postgres'\nurl = 'file:database.txt'\n" } else { "" };
-        let place = Place::new(&config, &[("conformance-rust", "steps")]);
+        let place = Place::new(&config, &[(guest, "steps")]);
         database.iter().for_each(|database| flow::set_url(&place, database.url()));
         Self { hosts: vec![(place.run(), place)], gate, database, runtime }
     }
@@ -314,6 +318,24 @@ fn a_handler_on_another_host_writes_nothing_back() {
 #[test]
 fn a_running_handler_writes_nothing_to_a_separate_store() {
     waits_for_running_handlers(Backend::Split);
+}
+
+#[test]
+fn the_answer_of_a_handler_for_all_types_is_erased_without_its_event() {
+    for backend in [Backend::Embedded, Backend::Postgres] {
+        let fixture = Fixture::start_with(backend, "test-noop");
+        let (host, place) = &fixture.hosts[0];
+        for session in ["ada", "bob"] {
+            let path = format!("/api/call/work?type=Anything&session={session}&id={session}-call&timeout=50s");
+            host.api().post(&path, session, &json!({})).expect("a response").ok();
+        }
+        place.sprag(&["purge-events", "--history", "--yes"]).done();
+        assert!(host.items("/api/events").is_empty());
+
+        let count = |arguments| fixture.forget(arguments).done().json()["counts"]["call_answers"].clone();
+        assert_eq!(count("--session ada --reason test --yes --json"), 1);
+        assert_eq!([count("--session ada --json"), count("--session bob --json")], [0, 1]);
+    }
 }
 
 #[test]

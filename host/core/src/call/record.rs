@@ -110,7 +110,7 @@ pub struct Record {
     /// Of the request whose message counts. Other messages with the call's id are repeats.
     pub nonce: String,
     pub event_id: EventId,
-    /// Set where no event may lead an erasure to the record: by a reservation, and for a workflow's call.
+    /// Leads an erasure to the record, which can outlast its event. Most records of release 0.6.0 lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<SessionId>,
     pub progress: Progress,

@@ -102,12 +102,8 @@ pub(super) fn is_answered(arrival: &Arrival, known: &Known<'_>) -> bool {
 /// running alongside. `None` if there is nothing to write.
 pub fn reserve_call(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Option<StoreWrite> {
     let call = known.call.filter(|call| !rules.sessions && call.record.is_none())?;
-    let record = Record {
-        session: arrival.session.clone(),
-        queued_since: queued_since(arrival),
-        sequence: Some(arrival.sequence),
-        ..new_record(arrival)?
-    };
+    let record =
+        Record { queued_since: queued_since(arrival), sequence: Some(arrival.sequence), ..new_record(arrival)? };
     let mut write = StoreWrite::default();
     call.replace(&mut write, &record, false);
     Some(write)
@@ -210,7 +206,7 @@ fn new_record(arrival: &Arrival) -> Option<Record> {
     let ticket = Ticket::of(&arrival.message).filter(|_| !is_rerun(arrival))?;
     let original = (arrival.kind == MessageType::Event).then_some(&*arrival.message);
     let return_to = arrival.return_address.clone().filter(|address| address.call().as_str() == ticket.id);
-    let session = arrival.session.clone().filter(|_| return_to.is_some());
+    let session = arrival.session.clone();
     Some(Record { return_to, session, ..Record::new(ticket, arrival.event_id.clone(), original) })
 }
 

@@ -16,8 +16,8 @@ use super::{
 };
 
 impl Job<'_> {
-    /// Most records do not name their session, but each has a fingerprint of its session and type. This must precede
-    /// the erasure of the sessions' workflows, whose types may no longer have a handler.
+    /// Most records of release 0.6.0 do not name their session, but each has a fingerprint of its session and type. This
+    /// must precede the erasure of the sessions' workflows, whose types may no longer have a handler.
     pub(super) async fn visit_call_answers(&mut self, store: &dyn Store, endpoint: &EndpointName) -> Result<()> {
         let mut types = BTreeSet::from_iter(self.handlers.event_types(endpoint));
         if let Some(definitions) = self.handlers.stored_workflows(endpoint) {
