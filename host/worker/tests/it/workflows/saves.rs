@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use sprag_core::{
     circuit::Settings,
-    message::{Message, Value},
+    message::{Body, Message, Value},
     outcome::{Outcome, kind},
     workflow::{CANCEL_TYPE, Ending, Phase},
 };
@@ -222,7 +222,7 @@ async fn a_step_that_a_crash_interrupts_precedes_a_cancellation() {
 /// CloudEvents with one id and different sources are different events.
 async fn a_start_that_shares_its_id_continues_after_a_crash() {
     let start = |session: &str| {
-        let mut event = Message { session_id: Some(session.into()), ..Message::default() };
+        let mut event = Message { session_id: Some(session.into()), body: Body::Data("".into()), ..Message::default() };
         for (name, text) in [("specversion", "1.0"), ("type", ORDER), ("id", "1"), ("source", session)] {
             event.set_property(&format!("cloudEvents:{name}"), Value::string(text));
         }
