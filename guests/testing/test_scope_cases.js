@@ -111,11 +111,15 @@ export function createCases({ failed, parseJson, stringifyJson, state, Cancelled
         return [await w.wait([a, b], { timeout: 1000 }), await a];
       },
     ),
-    "a wait tells a result of nothing from its timeout": completes([true, "timeout", "nothing"], [10, 10], async (w) => [
-      await w.wait([w.step("ship", () => {})], { timeout: 1000 }),
-      (await w.wait([w.sleep(1000)], { timeout: 10 })) ?? "timeout",
-      (await w.wait([w.sleep(10)])) ?? "nothing",
-    ]),
+    "a wait tells a result of nothing from its timeout": completes(
+      [true, "timeout", "nothing"],
+      [10, 10],
+      async (w) => [
+        await w.wait([w.step("ship", () => {})], { timeout: 1000 }),
+        (await w.wait([w.sleep(1000)], { timeout: 10 })) ?? "timeout",
+        (await w.wait([w.sleep(10)])) ?? "nothing",
+      ],
+    ),
     "a wait gives the first error": completes("no", [], (w) => kindOf(w.wait(new Set([w.receive("A"), fail(w)])))),
     "a wait handles a later failure": completes(1, [10, 10, 30], async (w) => {
       await w.wait([failLater(w)], { timeout: 10 });
