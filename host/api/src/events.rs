@@ -11,7 +11,7 @@ use sprag_core::{
     ids::{EndpointName, EventType, SessionId},
     outcome::{Failure, Outcome},
     time::Timestamp,
-    workflow::{keys, notes_failed_try},
+    workflow::notes_failed_try,
 };
 use sprag_macros::async_trait;
 use sprag_store::query;
@@ -122,9 +122,9 @@ impl From<query::EventRow> for Event {
     fn from(query::EventRow { endpoint, outcome, .. }: query::EventRow) -> Self {
         // After a host crash only the event's id is known, so the time of that record stands in.
         let enqueued_at = if outcome.enqueued_at == Timestamp::default() { outcome.at } else { outcome.enqueued_at };
-        let is_turn = outcome.outcome == Outcome::Completed && keys::slot_in(outcome.event_id.as_str()).is_some();
+        let is_completed = outcome.outcome == Outcome::Completed;
         Self {
-            failed_try: is_turn && outcome.reason.as_deref().is_some_and(notes_failed_try),
+            failed_try: is_completed && outcome.reason.as_deref().is_some_and(notes_failed_try),
             event_id: outcome.event_id,
             message_id: outcome.message_id,
             endpoint,
