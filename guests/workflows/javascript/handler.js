@@ -137,7 +137,8 @@ function evaluateBranching(scope, node) {
     undoList.push(node.push);
     return null;
   }
-  if ("undo" in node) return undo(scope);
+  if ("undo" in node) return evaluateUndoList(scope);
+  if ("dropUndos" in node) return w.dropUndos() ?? null;
   throw failed("bad-node", `unknown node ${JSON.stringify(node)}`);
 }
 
@@ -158,7 +159,7 @@ async function evaluateWithFinally(scope, node) {
 }
 
 /** @type {(scope: Scope) => Promise<unknown[]>} */
-async function undo(scope) {
+async function evaluateUndoList(scope) {
   const values = [];
   for (let node = scope.undoList.pop(); node; node = scope.undoList.pop()) values.push(await evaluate(scope, node));
   return values;
@@ -222,6 +223,9 @@ function createPool(size) {
 /** @type {(scope: Scope, node: Node) => Promise<unknown>} */
 function open({ w, undoList }, node) {
   const { giveUpAfter, maxAttempts, cancellable, args, timeout, type, session, json } = node;
+  /** @type {(key: string, result: unknown) => unknown} */
+  const runUndo = (key, result) => runActions(node.undo, key, node.undo.length ? undoList.length : (result ?? null));
+  const undo = node.undo && runUndo;
   if ("step" in node) {
     /** @type {(key: string, ...values: unknown[]) => unknown} */
     const code = (key, ...values) => {
@@ -229,11 +233,11 @@ function open({ w, undoList }, node) {
       if ("progress" in node) w.reportProgress(node.progress);
       return runActions(node, key, node.length ? undoList.length : (node.value ?? (args ? values : null)));
     };
-    return w.step(node.step, code, { giveUpAfter, timeout, maxAttempts, cancellable, args });
+    return w.step(node.step, code, { giveUpAfter, timeout, maxAttempts, cancellable, args, undo });
   }
   if ("sleep" in node) return w.sleep(node.sleep, { cancellable });
   if ("receive" in node) return w.receive(node.receive, { timeout, key: node.key, cancellable });
-  return w.call(node.call, { type, session, json, cancellable, args });
+  return w.call(node.call, { type, session, json, cancellable, args, undo });
 }
 
 /** @type {(operation: Promise<unknown>, member?: string) => Promise<unknown>} */

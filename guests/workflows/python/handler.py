@@ -89,6 +89,7 @@ class Interpreter:
                     max_attempts=node.get("maxAttempts"),
                     give_up_after=to_delay(node.get("giveUpAfter")),
                     cancellable=node.get("cancellable", True),
+                    undo=self.create_undo(node),
                 )
             case {"sleep": _} | {"receive": _} | {"call": _}:
                 return to_value(node, await self.open(node))
@@ -120,6 +121,9 @@ class Interpreter:
                 while self.undo:
                     values.append(await self.evaluate(self.undo.pop()))
                 return values
+            case {"dropUndos": True}:
+                w.drop_undos()
+                return None
             case {"try": body, "finally": last}:
                 try:
                     return await self.evaluate(body)
@@ -194,6 +198,13 @@ class Interpreter:
             value = read_setting(node["reads"]) is not None
         return len(self.undo) if node.get("length") else value
 
+    def create_undo(self, node: Node) -> Callable[..., Any] | None:
+        def undo(key: str, result: Any, *_: Any) -> Any:
+            value = len(self.undo) if node["undo"].get("length") else result
+            return run_actions(self.w, node["undo"] | {"value": value}, key)
+
+        return undo if "undo" in node else None
+
     def open(self, node: Node) -> asyncio.Future[Any]:
         cancellable = node.get("cancellable", True)
         if "sleep" in node:
@@ -208,6 +219,7 @@ class Interpreter:
             session_id=node.get("session"),
             args=node.get("args", ()),
             cancellable=cancellable,
+            undo=self.create_undo(node),
         )
 
     async def attempt(self, node: Node) -> Any:

@@ -17,6 +17,10 @@ pub const GROUP: &str = "group";
 pub const DECLINED: &str = "declined";
 /// The kind of a step's failure that nothing catches, and that an operator can repair.
 pub const BROKEN: &str = "broken";
+/// The kind of an undo's failure, which an operator always repairs.
+pub const STUCK: &str = "stuck";
+/// The kind with which a function fails that breaks a rule.
+pub const INVALID: &str = "workflow-invalid";
 /// The kinds by which a `catch` selects a cancellation and a scope's timeout.
 pub const CANCELLED: &str = "cancelled";
 pub const TIMED_OUT: &str = "timed-out";
@@ -118,7 +122,10 @@ pub enum Node {
     Locked(Lock, Box<Node>),
     /// Appends to the function's undo list.
     Push(Box<Node>),
+    /// Evaluates that list.
     Undo,
+    /// Forgets the declared undos that the current scope holds.
+    DropUndos,
 }
 
 /// A lock, or with a size above 1 a pool. Jobs enter in the order of their arrival.
@@ -152,6 +159,8 @@ pub struct Step {
     pub is_cancellable: bool,
     /// The kind with which it fails.
     pub failure: Option<String>,
+    /// The step that the host runs to undo it.
+    pub undo: Option<Box<Step>>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -163,11 +172,12 @@ pub struct Receive {
     pub key: Option<u32>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Call {
     pub id: Id,
     pub program: ProgramId,
     pub is_cancellable: bool,
+    pub undo: Option<Box<Step>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -200,7 +210,34 @@ impl Signal {
     }
 }
 
+impl Node {
+    /// The operations of all versions, without those of callees. One that an edit keeps appears twice.
+    pub fn operations(&self) -> Vec<&Operation> {
+        let parts = match self {
+            Self::Run(operation) | Self::Shielded(operation) => return vec![operation],
+            Self::Await(_) | Self::Wait { .. } | Self::Undo | Self::DropUndos => Vec::new(),
+            Self::Seq(parts) | Self::All(parts) | Self::Settle(parts) | Self::Race(parts) => parts.iter().collect(),
+            Self::Edit { old: first, new: second, .. }
+            | Self::Catch { body: first, catch: second, .. }
+            | Self::Finally { body: first, cleanup: second } => vec![&**first, &**second],
+            Self::Scope { body, .. }
+            | Self::Outer(body)
+            | Self::Spawn(_, body)
+            | Self::Locked(_, body)
+            | Self::Push(body) => vec![&**body],
+        };
+        parts.into_iter().flat_map(Self::operations).collect()
+    }
+}
+
 impl Operation {
+    pub fn undo(&self) -> Option<&Step> {
+        match self {
+            Self::Step(Step { undo, .. }) | Self::Call(Call { undo, .. }) => undo.as_deref(),
+            Self::Sleep { .. } | Self::Receive(_) => None,
+        }
+    }
+
     pub fn id(&self) -> Id {
         match self {
             Self::Step(step) => step.id,

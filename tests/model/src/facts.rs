@@ -19,4 +19,8 @@ pub struct Facts {
     pub durations: BTreeMap<Id, Millis>,
     /// An operator has repaired the provider at some time.
     pub is_repaired: bool,
+    /// A forced cancellation has ended the main workflow.
+    pub is_forced: bool,
+    /// The steps and undos in the order of their commits, if that is known.
+    pub commits: Option<Vec<Id>>,
 }

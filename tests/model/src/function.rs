@@ -1,7 +1,7 @@
 //! The workflow's function and its SDK: async code that evaluates a node. The reference and the simulation both run it.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     future::poll_fn,
     mem::take,
     sync::Arc,
@@ -67,6 +67,8 @@ struct State<'a> {
     has_dropped_work: bool,
     /// The scopes whose bodies have ended, each with its first late failure.
     closed: BTreeMap<Id, Option<Error>>,
+    /// The inner scopes that will return their body's value unless a late failure comes.
+    returning: BTreeSet<Id>,
     task_count: usize,
     new_tasks: Vec<BoxFuture<'a, ()>>,
     /// In the order in which they have ended.
@@ -152,6 +154,9 @@ impl State<'_> {
     fn note_failure(&mut self, scope: Id, kind: &str) {
         if let Some(late_failure) = self.closed.get_mut(&scope) {
             late_failure.get_or_insert(Error::Failed(kind.to_owned()));
+        }
+        if self.returning.remove(&scope) {
+            self.requests.push(Request::UndoScope(scope));
         }
     }
 
@@ -242,6 +247,10 @@ impl<'a> Context<'a> {
                     values.push(self.evaluate(node).await?);
                 }
                 Ok(Value::Array(values))
+            }
+            Node::DropUndos => {
+                self.state.lock().requests.push(Request::DropUndos(self.membership(true).scope));
+                Ok(Value::Null)
             }
             Node::Edit { id, old, new } => self.evaluate(if (self.has_edit)(*id) { new } else { old }).await,
         }
@@ -342,9 +351,18 @@ impl<'a> Context<'a> {
     async fn run_scope(&self, id: Id, body: &'a Node, timeout: Option<Millis>, is_cancellable: bool) -> Ending {
         let membership = self.membership(is_cancellable);
         self.open(id, Member { membership, tasks: Vec::new() }, Request::OpenScope { id, membership, timeout });
-        let _close_if_dropped = Deferred(|| self.state.lock().close(id, false));
+        let _close_if_dropped = Deferred(|| {
+            let mut state = self.state.lock();
+            state.close(id, false);
+            state.returning.remove(&id);
+        });
         let inner = Self { scopes: [&self.scopes[..], &[id]].concat(), ..self.clone() };
-        let ending = self.close_scope(id, inner.evaluate(body).await).await;
+        let ending = inner.evaluate(body).await;
+        match ending {
+            Ok(_) => _ = self.state.lock().returning.insert(id),
+            Err(_) => self.state.lock().requests.push(Request::UndoScope(id)),
+        }
+        let ending = self.close_scope(id, ending).await;
         if let Err(Error::Failed(kind)) = &ending {
             self.state.lock().note_failure(membership.scope, kind);
         }

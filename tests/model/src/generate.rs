@@ -1,11 +1,11 @@
-//! Draws a case from a seed. Every wait in it can end, and at most one operation fails.
+//! Draws a case from a seed. Every wait in it can end, and at most one operation fails besides undos.
 
 mod blocks;
 
 use self::blocks::{Place, catch};
 use crate::case::{
     BROKEN, CANCELLED, Case, DECLINED, Id, LOCAL_STEP, Message, Millis, Node, Operation, Program, ProgramId, Receive,
-    Remedy, SIGNAL_TYPES, Signal, Step,
+    Remedy, SIGNAL_TYPES, STUCK, Signal, Step,
 };
 
 /// All delays and times are multiples of 50 ms.
@@ -34,6 +34,7 @@ pub fn case(seed: u64, options: Options) -> Case {
 struct Generator {
     random: u64,
     options: Options,
+    declares_undos: bool,
     last_id: Id,
     /// Each program counts from 0, so names recur in children and after a restart.
     step_names: u32,
@@ -66,6 +67,7 @@ impl Generator {
     }
 
     fn case(mut self) -> Case {
+        self.declares_undos = !self.one_in(3);
         let failure = self.pick(&[None, None, None, Some(DECLINED), Some(BROKEN)]);
         let failure = failure.filter(|kind| self.options.has_operator || *kind != BROKEN);
         let remedy = match failure {
@@ -88,6 +90,10 @@ impl Generator {
         if self.one_in(2) {
             let rethrows = self.one_in(2);
             body = catch(body, self.shielded_work(), Some(CANCELLED), rethrows);
+        }
+        if restart.is_some() && self.declares_undos {
+            // The scope waits for the steps of branches that nothing awaits, whose undos would otherwise be left.
+            body = Node::Seq(vec![self.scope(body, None, true), Node::DropUndos]);
         }
         let program = self.add_program(body, restart);
         self.messages.push((START, Message::Start(program)));
@@ -136,15 +142,37 @@ impl Generator {
     fn step(&mut self) -> Step {
         let has_request = !self.one_in(3);
         self.step_names += 1;
+        let id = self.id();
+        let name = format!("{} {}", if has_request { "charge" } else { LOCAL_STEP }, self.step_names);
+        let undo = self.undo(&name, has_request);
         Step {
-            id: self.id(),
-            name: format!("{} {}", if has_request { "charge" } else { LOCAL_STEP }, self.step_names),
+            id,
+            name,
             has_arguments: self.one_in(3),
             has_request,
-            is_flaky: self.one_in(8),
+            is_flaky: self.one_in(if undo.is_some() { 3 } else { 8 }),
             is_cancellable: !self.one_in(4),
             failure: None,
+            undo,
         }
+    }
+
+    /// Half of the operations have one, in a case that declares any.
+    fn undo(&mut self, name: &str, has_request: bool) -> Option<Box<Step>> {
+        if !self.declares_undos || self.one_in(2) {
+            return None;
+        }
+        let is_flaky = self.one_in(6);
+        Some(Box::new(Step {
+            id: self.id(),
+            name: format!("undo {name}"),
+            has_arguments: false,
+            has_request,
+            is_flaky,
+            is_cancellable: false,
+            failure: (self.options.has_operator && !is_flaky && self.one_in(8)).then(|| STUCK.to_owned()),
+            undo: None,
+        }))
     }
 
     fn edited_step(&mut self) -> Node {

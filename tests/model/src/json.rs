@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::case::{Case, GROUP, Node, OTHER, Operation, ProgramId};
+use crate::case::{Case, GROUP, Node, OTHER, Operation, ProgramId, Step};
 
 impl Case {
     /// The program before any deployment. Each step counts its commits under the state key `effectID`.
@@ -55,23 +55,21 @@ impl Case {
             }
             Node::Push(node) => json!({ "push": self.node_json(node) }),
             Node::Undo => json!({ "undo": true }),
+            Node::DropUndos => json!({ "dropUndos": true }),
         }
     }
 
     fn operation_json(&self, operation: &Operation) -> Value {
         without_nulls(match operation {
-            Operation::Step(step) => json!({
-                "step": step.name,
-                "value": step.id,
-                "count": format!("effect{}", step.id),
-                "args": step.has_arguments.then_some([step.id]),
-                "post": step.has_request.then(|| format!("https://api.invalid/{}", step.id)),
-                "errors": step.is_flaky.then_some(1),
-                "cancellable": (!step.is_cancellable).then_some(false),
-                "fail": step.failure,
-                "text": step.error().map(|failure| failure.text),
-                "details": step.error().map(|failure| failure.details),
-            }),
+            Operation::Step(step) => {
+                let mut node = actions_json(step);
+                node["step"] = json!(step.name);
+                node["value"] = json!(step.id);
+                node["args"] = json!(step.has_arguments.then_some([step.id]));
+                node["cancellable"] = json!((!step.is_cancellable).then_some(false));
+                node["undo"] = json!(operation.undo().map(actions_json));
+                node
+            }
             Operation::Sleep { delay, .. } => json!({ "sleep": delay }),
             Operation::Receive(receive) => json!({
                 "receive": receive.event_types,
@@ -84,9 +82,21 @@ impl Case {
                 "session": call.session(),
                 "json": self.program_json(call.program),
                 "cancellable": (!call.is_cancellable).then_some(false),
+                "undo": operation.undo().map(actions_json),
             }),
         })
     }
+}
+
+fn actions_json(step: &Step) -> Value {
+    without_nulls(json!({
+        "count": format!("effect{}", step.id),
+        "post": step.has_request.then(|| format!("https://api.invalid/{}", step.id)),
+        "errors": step.is_flaky.then_some(1),
+        "fail": step.failure,
+        "text": step.error().map(|failure| failure.text),
+        "details": step.error().map(|failure| failure.details),
+    }))
 }
 
 fn without_nulls(mut node: Value) -> Value {

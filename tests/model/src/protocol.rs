@@ -17,10 +17,20 @@ pub struct Membership {
 #[derive(Debug, Clone)]
 pub enum Request {
     Open(Operation, Membership),
-    OpenScope { id: Id, membership: Membership, timeout: Option<Millis> },
-    Close { id: Id, has_failed: bool },
+    OpenScope {
+        id: Id,
+        membership: Membership,
+        timeout: Option<Millis>,
+    },
+    Close {
+        id: Id,
+        has_failed: bool,
+    },
     Cancel(Id),
     Drop(Id),
+    /// The inner scope will end with an error.
+    UndoScope(Id),
+    DropUndos(Id),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,7 +14,7 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::{
-    case::{BROKEN, Case, Id, Message, Millis, Operation, ProgramId, Remedy},
+    case::{BROKEN, Case, INVALID, Id, Message, Millis, Operation, ProgramId, Remedy, STUCK},
     facts::Facts,
     function::{Ending, Error, Function, Join},
     protocol::{Reply, Request},
@@ -32,9 +32,9 @@ pub struct Outcome {
     pub result: Option<Value>,
     /// The signal that each receive has taken.
     pub received: BTreeMap<Id, Id>,
-    /// The steps for which the provider has acted.
+    /// The steps and undos for which the provider has acted.
     pub requests: BTreeSet<Id>,
-    /// The steps whose state and messages have committed.
+    /// The steps and undos whose state and messages have committed.
     pub commits: BTreeSet<Id>,
 }
 
@@ -132,13 +132,17 @@ struct Answer {
 enum Event {
     Cancel,
     Timeout(Id),
-    Signal { member: usize, message: usize },
+    Signal {
+        member: usize,
+        message: usize,
+    },
     Timer(usize),
     EndOfTry(usize),
     Answer(usize),
     Raise(usize),
     Retry(usize),
-    FinishScope(Id),
+    /// An empty scope opens its next undo, or gets its outcome.
+    ContinueScope(Id),
 }
 
 impl Execution<'_> {
@@ -198,15 +202,45 @@ impl<'a> World<'a> {
             let event = self.next_event(&execution)?;
             self.apply(&mut execution, event)?;
         };
-        let Execution { workflow, mailbox, .. } = execution;
-        if let Some(reply) = self.observed_reply(program, &workflow) {
+        if let Some(reply) = self.observed_reply(program, &execution.workflow) {
             return Err(self.dead_end(format!("program {program} ends before {reply:?}")));
         }
+        if self.undoes_all(&execution, &ending) {
+            self.conclude(&mut execution)?;
+        }
+        let Execution { workflow, mailbox, .. } = execution;
         self.run.ended_at = workflow.clock;
+        let invalid = Err(Error::Failed(INVALID.to_owned()));
         match self.case.programs[program].restart.filter(|_| ending.is_ok()) {
+            Some(_) if workflow.has_undos() => Ok(invalid),
             Some(_) if workflow.is_cancelled() => Ok(Err(Error::Cancelled)),
             Some(next) => self.run_program(next, is_callee, workflow.clock, mailbox),
+            None if ending == Err(Error::Cancelled) && !workflow.is_cancelled() => Ok(invalid),
             None => Ok(ending),
+        }
+    }
+
+    /// A failed workflow undoes nothing until it is cancelled, or dismissed by its caller.
+    fn undoes_all(&self, execution: &Execution<'a>, ending: &Ending) -> bool {
+        let is_cancelled = execution.workflow.is_cancelled();
+        match ending {
+            Ok(_) => false,
+            Err(Error::Cancelled) => is_cancelled,
+            Err(_) if execution.is_callee => true,
+            Err(_) => !self.facts.is_forced && (is_cancelled || self.can_be_cancelled(execution)),
+        }
+    }
+
+    fn conclude(&mut self, execution: &mut Execution<'a>) -> Result<(), DeadEnd> {
+        execution.workflow.conclude();
+        execution.mailbox.clear();
+        loop {
+            self.update_phases(execution)?;
+            if execution.workflow.members.is_empty() && !execution.workflow.has_undos() {
+                return Ok(());
+            }
+            let event = self.next_event(execution)?;
+            self.apply(execution, event)?;
         }
     }
 
@@ -221,7 +255,7 @@ impl<'a> World<'a> {
             let (id, is_operation) = match &request {
                 Request::Open(operation, _) => (Some(operation.id()), true),
                 Request::OpenScope { id, .. } => (Some(*id), false),
-                Request::Close { .. } | Request::Cancel(_) | Request::Drop(_) => (None, false),
+                _ => (None, false),
             };
             workflow.clock = id.and_then(|id| self.timing.clocks.get(&id).copied()).unwrap_or(workflow.clock);
             workflow.apply(request);
@@ -295,11 +329,12 @@ impl<'a> World<'a> {
             && self.choices.either()
         {
             self.run.outcome.requests.extend(step.has_request.then_some(step.id));
+            member.is_in_doubt = true;
         }
     }
 
     fn run_callee(&mut self, member: &Member) -> Result<Answer, DeadEnd> {
-        let Operation::Call(call) = member.operation else { panic!("{} is not a call", member.id()) };
+        let Operation::Call(call) = &member.operation else { panic!("{} is not a call", member.id()) };
         let mailbox = Vec::from_iter(member.forwarded_at.map(|time| (self.timing.after(time), Message::Cancel)));
         let callers_run = take(&mut self.run);
         let reply = match self.run_program(call.program, true, member.opened_at, mailbox)? {
@@ -319,7 +354,7 @@ impl<'a> World<'a> {
         for (id, scope) in workflow.scopes.iter().filter(|(_, scope)| !scope.is_closed && !scope.is_interrupted) {
             events.extend(scope.deadline.map(|deadline| (Window::at(deadline), Event::Timeout(*id))));
         }
-        events.extend(workflow.empty_scopes().map(|id| (self.soon(workflow), Event::FinishScope(id))));
+        events.extend(workflow.empty_scopes().map(|id| (self.soon(workflow), Event::ContinueScope(id))));
         let Some(limit) = events.iter().map(|(time, _)| time.latest).min() else {
             return Err(self.dead_end(format!("program {} cannot continue", execution.program)));
         };
@@ -390,7 +425,7 @@ impl<'a> World<'a> {
         let mut has_cancellation = false;
         for (index, member) in workflow.members.iter().enumerate() {
             let is_suspended = member.phase == Phase::Suspended;
-            if is_suspended && member.is_step() && self.facts.is_repaired {
+            if is_suspended && member.is_step() && (self.facts.is_repaired || member.is_undo) {
                 events.push(Event::Retry(index));
             }
             // A failed workflow takes its cancellation first. A callee that gets it too has no failure to show here.
@@ -438,7 +473,8 @@ impl<'a> World<'a> {
             Event::EndOfTry(index) => return self.end_try(execution, index),
             Event::Answer(index) => return self.end_call(execution, index),
             Event::Raise(index) => return self.raise(execution, index),
-            Event::FinishScope(id) => {
+            Event::ContinueScope(id) if workflow.open_next_undo(id) => {}
+            Event::ContinueScope(id) => {
                 let reply = workflow.finish_scope(id);
                 return self.deliver(execution, id, reply);
             }
@@ -467,21 +503,43 @@ impl<'a> World<'a> {
         self.run.outcome.requests.extend(step.has_request.then_some(step.id));
         let is_first = member.failed_tries == 0;
         member.failed_tries += 1;
-        if step.is_flaky && is_first {
+        member.is_in_doubt = step.is_flaky && is_first;
+        if member.is_in_doubt {
             member.not_before = execution.workflow.clock + if self.timing.is_instant { BACKOFF } else { 0 };
             member.phase = Phase::Idle;
             return Ok(());
         }
         // After a restore, even a first try can find the provider repaired.
-        let is_repaired =
-            step.failure.as_deref() == Some(BROKEN) && self.facts.is_repaired && (!is_first || self.choices.either());
+        let can_be_repaired = match step.failure.as_deref() {
+            Some(BROKEN) => self.facts.is_repaired,
+            kind => kind == Some(STUCK),
+        };
+        let is_repaired = can_be_repaired && (!is_first || self.choices.either());
         if let Some(kind) = step.failure.clone().filter(|_| !is_repaired) {
             member.phase = Phase::Held(Reply::Failed(kind));
             return Ok(());
         }
         self.run.outcome.commits.insert(step.id);
         let result = json!(step.id);
+        self.match_commit(&mut execution.workflow, index)?;
         self.finish(execution, index, Reply::Value(result))
+    }
+
+    /// A step commits after each step and undo that had returned before its opening.
+    fn match_commit(&self, workflow: &mut Workflow, index: usize) -> Result<(), DeadEnd> {
+        let Some(commits) = &self.facts.commits else { return Ok(()) };
+        let member = &workflow.members[index];
+        let id = member.id();
+        match commits.iter().position(|other| *other == id) {
+            None => Err(self.dead_end(format!("{id} commits"))),
+            Some(position) if position < member.earlier_commits => {
+                Err(self.dead_end(format!("{id} commits after {}", commits[member.earlier_commits - 1])))
+            }
+            Some(position) => {
+                workflow.known_commits = workflow.known_commits.max(position + 1);
+                Ok(())
+            }
+        }
     }
 
     fn end_call(&mut self, execution: &mut Execution<'a>, index: usize) -> Result<(), DeadEnd> {
@@ -501,6 +559,10 @@ impl<'a> World<'a> {
     }
 
     fn raise(&mut self, execution: &mut Execution<'a>, index: usize) -> Result<(), DeadEnd> {
+        if execution.workflow.members[index].is_undo {
+            execution.workflow.members[index].phase = Phase::Suspended;
+            return Ok(());
+        }
         let workflow = &execution.workflow;
         let error = workflow.error(&workflow.members[index]).unwrap_or(Reply::Cancelled);
         if let Reply::Failed(kind) = &error
@@ -523,8 +585,8 @@ impl<'a> World<'a> {
         self.finish(execution, index, error)
     }
 
-    /// Whether the function would fail on this reply without a compensation. An operation that is cancelled from its
-    /// opening, such as a pool's next job, is none.
+    /// Whether the function would fail on this reply without a compensation or an undo. An operation that is cancelled
+    /// from its opening, such as a pool's next job, is neither.
     fn leaves_function(&self, execution: &Execution<'a>, index: usize, reply: &Reply) -> bool {
         let mut workflow = execution.workflow.clone();
         let mut function = self.start_function(execution.program);
@@ -545,7 +607,7 @@ impl<'a> World<'a> {
             let empty_scope = workflow.empty_scopes().next();
             if let Some(index) = workflow.members.iter().position(|member| workflow.is_doomed(member)) {
                 function.resume(workflow.members.remove(index).id(), Reply::Cancelled);
-            } else if let Some(id) = empty_scope {
+            } else if let Some(id) = empty_scope.filter(|id| !workflow.open_next_undo(*id)) {
                 function.resume(id, workflow.finish_scope(id));
             } else {
                 return false;
@@ -566,7 +628,10 @@ impl<'a> World<'a> {
 
     fn finish(&mut self, execution: &mut Execution<'a>, index: usize, reply: Reply) -> Result<(), DeadEnd> {
         let member = execution.workflow.members.remove(index);
-        if member.is_dropped { Ok(()) } else { self.deliver(execution, member.id(), reply) }
+        if matches!(reply, Reply::Value(_)) {
+            execution.workflow.note_result(&member);
+        }
+        if member.is_dropped || member.is_undo { Ok(()) } else { self.deliver(execution, member.id(), reply) }
     }
 
     fn deliver(&mut self, execution: &mut Execution<'a>, id: Id, reply: Reply) -> Result<(), DeadEnd> {

@@ -1,11 +1,11 @@
-//! The scopes and open operations of one function, and the rules that say which of them are cancelled.
+//! The scopes and open operations of one function, and the rules that say which of them are cancelled or undone.
 
 use std::{collections::BTreeMap, iter};
 
 use serde_json::Value;
 
 use crate::{
-    case::{Id, Millis, Operation, Signal},
+    case::{Id, Millis, Operation, Signal, Step},
     protocol::{Membership, Reply, Request, WORKFLOW},
 };
 
@@ -17,6 +17,10 @@ pub(super) struct Workflow {
     pub(super) members: Vec<Member>,
     /// The replies that the function has got.
     pub(super) history: Vec<(Id, Reply)>,
+    /// The undos of the successful operations in the order of their outcomes, each with its operation's scope.
+    undos: Vec<(Id, Step)>,
+    /// How many of the observed commits are known to have happened.
+    pub(super) known_commits: usize,
 }
 
 #[derive(Clone, Default)]
@@ -28,6 +32,8 @@ pub(super) struct Scope {
     pub(super) is_interrupted: bool,
     /// Its body has ended.
     pub(super) is_closed: bool,
+    /// It ends with an error, so it runs its undos first.
+    is_undoing: bool,
     is_finished: bool,
 }
 
@@ -40,7 +46,11 @@ pub(super) struct Member {
     pub(super) opened_at: Millis,
     /// The length of the history at its opening.
     pub(super) response: usize,
+    /// The workflow's `known_commits` at its opening. Its own commit must follow those.
+    pub(super) earlier_commits: usize,
     pub(super) failed_tries: u32,
+    /// A step's last try has neither returned nor failed finally, so it may have had its effect.
+    pub(super) is_in_doubt: bool,
     /// A step's next try begins no earlier.
     pub(super) not_before: Millis,
     /// It was opened after a deadline or a cancellation that has yet to take effect, so it can only be cancelled.
@@ -49,6 +59,8 @@ pub(super) struct Member {
     pub(super) forwarded_at: Option<Millis>,
     is_cancelled: bool,
     pub(super) is_dropped: bool,
+    /// The host has opened it to undo another operation. The function does not know it.
+    pub(super) is_undo: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +89,11 @@ impl Member {
         matches!(self.operation, Operation::Call(_))
     }
 
+    /// A step with an undo reaches its outcome once it has been tried.
+    fn must_finish(&self) -> bool {
+        self.is_in_doubt && self.operation.undo().is_some()
+    }
+
     pub(super) fn timer(&self) -> Option<Millis> {
         match &self.operation {
             Operation::Sleep { delay, .. } => Some(self.opened_at + delay),
@@ -95,7 +112,8 @@ impl Member {
 
 impl Workflow {
     pub(super) fn new(clock: Millis) -> Self {
-        Self { clock, scopes: [(WORKFLOW, Scope::default())].into(), members: Vec::new(), history: Vec::new() }
+        let scopes = [(WORKFLOW, Scope::default())].into();
+        Self { clock, scopes, members: Vec::new(), history: Vec::new(), undos: Vec::new(), known_commits: 0 }
     }
 
     pub(super) fn scope_mut(&mut self, id: Id) -> &mut Scope {
@@ -124,23 +142,7 @@ impl Workflow {
 
     pub(super) fn apply(&mut self, request: Request) {
         match request {
-            Request::Open(operation, membership) => {
-                let is_over = |id: Id| self.scopes[&id].deadline.is_some_and(|deadline| deadline < self.clock);
-                let is_too_late = self.cancelling_scopes(membership).any(is_over);
-                self.members.push(Member {
-                    operation,
-                    membership,
-                    phase: Phase::Idle,
-                    opened_at: self.clock,
-                    response: self.history.len(),
-                    failed_tries: 0,
-                    not_before: self.clock,
-                    is_too_late,
-                    forwarded_at: None,
-                    is_cancelled: false,
-                    is_dropped: false,
-                });
-            }
+            Request::Open(operation, membership) => self.members.push(self.new_member(operation, membership)),
             Request::OpenScope { id, membership, timeout } => {
                 let deadline = timeout.map(|timeout| self.clock + timeout);
                 self.scopes.insert(id, Scope { membership: Some(membership), deadline, ..Scope::default() });
@@ -148,7 +150,69 @@ impl Workflow {
             Request::Close { id, .. } => self.scope_mut(id).is_closed = true,
             Request::Cancel(id) => self.member_mut(id).is_cancelled = true,
             Request::Drop(id) => self.member_mut(id).is_dropped = true,
+            Request::UndoScope(id) => self.scope_mut(id).is_undoing = true,
+            Request::DropUndos(id) => {
+                let kept = self.undos.iter().filter(|(scope, _)| self.holder(*scope) != id);
+                self.undos = kept.cloned().collect();
+            }
         }
+    }
+
+    fn new_member(&self, operation: Operation, membership: Membership) -> Member {
+        let is_over = |id: Id| self.scopes[&id].deadline.is_some_and(|deadline| deadline < self.clock);
+        Member {
+            operation,
+            membership,
+            phase: Phase::Idle,
+            opened_at: self.clock,
+            response: self.history.len(),
+            earlier_commits: self.known_commits,
+            failed_tries: 0,
+            is_in_doubt: false,
+            not_before: self.clock,
+            is_too_late: self.cancelling_scopes(membership).any(is_over),
+            forwarded_at: None,
+            is_cancelled: false,
+            is_dropped: false,
+            is_undo: false,
+        }
+    }
+
+    /// The scope that holds the undos of this scope's operations. One that has ended has passed them outwards.
+    fn holder(&self, scope: Id) -> Id {
+        self.scopes_from(scope).find(|id| !self.scopes[id].is_finished).unwrap_or(WORKFLOW)
+    }
+
+    /// Follows the result of an operation, whether or not the function gets it.
+    pub(super) fn note_result(&mut self, member: &Member) {
+        self.undos.extend(member.operation.undo().map(|undo| (member.membership.scope, undo.clone())));
+    }
+
+    pub(super) fn has_undos(&self) -> bool {
+        !self.undos.is_empty()
+    }
+
+    /// Opens the latest undo of an empty scope that ends with an error. Returns false if it has none to run.
+    pub(super) fn open_next_undo(&mut self, id: Id) -> bool {
+        let latest = self.undos.iter().rposition(|(scope, _)| self.is_within(*scope, id));
+        let Some(index) = latest.filter(|_| self.scopes[&id].is_undoing) else { return false };
+        let (_, undo) = self.undos.remove(index);
+        let member = self.new_member(Operation::Step(undo), Membership { scope: id, is_cancellable: false });
+        self.members.push(Member { is_undo: true, ..member });
+        true
+    }
+
+    /// Leaves only the undos to run, after the open operations. The function gets no further reply.
+    pub(super) fn conclude(&mut self) {
+        self.members.retain(|member| member.is_undo || member.phase != Phase::Suspended);
+        for member in &mut self.members {
+            member.is_dropped = !member.is_undo;
+        }
+        for scope in self.scopes.values_mut() {
+            scope.is_finished = true;
+        }
+        let outermost = self.scope_mut(WORKFLOW);
+        *outermost = Scope { is_closed: true, is_undoing: true, is_finished: false, ..outermost.clone() };
     }
 
     fn member_mut(&mut self, id: Id) -> &mut Member {
@@ -172,9 +236,10 @@ impl Workflow {
     /// Whether it may begin nothing further.
     pub(super) fn is_doomed(&self, member: &Member) -> bool {
         let is_cancellable = member.membership.is_cancellable;
-        self.is_in_cancelled_scope(member.membership)
+        let is_cancelled = self.is_in_cancelled_scope(member.membership)
             || member.is_cancelled && is_cancellable
-            || member.is_dropped && (is_cancellable || !member.is_call())
+            || member.is_dropped && (is_cancellable || !member.is_call());
+        is_cancelled && !member.must_finish()
     }
 
     /// The error that it raises once no try is running.
@@ -207,7 +272,12 @@ impl Workflow {
     }
 
     fn is_within(&self, scope: Id, outer: Id) -> bool {
-        iter::successors(Some(scope), |id| Some(self.scopes[id].membership?.scope)).any(|id| id == outer)
+        self.scopes_from(scope).any(|id| id == outer)
+    }
+
+    /// The scope and those around it, from the innermost.
+    fn scopes_from(&self, scope: Id) -> impl Iterator<Item = Id> {
+        iter::successors(Some(scope), |id| Some(self.scopes[id].membership?.scope))
     }
 
     /// A scope has timed out only if no outer cancellation applies to it.

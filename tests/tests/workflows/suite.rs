@@ -24,13 +24,24 @@ struct Suite {
 const JAVASCRIPT_SUITE: Suite = Suite {
     components: &[JAVASCRIPT, "workflows-javascript-sql"],
     excluded: &["rust"],
-    selection: &["branches", "cancellation", "determinism", "locks", "memory", "mistakes", "scripts", "sql", "steps"],
+    selection: &[
+        "branches",
+        "cancellation",
+        "determinism",
+        "locks",
+        "memory",
+        "mistakes",
+        "scripts",
+        "sql",
+        "steps",
+        "undo",
+    ],
     with_faults: "steps/sequence.toml",
 };
 const PYTHON_SUITE: Suite = Suite {
     components: &[PYTHON, "workflows-python-sql"],
     excluded: &["rust"],
-    selection: &["determinism", "memory", "mistakes", "overlap", "scopes", "scripts", "signals", "sql"],
+    selection: &["determinism", "memory", "mistakes", "overlap", "scopes", "scripts", "signals", "sql", "undo"],
     with_faults: "scopes/undo-list.toml",
 };
 const RUST_SUITE: Suite = Suite {
@@ -48,6 +59,7 @@ const RUST_SUITE: Suite = Suite {
         "rust",
         "signals",
         "sql",
+        "undo",
         "waits",
     ],
     with_faults: "cancellation/child.toml",

@@ -74,7 +74,7 @@ struct Each {
 
 /// Nodes whose only member can have any value.
 #[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "camelCase")]
 enum Single {
     Status(Value),
     Restart(Value),
@@ -82,6 +82,7 @@ enum Single {
     Random(serde::de::IgnoredAny),
     Setting(serde::de::IgnoredAny),
     Undo(serde::de::IgnoredAny),
+    DropUndos(serde::de::IgnoredAny),
 }
 
 #[derive(Deserialize)]
@@ -113,10 +114,21 @@ struct Step {
     timeout: Option<u64>,
     cancellable: Option<bool>,
     push: Option<Node>,
+    reads: Option<String>,
+    args: Option<Value>,
+    value: Option<Value>,
+    undo: Option<Code>,
+    #[serde(flatten)]
+    code: Code,
+}
+
+/// The actions that both a step and an undo can have.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Code {
     #[serde(default)]
     length: bool,
     progress: Option<Value>,
-    reads: Option<String>,
     #[serde(default)]
     spin: bool,
     #[serde(default)]
@@ -130,8 +142,6 @@ struct Step {
     fail: Option<String>,
     text: Option<String>,
     details: Option<Value>,
-    args: Option<Value>,
-    value: Option<Value>,
 }
 
 pub(crate) async fn run(w: Context, message: Message) -> Result<Value, Error> {
@@ -173,7 +183,7 @@ impl Script {
         let w = &self.w;
         match node {
             Node::Step(step) => self.step(step).await,
-            Node::Wait(wait) => wait.clone().evaluate(w.clone()).await,
+            Node::Wait(wait) => wait.evaluate(w.clone()).await,
             Node::Later { later, after } => {
                 let call = later.open(w).await;
                 self.evaluate(after).await?;
@@ -246,6 +256,7 @@ impl Script {
             Node::Single(Single::Random(_)) => self.random().await,
             Node::Single(Single::Setting(_)) => Ok(read_setting()),
             Node::Single(Single::Undo(_)) => self.undo().await,
+            Node::Single(Single::DropUndos(_)) => w.drop_undos().map(|()| Value::Null),
         }
     }
 
@@ -286,11 +297,12 @@ impl Script {
     async fn step(&self, node: &'static Step) -> Result<Value, Error> {
         let mut step = self.w.step(&node.step, |key| {
             self.shared.undo.borrow_mut().extend(&node.push);
-            let value = act(&self.w, node, key)?;
+            act(&self.w, &node.code, key, node.value.as_ref())?;
+            let value = json!(node.value.as_ref().or(node.args.as_ref()));
             if node.reads.is_some() {
                 return Ok(json!(!read_setting().is_null()));
             }
-            Ok(if node.length { json!(self.shared.undo.borrow().len()) } else { value })
+            Ok(if node.code.length { json!(self.shared.undo.borrow().len()) } else { value })
         });
         if let Some(args) = &node.args {
             step = step.args(args);
@@ -307,7 +319,12 @@ impl Script {
         if let Some(cancellable) = node.cancellable {
             step = step.cancellable(cancellable);
         }
-        step.await
+        let Some(undo) = &node.undo else { return step.await };
+        step.undo(|key, result| {
+            let value = if undo.length { json!(self.shared.undo.borrow().len()) } else { result };
+            act(&self.w, undo, key, Some(&value))
+        })
+        .await
     }
 
     async fn try_catch(&self, node: &'static Try) -> Result<Value, Error> {
@@ -417,7 +434,8 @@ fn read_setting() -> Value {
     json!(std::env::var("REGIONS").ok())
 }
 
-fn act(w: &Context, step: &Step, key: &str) -> Result<Value, Failure> {
+/// `value` is the body of the message that it publishes.
+pub(crate) fn act(w: &Context, step: &Code, key: &str, value: Option<&Value>) -> Result<(), Failure> {
     if let Some(value) = &step.progress {
         w.report_progress(value)?;
     }
@@ -440,7 +458,7 @@ fn act(w: &Context, step: &Step, key: &str) -> Result<Value, Failure> {
         sql::database("embedded").execute(statement, &[])?;
     }
     if let Some(event_type) = &step.publish {
-        Outgoing::new("out", event_type).json(&step.value)?.publish()?;
+        Outgoing::new("out", event_type).json(&value)?.publish()?;
     }
     if step.errors.is_some_and(|errors| context::attempt() <= errors) {
         return Err(std::io::Error::other(format!("try {} has an error", context::attempt())).into());
@@ -452,7 +470,7 @@ fn act(w: &Context, step: &Step, key: &str) -> Result<Value, Failure> {
             None => failure,
         });
     }
-    Ok(json!(step.value.as_ref().or(step.args.as_ref())))
+    Ok(())
 }
 
 fn increment(key: &str) -> Result<(), Failure> {

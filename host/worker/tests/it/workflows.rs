@@ -18,6 +18,8 @@ mod settings;
 mod shared_sessions;
 mod signal_copies;
 mod unapplied;
+mod undo;
+mod undo_repairs;
 mod unshielded;
 mod wide;
 

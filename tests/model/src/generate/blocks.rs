@@ -30,7 +30,7 @@ impl Generator {
             return self.job(place);
         }
         let inner = place.nested();
-        match self.below(14) {
+        match self.below(15) {
             0 => self.job(place),
             1..=3 => {
                 let body = self.block(Place { is_bounded: true, ..inner });
@@ -51,6 +51,9 @@ impl Generator {
             12 if self.options.drops_futures => {
                 let parts = vec![self.block(inner), self.any_wait(inner)];
                 Node::Seq(vec![Node::Race(parts), self.edited_step()])
+            }
+            13 if self.declares_undos => {
+                Node::Seq(vec![self.block(inner), self.shielded_step(), Node::DropUndos, self.job(inner)])
             }
             _ => {
                 let outer = Node::Outer(self.job(inner).into());
@@ -77,7 +80,7 @@ impl Generator {
     /// Steps of one name, as in a loop over a set whose order another build changes.
     fn payment_loop(&mut self) -> Node {
         let first = Step { has_arguments: true, ..self.step() };
-        let second = Step { id: self.id(), ..first.clone() };
+        let second = Step { id: self.id(), undo: self.undo(&first.name, first.has_request), ..first.clone() };
         let nodes = vec![run(first), Node::Run(self.sleep()), run(second)];
         if !self.options.changes_steps {
             return Node::Seq(nodes);
@@ -102,7 +105,7 @@ impl Generator {
         if self.one_in(2) { Node::All(parts) } else { Node::Settle(parts) }
     }
 
-    fn scope(&mut self, body: Node, timeout: Option<Millis>, is_cancellable: bool) -> Node {
+    pub(super) fn scope(&mut self, body: Node, timeout: Option<Millis>, is_cancellable: bool) -> Node {
         Node::Scope { id: self.id(), body: body.into(), timeout, is_cancellable }
     }
 
@@ -204,6 +207,7 @@ impl Generator {
             id: self.id(),
             program,
             is_cancellable: failure.is_some() || !self.one_in(5),
+            undo: self.undo("call", true),
         }))
     }
 
@@ -217,6 +221,9 @@ impl Generator {
         let mut failing = if self.one_in(4) { self.call(Some(kind)) } else { self.failing_step(kind, true) };
         if self.one_in(3) {
             failing = Node::Seq(vec![self.any_wait(inner), failing]);
+        }
+        if self.declares_undos && self.one_in(2) {
+            failing = Node::Seq(vec![self.edited_step(), failing]);
         }
         let body = match self.below(8) {
             0 => failing,

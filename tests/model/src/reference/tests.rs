@@ -50,7 +50,18 @@ impl Builder {
             is_flaky: false,
             is_cancellable,
             failure: name.ends_with('!').then(|| name.to_owned()),
+            undo: None,
         }))
+    }
+
+    /// Its first try fails if its name ends with `?`.
+    fn undoable_step(&mut self, name: &'static str, duration: Millis, undo: &'static str) -> Node {
+        let [Node::Run(Operation::Step(step)), Node::Run(Operation::Step(undo))] =
+            [self.step(name, duration), self.shielded_step(undo, 1)]
+        else {
+            panic!("both are steps")
+        };
+        Node::Run(Operation::Step(Step { is_flaky: name.ends_with('?'), undo: Some(undo.into()), ..step }))
     }
 
     fn receive(&mut self, event_type: &'static str, timeout: Option<Millis>) -> Node {
@@ -269,4 +280,63 @@ fn a_cancellation_can_replace_the_signal_on_which_a_function_has_failed() {
     let runs = reference::runs(&case, Join::Continues, &timing, &w.facts).map(|run| run.expect("the program ends"));
     let summaries = BTreeSet::from_iter(runs.map(|run| w.summarise(&run)));
     assert!(summaries.contains("charge!, release, failed: charge!"), "{summaries:?}");
+}
+
+#[test]
+fn a_cancelled_workflow_undoes_in_reverse_order_of_outcomes() {
+    let mut w = Builder::default();
+    let bookings = all([w.undoable_step("flight", 9, "undo flight"), w.undoable_step("hotel", 5, "undo hotel")]);
+    let body = seq([bookings, w.undoable_step("car", 1, "undo car")]);
+    w.check(body, &[(2, CANCEL)], "flight, hotel, undo flight, undo hotel, cancelled");
+}
+
+#[test]
+fn a_tried_step_with_an_undo_reaches_its_outcome_and_delays_no_error() {
+    let mut w = Builder::default();
+    let body = all([w.undoable_step("pay?", 1, "refund"), finally(w.receive("A", None), w.shielded_step("mail", 1))]);
+    w.check(body, &[(5, CANCEL)], "pay?, mail, pay?, refund, cancelled");
+}
+
+#[test]
+fn a_failed_scope_undoes_its_own_work_before_it_throws() {
+    let mut w = Builder::default();
+    let order = w.undoable_step("order", 1, "undo order");
+    let flight = w.undoable_step("flight?", 1, "undo flight");
+    let bookings = all([w.scope(flight, None, true), w.undoable_step("hotel!", 2, "undo hotel")]);
+    let body = seq([order, catch(w.scope(bookings, None, true), None, w.step("apologise", 1))]);
+    w.check(body, &[], "order, flight?, hotel!, flight?, undo flight, apologise, completed");
+}
+
+#[test]
+fn a_late_failure_undoes_a_scope_whose_body_has_returned() {
+    let mut w = Builder::default();
+    let audit = Node::Spawn(w.id("branch"), w.shielded_step("audit!", 9).into());
+    let work = seq([audit, w.undoable_step("pay", 1, "refund")]);
+    let body = catch(w.scope(work, None, true), None, seq([]));
+    w.check(body, &[], "audit!, pay, refund, completed");
+}
+
+#[test]
+fn a_failed_workflow_undoes_only_once_it_is_cancelled() {
+    for (inputs, undo) in [(&[][..], ""), (&[(9, CANCEL)], "refund, ")] {
+        let mut w = Builder::default();
+        let body = seq([w.undoable_step("pay", 1, "refund"), finally(w.step("ship!", 1), w.step("mail", 1))]);
+        w.check(body, inputs, &format!("pay, ship!, mail, {undo}failed: ship!"));
+    }
+}
+
+#[test]
+fn a_function_that_returns_undoes_nothing() {
+    let mut w = Builder::default();
+    let body = seq([w.undoable_step("pay", 1, "refund"), catch(w.receive("A", None), None, seq([]))]);
+    w.check(body, &[(5, CANCEL)], "pay, completed");
+}
+
+#[test]
+fn a_scope_drops_only_the_undos_that_it_holds() {
+    let mut w = Builder::default();
+    let order = w.undoable_step("order", 1, "undo order");
+    let inner = seq([w.undoable_step("pay", 1, "refund"), Node::DropUndos, w.undoable_step("pack", 1, "unpack")]);
+    let body = seq([order, w.scope(inner, None, true), w.receive("A", None)]);
+    w.check(body, &[(9, CANCEL)], "order, pay, pack, unpack, undo order, cancelled");
 }

@@ -84,6 +84,21 @@ impl Context {
         self.open_with_shield(step(name, None, None, StepLimits::default()), true)
     }
 
+    /// Its undo is the step `undo NAME`.
+    pub(crate) fn undoable_step(&self, name: &str) -> Pending {
+        self.declare_undo(self.step(name))
+    }
+
+    /// Its undo is the step `undo call`.
+    pub(crate) fn undoable_call(&self, event_type: &str, session: &str) -> Pending {
+        self.declare_undo(self.call(event_type, session, ""))
+    }
+
+    fn declare_undo(&self, operation: Pending) -> Pending {
+        self.submit(Command::DeclareUndo(operation.id));
+        operation
+    }
+
     pub(crate) fn step_with(&self, name: &str, arguments: &str) -> Pending {
         self.open(step(name, Some(arguments), None, StepLimits::default()))
     }
@@ -137,6 +152,9 @@ impl Context {
         let membership = Membership { scope: self.scope, is_shielded: false };
         let scope = self.open_member(Operation::Scope { timeout: None }, membership);
         let result = body(Self { scope, ..self.clone() }).await;
+        if result.is_err() {
+            self.submit(Command::UndoScope(scope));
+        }
         self.close(scope, result).await
     }
 

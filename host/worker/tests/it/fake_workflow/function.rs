@@ -19,7 +19,7 @@ use sprag_runtime::{
     workflow::{FunctionCheckpoint, FunctionError, Moment, Response, Signal, StepResult, WorkflowFunction},
 };
 
-use super::{Context, Program, Raised, Seen, StepTry, body_of};
+use super::{Context, Program, Raised, Seen, StepTry, body_of, undone_result};
 
 pub(super) struct FakeFunction {
     program: Arc<dyn Program>,
@@ -131,7 +131,12 @@ impl WorkflowFunction for FakeFunction {
     }
 
     async fn run_step(&mut self, input: RunInput, _now: Timestamp, id: OperationId, key: String) -> StepResult {
-        let Operation::Step { name, .. } = self.operation(id) else { panic!("operation {id} is not a step") };
+        let name = match (self.operation(id), undone_result(&input).is_some()) {
+            (Operation::Step { name, .. }, false) => name,
+            (Operation::Step { name, .. }, true) => format!("undo {name}"),
+            (Operation::Call(_), true) => "undo call".to_owned(),
+            (operation, _) => panic!("{operation:?} has no code to run"),
+        };
         assert!(id > self.last_earlier_id, "the instance has continued since it opened the step {name}");
         self.was_try_local = self.program.is_local(&self.context, &name);
         // An instance ends with a try that is aborted.

@@ -99,6 +99,12 @@ pub(crate) fn body_of(input: &RunInput) -> String {
     String::from_utf8_lossy(body).into_owned()
 }
 
+/// In an undo's try, the result of the undone operation. A call without a reply has an empty one.
+pub(crate) fn undone_result(input: &RunInput) -> Option<String> {
+    let result = input.step.as_ref()?.undone_result.as_ref()?;
+    Some(result.as_ref().map(text_of).unwrap_or_default())
+}
+
 pub(crate) fn returned(text: &str) -> Ending {
     Ending::Returned(Some(document(text)))
 }

@@ -13,10 +13,10 @@ use sprag_engine::{
 use sprag_macros::async_trait;
 use sprag_testkit::faulty_store::{Call, Interceptor};
 
-pub(super) struct FaultyEngine {
-    pub(super) inner: Arc<dyn Engine>,
-    pub(super) faults: Arc<dyn Interceptor>,
-    pub(super) is_shared: bool,
+pub(crate) struct FaultyEngine {
+    pub(crate) inner: Arc<dyn Engine>,
+    pub(crate) faults: Arc<dyn Interceptor>,
+    pub(crate) is_shared: bool,
 }
 
 struct FaultyClaim {

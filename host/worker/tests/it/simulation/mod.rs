@@ -11,7 +11,7 @@ mod determinism;
 mod driver;
 mod erasure;
 mod faults;
-mod faulty_engine;
+pub(crate) mod faulty_engine;
 mod logs;
 mod model;
 mod ordering;
@@ -22,7 +22,7 @@ mod retention;
 mod runner;
 mod schedules;
 mod services;
-mod storage;
+pub(crate) mod storage;
 mod trace;
 mod workflows;
 

@@ -97,7 +97,7 @@ impl Storage {
     }
 }
 
-pub(super) fn body_text(message: &Message) -> String {
+pub(crate) fn body_text(message: &Message) -> String {
     let Body::Data(body) = &message.body else { panic!("the simulation sends only data") };
     String::from_utf8_lossy(body).into_owned()
 }

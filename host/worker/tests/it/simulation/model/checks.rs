@@ -14,7 +14,9 @@ use sprag_transport::{Part, Peeked};
 use super::{
     Model,
     function::Observations,
+    operator::FORCE,
     session::{Record, Session, is_child},
+    undos,
 };
 use crate::{
     fake_workflow::text_of,
@@ -37,23 +39,26 @@ struct Evidence {
     workflows: Vec<Workflow>,
     /// The labels in the state.
     written: BTreeSet<String>,
+    /// The labels of the published messages, in the order of their commits.
+    published: Vec<String>,
     dead_letters: Vec<Peeked>,
     cancelled_after_crashes: Vec<SessionId>,
 }
 
 pub(super) async fn violations(scenario: &Model, storage: &Storage) -> Vec<String> {
+    let published = storage.peek(OUT, Part::Active).await;
     let evidence = Evidence {
+        published: published.iter().map(|peeked| body_text(&peeked.message)).collect(),
         workflows: evidence::workflows(storage).await,
         written: storage.state().await.into_keys().filter(|key| !call::is_key(key)).collect(),
         dead_letters: storage.peek(SOURCE, Part::DeadLetters).await,
         cancelled_after_crashes: find_cancelled_after_crashes(storage).await,
     };
-    let published = storage.peek(OUT, Part::Active).await;
     let mut ids = Vec::new();
     for Peeked { message, .. } in scenario.published_before_restore.lock().iter().chain(&published) {
         ids.push((body_text(message), message.message_id.as_ref().expect("it has an id").to_string()));
     }
-    let mut checks = vec![check_commits(&evidence.written, &published), check_one_to_one("ids", &ids)];
+    let mut checks = vec![check_commits(&evidence), check_one_to_one("ids", &ids)];
     let mut keys = Vec::new();
     for session in &scenario.plan.sessions {
         checks.extend(check_session(scenario, session, &evidence));
@@ -78,7 +83,7 @@ async fn find_cancelled_after_crashes(storage: &Storage) -> Vec<SessionId> {
     sessions
 }
 
-fn check_session(scenario: &Model, session: &Session, evidence: &Evidence) -> [Check; 3] {
+fn check_session(scenario: &Model, session: &Session, evidence: &Evidence) -> [Check; 4] {
     let is_own = |peeked: &&Peeked| peeked.message.session_id.as_ref().is_none_or(|id| session.includes(id.as_str()));
     let dead_letters = Vec::from_iter(evidence.dead_letters.iter().filter(is_own).map(|it| body_text(&it.message)));
     let commits = (1..=session.case.last_id).filter(|step| evidence.written.contains(&session.label(*step))).collect();
@@ -99,12 +104,15 @@ fn check_session(scenario: &Model, session: &Session, evidence: &Evidence) -> [C
         scenario.trace.count(name);
     }
     record.facts.is_repaired = record.provider.is_repaired;
+    let step_of = |label: &String| actual.commits.iter().copied().find(|step| session.label(*step) == *label);
+    record.facts.commits = Some(evidence.published.iter().filter_map(step_of).collect());
+    let undos = undos::check(session, &record, &actual, &evidence.workflows, &scenario.trace);
     let outcome = check_outcome(session, &record, &actual).or_else(|_| {
         // The last failure is the workflow's end, unless a repair has followed it.
         record.timing.edits.extend(record.edits_at_failure.values().flatten());
         check_outcome(session, &record, &actual)
     });
-    [check_end(session, &record, evidence), outcome, check_signals(session, &actual, &dead_letters)]
+    [check_end(session, &record, evidence), outcome, undos, check_signals(session, &actual, &dead_letters)]
 }
 
 fn read_end(workflow: &Workflow, outcome: &mut Outcome, record: &mut Record) {
@@ -112,6 +120,7 @@ fn read_end(workflow: &Workflow, outcome: &mut Outcome, record: &mut Record) {
     record.timing.clocks.extend(observations.clocks);
     record.timing.edits.extend(observations.edits);
     record.facts.replies.extend(observations.replies);
+    record.facts.is_forced |= matches!(&workflow.phase, Phase::Cancelled(reason) if reason.contains(FORCE));
     outcome.received.extend(observations.received);
     if let Phase::Completed(Some(result)) = &workflow.phase
         && !is_child(workflow.session.as_str())
@@ -177,8 +186,8 @@ fn check_one_to_one(name: &str, pairs: &[(String, String)]) -> Check {
     Ok(())
 }
 
-fn check_commits(written: &BTreeSet<String>, published: &[Peeked]) -> Check {
-    let mut steps = Vec::from_iter(published.iter().map(|peeked| body_text(&peeked.message)));
+fn check_commits(Evidence { written, published, .. }: &Evidence) -> Check {
+    let mut steps = published.clone();
     steps.sort_unstable();
     if !steps.iter().eq(written) {
         return Err(format!("effects: the state has {written:?}, but the published messages are {steps:?}"));

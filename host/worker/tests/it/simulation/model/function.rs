@@ -18,7 +18,7 @@ use sprag_model::{
     protocol::{self, Reply, Request, WORKFLOW},
 };
 
-use super::{Model, session::Session};
+use super::{Model, session::Session, steps::Code};
 use crate::{
     fake_workflow::{Context, Raised, document, returned, text_of},
     world::SOURCE,
@@ -41,6 +41,8 @@ pub(super) struct Observations {
     pub(super) edits: BTreeSet<Id>,
     pub(super) received: BTreeMap<Id, Id>,
     pub(super) replies: BTreeMap<ProgramId, Vec<(Id, Reply)>>,
+    /// The operations that were opened before a `dropUndos`, which may have forgotten their undos.
+    pub(super) before_drop: BTreeSet<Id>,
 }
 
 impl Observations {
@@ -113,8 +115,13 @@ impl Bridge<'_> {
         match request {
             Request::Open(operation, membership) => {
                 let id = self.open(operation.id(), convert(self.session, &operation), membership);
-                if let Operation::Step(step) = operation {
-                    self.context.set_captured(id, json!(step).to_string());
+                if operation.undo().is_some() {
+                    self.context.submit(Command::DeclareUndo(id));
+                }
+                match operation {
+                    Operation::Step(step) => self.context.set_captured(id, json!(Code::Step(step)).to_string()),
+                    Operation::Call(call) => self.context.set_captured(id, json!(Code::Call(call.undo)).to_string()),
+                    Operation::Sleep { .. } | Operation::Receive(_) => {}
                 }
             }
             Request::OpenScope { id, membership, timeout } => {
@@ -124,6 +131,11 @@ impl Bridge<'_> {
             Request::Close { id, has_failed } => self.context.submit(Command::Close { id: self.ids[&id], has_failed }),
             Request::Cancel(id) => self.context.submit(Command::Cancel(self.ids[&id])),
             Request::Drop(id) => self.context.submit(Command::Abandon(self.ids[&id])),
+            Request::UndoScope(id) => self.context.submit(Command::UndoScope(self.ids[&id])),
+            Request::DropUndos(id) => {
+                self.observations.lock().before_drop.extend(self.ids.keys());
+                self.context.submit(Command::DropUndos(self.ids[&id]));
+            }
         }
     }
 

@@ -6,6 +6,7 @@ mod operator;
 mod plan;
 mod session;
 mod steps;
+mod undos;
 mod workload;
 
 use std::sync::Arc;
@@ -76,7 +77,8 @@ impl Scenario for Model {
     }
 
     fn expected_occurrences(topology: Topology) -> Vec<&'static str> {
-        let mut all = [&checks::OCCURRENCES[..], &operator::OCCURRENCES, &mover::OCCURRENCES].concat();
+        let mut all =
+            [&checks::OCCURRENCES[..], &operator::OCCURRENCES, &mover::OCCURRENCES, &undos::OCCURRENCES].concat();
         all.push(function::TIMED_OUT_SCOPE);
         all.extend((topology == Topology::Embedded).then_some(workload::RESTORE));
         all

@@ -1,4 +1,4 @@
-//! The operator, who applies each case's remedy to its main workflow and resubmits events after repeated crashes.
+//! The operator, who applies each case's remedy to its main workflow, and resubmits failed undos and crashed events.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use sprag_core::{
     workflow::{Workflow, WorkflowStatus},
 };
 use sprag_model::{
-    case::{BROKEN, Message, Remedy},
+    case::{BROKEN, Message, Remedy, STUCK},
     protocol::Reply,
 };
 use tokio::time::sleep;
@@ -25,11 +25,14 @@ use crate::{
     world::{operator, wish_for},
 };
 
-pub(super) const OCCURRENCES: [&str; 4] = [RETRY, CANCELLATION, RESUBMISSION, FORCE];
+pub(super) const OCCURRENCES: [&str; 6] = [RETRY, CANCELLATION, LATE_CANCELLATION, RESUBMISSION, UNDO_REPAIR, FORCE];
 const RETRY: &str = "retry of a failed workflow";
 const CANCELLATION: &str = "cancellation of a failed workflow";
 const RESUBMISSION: &str = "resubmission after crashes";
-const FORCE: &str = "forced end of a failed workflow";
+const LATE_CANCELLATION: &str = "cancellation after a recorded failure";
+const UNDO_REPAIR: &str = "resubmission of a failed undo";
+/// Also the reason of that cancellation.
+pub(super) const FORCE: &str = "forced end of a failed workflow";
 
 pub(super) async fn resolve(scenario: &Model, cluster: &Cluster) {
     loop {
@@ -43,7 +46,7 @@ pub(super) async fn resolve(scenario: &Model, cluster: &Cluster) {
                 continue;
             }
             let host = cluster.any_host().await;
-            let text = match host.process.run(act(scenario, &host, &row.outcome, workflow.is_some())).await {
+            let text = match host.process.run(act(scenario, &host, &row.outcome, workflow.as_ref())).await {
                 Ok(Ok(None)) => continue,
                 Ok(Ok(Some(action))) => {
                     scenario.trace.count(action);
@@ -78,26 +81,30 @@ async fn act(
     scenario: &Model,
     host: &Host,
     event: &OutcomeWrite,
-    is_final: bool,
+    final_failure: Option<&Workflow>,
 ) -> sprag_api::Result<Option<&'static str>> {
     let kind = &event.error.as_ref().expect("a failed event has an error").kind;
-    if kind == "host-ended" {
-        host.operations.actions.act(wish_for(ActionKind::Resubmit, event.event_id.as_str(), None), &operator()).await?;
-        return Ok(Some(RESUBMISSION));
-    }
     let id = event.session.as_ref().expect("every message has a session").as_str();
     let session = scenario.plan.session(id);
+    if kind == "host-ended" || kind == STUCK {
+        session.record.lock().provider.are_undos_repaired |= kind == STUCK;
+        host.operations.actions.act(wish_for(ActionKind::Resubmit, event.event_id.as_str(), None), &operator()).await?;
+        return Ok(Some(if kind == STUCK { UNDO_REPAIR } else { RESUBMISSION }));
+    }
     if kind != BROKEN || id != session.id {
         return Ok(None);
     }
     let status = Some(WorkflowStatus::Failed);
     let filter = WorkflowFilter { session: Some(id.into()), status, ..WorkflowFilter::default() };
     let selection = WorkflowSelection { filter, reason: Some("planned".to_owned()), confirm: true };
-    let (name, action) = if is_final {
+    let cancels = session.case.remedy == Remedy::Cancel;
+    let (name, action) = if final_failure.is_some_and(|workflow| !cancels || workflow.cancellation.is_some()) {
         session.record.lock().is_forced = true;
+        let selection = WorkflowSelection { reason: Some(FORCE.to_owned()), ..selection };
         (FORCE, WorkflowAction::Cancel(CancelWorkflows { force: true, selection }))
-    } else if session.case.remedy == Remedy::Cancel {
-        (CANCELLATION, WorkflowAction::Cancel(CancelWorkflows { force: false, selection }))
+    } else if cancels {
+        let name = if final_failure.is_some() { LATE_CANCELLATION } else { CANCELLATION };
+        (name, WorkflowAction::Cancel(CancelWorkflows { force: false, selection }))
     } else {
         session.record.lock().provider.is_repaired = true;
         (RETRY, WorkflowAction::Retry(selection))

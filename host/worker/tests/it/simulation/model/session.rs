@@ -48,7 +48,10 @@ pub(super) struct Provider {
     pub(super) requests: Vec<(Id, String)>,
     /// The step for which it has acted, by key.
     actions: BTreeMap<String, Id>,
+    /// The steps that have failed finally.
+    pub(super) refusals: BTreeSet<Id>,
     pub(super) is_repaired: bool,
+    pub(super) are_undos_repaired: bool,
 }
 
 impl Record {

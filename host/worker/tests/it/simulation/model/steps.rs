@@ -2,9 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use serde::{Deserialize, Serialize};
 use sprag_core::workflow::{Ending, Problem};
 use sprag_macros::async_trait;
-use sprag_model::case::{BROKEN, LOCAL_STEP, Step};
+use sprag_model::case::{BROKEN, LOCAL_STEP, STUCK, Step};
 use sprag_runtime::workflow::StepResult;
 use tokio::time::sleep;
 
@@ -14,12 +15,37 @@ use super::{
     session::{Session, is_child},
 };
 use crate::{
-    fake_workflow::{Context, Program, Raised, Seen, StepTry, document, effects},
+    fake_workflow::{Context, Program, Raised, Seen, StepTry, document, effects, undone_result},
     simulation::{faults::Process, random::millis},
 };
 
 /// The endpoint's `host_ended_limit`.
 const FATAL_REQUESTS: u32 = 3;
+
+/// What a function captures for the tries of an operation and of its undo.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Code {
+    Step(Step),
+    /// With the call's undo.
+    Call(Option<Box<Step>>),
+}
+
+/// The step or the undo that a try runs. An undo must get the result of its operation.
+fn find_step(tried: &StepTry) -> Step {
+    let code = serde_json::from_str(&tried.context.captured(tried.id)).expect("it has captured code");
+    let undo = match (code, undone_result(&tried.input)) {
+        (Code::Step(step), None) => return step,
+        (Code::Step(step), Some(result)) => {
+            assert_eq!(result, step.id.to_string(), "the undo of {} gets another result", step.name);
+            step.undo
+        }
+        (Code::Call(undo), result) => {
+            assert!(result.is_some_and(|result| !result.is_empty()), "the undo of a call gets no result");
+            undo
+        }
+    };
+    *undo.expect("the operation has declared an undo")
+}
 
 /// The handler of one process.
 pub(super) struct Generated {
@@ -58,7 +84,7 @@ impl Program for Generated {
     }
 
     async fn step(&self, tried: StepTry) -> StepResult {
-        let step: Step = serde_json::from_str(&tried.context.captured(tried.id)).expect("it has captured a step");
+        let step = find_step(&tried);
         let session = self.scenario.plan.session(&tried.context.session);
         self.process.hang_if_crashed().await;
         if step.id % 4 == 1 {
@@ -78,8 +104,14 @@ impl Program for Generated {
         if step.is_flaky && tried.input.attempt == 1 {
             return StepResult::Error { text: "the first try fails".to_owned(), retry_after: None };
         }
-        let is_repaired = session.record.lock().provider.is_repaired;
-        if let Some(failure) = step.error().filter(|failure| failure.kind != BROKEN || !is_repaired) {
+        let provider = &mut session.record.lock().provider;
+        let is_repaired = |kind: &str| match kind {
+            BROKEN => provider.is_repaired,
+            STUCK => provider.are_undos_repaired,
+            _ => false,
+        };
+        if let Some(failure) = step.error().filter(|failure| !is_repaired(&failure.kind)) {
+            provider.refusals.insert(step.id);
             let data = Some(failure.details.to_string());
             return StepResult::Failed(Problem { kind: failure.kind, text: failure.text, data });
         }
