@@ -15,6 +15,56 @@ export function createCases({ failed, parseJson, stringifyJson, state, Cancelled
   const fail = (w, options) => w.step("fail", () => failed("no"), options);
   const failLater = (w) => w.sleep(20).then(() => fail(w));
   return {
+    "a forgotten await": fails(
+      "workflow-invalid",
+      [],
+      (w) => void [w.step("mail", () => 1), w.call("q", { type: "Ship" }), w.step("audit", () => 1, SHIELDED)],
+      "the workflow has returned before `step mail`, `call Ship at q` could begin",
+    ),
+    "a forgotten join in a scope": fails(
+      "workflow-invalid",
+      [],
+      (w) => w.scope((w) => [1, 2].map((item) => w.step("pay", () => item))).then(() => "paid"),
+      "a scope has returned before `step pay` could begin",
+    ),
+    "a step that has lost a wait at once": completes(1, [], (w) => w.wait([w.step("slow", () => 2), 1])),
+    "a deadline that applies to nothing": fails(
+      "workflow-invalid",
+      [10],
+      (w) => w.scope(() => w.receive("A"), { timeout: 10 }),
+      "the timeout of a scope has had no effect",
+    ),
+    "a shield that applies to nothing": fails(
+      "workflow-invalid",
+      [CANCEL],
+      (w) => w.receive("A").finally(() => w.scope(() => w.step("refund", () => 1), SHIELDED)),
+      "the shield of a scope has had no effect",
+    ),
+    "a shield that has had nothing to do": completes(1, [10], async (w) => {
+      const approval = w.receive("A", { timeout: 10 });
+      await w.scope(async (w) => (await approval) && w.step("refund", () => 2), SHIELDED);
+      return 1;
+    }),
+    "the w of a scope that has ended": fails(
+      "workflow-invalid",
+      [],
+      async (w) => {
+        const { kept } = await w.scope(async (w) => ({ kept: w, charge: await w.step("charge", () => 1) }));
+        await kept.step("ship", () => 2);
+      },
+      "nobody has cancelled the workflow",
+    ),
+    "an undo that sees the variables of its step": completes([1, "booked"], [], async (w) => {
+      let round = 1;
+      const undo = (key, result) => state.setJson("undone", [round, result]);
+      const work = async (w) => {
+        await w.step("book", () => "booked", { undo });
+        round = 2;
+        await fail(w);
+      };
+      await kindOf(w.scope(work));
+      return w.step("read", () => state.getJson("undone"));
+    }),
     "a failure that is handled later": completes("no", [10], async (w) => {
       const [operation, branch] = [fail(w), (async () => await fail(w))()];
       await w.sleep(10);

@@ -5,7 +5,6 @@ import gc
 import random
 import urllib.request
 import uuid
-import warnings
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -194,14 +193,14 @@ async def send_mail(w: Workflow) -> None:
 @pytest.mark.parametrize(
     ("last", "names"),
     [
-        (lambda w: w.step("mail", str), ["step mail"]),
-        (lambda w: asyncio.gather(w.step("mail", str), w.step("text", str)), ["step mail, step text"]),
-        (lambda w: asyncio.create_task(send_mail(w)), ["step mail"]),
-        (lambda w: w.step("mail", str).cancel(), []),
-        (lambda w: asyncio.create_task(send_mail(w)).cancel(), []),
+        (lambda w: w.step("mail", str), "`step mail`"),
+        (lambda w: asyncio.gather(w.step("mail", str), w.step("text", str)), "`step mail`, `step text`"),
+        (lambda w: asyncio.create_task(send_mail(w)), "`step mail`"),
+        (lambda w: w.step("mail", str).cancel(), None),
+        (lambda w: asyncio.create_task(send_mail(w)).cancel(), None),
     ],
 )
-def test_a_missing_await_before_the_end_is_reported_once(last: Any, names: list[str]) -> None:
+def test_a_missing_await_before_the_end_fails(last: Any, names: str | None) -> None:
     async def function(w: Workflow, _: Message) -> None:
         payment = w.step("pay", str)
         w.step("audit", str)
@@ -209,9 +208,9 @@ def test_a_missing_await_before_the_end_is_reported_once(last: Any, names: list[
         last(w)
 
     host = define(function)
-    with warnings.catch_warnings(action="ignore"):
-        host.deliver("Flow")
-    assert host.warnings == [f"the workflow ended before these ran: {name}; is an await missing?" for name in names]
+    host.deliver("Flow")
+    assert flow(host).phase == ("failed" if names else "completed")
+    assert not names or f"the workflow has returned before {names} could begin" in flow(host).error.text
     assert [it.name for it in flow(host).tries] == ["pay", "audit"]
 
 

@@ -379,14 +379,3 @@ def test_a_step_sees_variables_as_they_were_at_the_next_wait_and_changes_none() 
         return seen
 
     assert flow(start(function)).output == [2, 2]
-
-
-def test_a_missing_await_before_the_end_is_reported() -> None:
-    async def function(w: Workflow, _: Message) -> None:
-        w.step("mail", nothing)
-        w.step("audit", nothing, cancellable=False)
-
-    host = define(function)
-    with pytest.warns(UserWarning, match="ended before these ran: step mail; is an await missing"):
-        host.deliver("Flow")
-    assert (flow(host).phase, steps(host)) == ("completed", ["audit"])

@@ -39,22 +39,6 @@ test("a test and a plain handler can use races while a workflow waits", async ()
   assert.equal((await host.deliver("Plain", { sessionId: "s" })).result, "done");
 });
 
-test("a forgotten await is logged, unless the step is shielded", async () => {
-  const host = createHost((w) => {
-    w.step("forgotten", () => null);
-    w.call("q", { type: "Ship" });
-    w.step("shielded", () => null, { cancellable: false });
-  });
-  await host.deliver("Flow", { sessionId: "s" });
-  assert.deepEqual(host.warnings, [
-    "the workflow ended before these ran: step forgotten, call Ship; is an await missing?",
-  ]);
-  assert.deepEqual(
-    host.workflow("Flow", "s").tries.map(({ name }) => name),
-    ["shielded"],
-  );
-});
-
 test("a failure after a wait is logged, unless a later wait throws it", async () => {
   for (const [timeouts, count] of [
     [[5, 5], 1],

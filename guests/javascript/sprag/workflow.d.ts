@@ -65,12 +65,12 @@ export interface TypedWorkflowContext<
   /** Sends a declared message, and waits for its declared reply. */
   call<Called extends TypeOf<Messages>>(
     entity: string,
-    request: Omit<CallRequest, "type" | "json"> & { type: Called } & Field<"json", BodyOf<Messages[Called]>>,
+    request: Omit<CallRequest<Received<ReplyOf<Messages[Called]>>>, "type" | "json"> & { type: Called } & Field<"json", BodyOf<Messages[Called]>>,
   ): Promise<Received<ReplyOf<Messages[Called]>>>;
   /** With the reply's type as an explicit type argument, a call is not checked. */
   call<Reply = never>(
     entity: string,
-    request: [Reply] extends [never] ? never : CallRequest,
+    request: [Reply] extends [never] ? never : CallRequest<NotInferred<Reply>>,
   ): Promise<NotInferred<Reply>>;
   /** Runs `body` in a new scope. See {@link WorkflowContext.scope}. */
   scope<T>(body: (w: TypedWorkflowContext<Messages, Type, Signal>) => T, options?: ScopeOptions): Promise<Awaited<T>>;
@@ -119,7 +119,7 @@ export interface WorkflowContext<Signal extends string = string> {
    *
    * The code sees the variables as they were when the function next waited, so values that change belong in `args`.
    */
-  step<T>(name: string, code: (key: string) => T, options?: StepOptions): Promise<Recorded<Awaited<T>>>;
+  step<T>(name: string, code: (key: string) => T, options?: StepOptions & UndoOption<Recorded<Awaited<T>>, []>): Promise<Recorded<Awaited<T>>>;
   /**
    * Runs a step whose code gets `args` after its key. A replay with other arguments fails as `nondeterministic`, so a
    * recorded result cannot go to the wrong item of a loop.
@@ -130,7 +130,7 @@ export interface WorkflowContext<Signal extends string = string> {
   step<T, Args extends unknown[]>(
     name: string,
     code: (key: string, ...args: Args) => T,
-    options: StepOptions & { args: readonly [...Args] },
+    options: StepOptions & { args: readonly [...Args] } & UndoOption<Recorded<Awaited<T>>, NotInferred<Args>>,
   ): Promise<Recorded<Awaited<T>>>;
   /** Waits for this many milliseconds. */
   sleep(milliseconds: number, options?: OperationOptions): Promise<void>;
@@ -143,14 +143,14 @@ export interface WorkflowContext<Signal extends string = string> {
    * result. Gives the reply's JSON, undefined if there is no reply or body, or bytes if its content type is set and is
    * not JSON. Invalid JSON fails with the kind `bad-reply`. `T` is your description of the reply; it is not checked.
    */
-  call<T = any>(entity: string, request: CallRequest): Promise<T>;
+  call<T = any>(entity: string, request: CallRequest<NotInferred<T>>): Promise<T>;
   /**
    * Runs `body` with the `w` of a new scope. When the body returns or throws, the scope is cancelled, and this promise
    * settles once nothing in it is open.
    *
    * The timeout cancels the operations that were opened through that `w`. A body that still succeeds keeps its result;
    * one that ends with `Cancelled` gives {@link TimedOut}. If a shielded operation or a nested scope fails after the
-   * body has ended, the scope fails with that error.
+   * body has ended, the scope fails with that error. Before it throws, the undos of its successful operations run.
    */
   scope<T>(body: (w: WorkflowContext<Signal>) => T, options?: ScopeOptions): Promise<Awaited<T>>;
   /**
@@ -171,6 +171,8 @@ export interface WorkflowContext<Signal extends string = string> {
   ): Promise<OrTrue<Awaited<T[number]>> | undefined>;
   /** As for an array, with a set or another iterable of promises. */
   wait<T>(promises: Iterable<T>, options?: WaitOptions): Promise<OrTrue<Awaited<T>> | undefined>;
+  /** Makes the operations that have succeeded in this scope so far final, so that their undos never run. */
+  dropUndos(): void;
   /** Sets the JSON value that {@link workflowProgress} returns as `status`. At most 64 KiB. */
   setStatus(status: unknown): void;
   /**
@@ -184,7 +186,7 @@ export interface WorkflowContext<Signal extends string = string> {
 
 /** The options of every operation and scope. */
 export interface OperationOptions {
-  /** `false` shields it from the cancellation of the scopes around it, as compensation needs. Default: true. */
+  /** `false` shields it from the cancellation of the scopes around it. Default: true. */
   cancellable?: boolean;
 }
 
@@ -202,7 +204,7 @@ export interface WaitOptions extends OperationOptions {
   timeout?: number;
 }
 
-/** The options of a step. A cancellation lets a running try finish, and begins no further one. */
+/** The options of a step. A cancellation lets a running try finish. Only a step with an undo is retried then. */
 export interface StepOptions extends OperationOptions {
   /** Milliseconds after the first try. A try that fails after that time ends the step with the kind `gave-up`. */
   giveUpAfter?: number;
@@ -210,6 +212,19 @@ export interface StepOptions extends OperationOptions {
   timeout?: number;
   /** When this many tries have failed, the step ends with the kind `gave-up`. At least 1. Default: no limit. */
   maxAttempts?: number;
+}
+
+/** The option of a step or a call that can be reversed. */
+export interface UndoOption<Result, Args extends readonly unknown[]> {
+  /**
+   * Reverses the operation. If that succeeds, and a scope around it then ends with an error or the workflow ends as
+   * cancelled, the host runs this as a shielded step with a key of its own. The latest undo runs first. It sees the
+   * variables as the operation's own code did.
+   *
+   * Once a step with an undo has been tried, it is retried until it has an outcome even if it is cancelled. It
+   * therefore cannot have `giveUpAfter` or `maxAttempts`.
+   */
+  undo?: (key: string, result: NotInferred<Result>, ...args: Args) => unknown;
 }
 
 /** The options of a `receive`. */
@@ -224,7 +239,7 @@ export interface ReceiveOptions extends OperationOptions {
 }
 
 /** The message of a call. A cancellation cancels a called workflow, and the call ends when the callee has. */
-export interface CallRequest extends OperationOptions {
+export interface CallRequest<Reply = any> extends OperationOptions, UndoOption<Reply, any[]> {
   /** Its event type. */
   type: string;
   /** Defaults to the workflow's session. */
@@ -264,8 +279,8 @@ export type Recorded<T> = T extends string | number | boolean | null | void | Js
               : T;
 
 /**
- * The error of the open and later operations in a cancelled scope. Catch it to compensate with `cancellable: false`,
- * and throw it again to end the workflow as `cancelled`.
+ * The error of the open and later operations in a cancelled scope. When it leaves the function of a cancelled
+ * workflow, the undos run and the workflow ends as `cancelled`.
  */
 export class Cancelled extends Error {
   /** The host creates it. */

@@ -123,6 +123,7 @@ class WorkflowContext {
       "maxAttempts",
       "cancellable",
       "args",
+      "undo",
     ]);
     const giveUpAfter = check.optional(check.toDuration, "giveUpAfter", checked.giveUpAfter);
     const limits = {
@@ -132,7 +133,8 @@ class WorkflowContext {
     const captured = toArguments(checked);
     if (captured) member.code = (key) => code(key, ...captured.copy());
     const operation = { tag: "step", val: { name: text, giveUpAfter, cancellable: true } };
-    return this.#open(checked, { operation, arguments: captured?.encoded, limits }, member);
+    const undo = toUndo(checked, captured);
+    return this.#open(checked, { operation, arguments: captured?.encoded, limits }, { ...member, undo });
   }
 
   /** @type {(milliseconds: number, options?: object, ...extra: unknown[]) => Promise<void>} */
@@ -154,8 +156,8 @@ class WorkflowContext {
 
   /** @type {(entity: string, request: object, ...extra: unknown[]) => Promise<unknown>} */
   call(entity, request, ...extra) {
-    check.noMoreArguments("w.call(entity, { type, session, json, cancellable, args })", extra);
-    const checked = check.toOptions("request", request, ["type", "session", "json", "cancellable", "args"]);
+    check.noMoreArguments("w.call(entity, { type, session, json, cancellable, args, undo })", extra);
+    const checked = check.toOptions("request", request, ["type", "session", "json", "cancellable", "args", "undo"]);
     const val = {
       entity: check.toText("entity", entity),
       eventType: check.toText("type", checked.type),
@@ -172,11 +174,9 @@ class WorkflowContext {
         throw Object.assign(failed("bad-reply", text), { cause: error });
       }
     };
-    return this.#open(
-      checked,
-      { operation: { tag: "call", val }, arguments: toArguments(checked)?.encoded },
-      { decode },
-    );
+    const captured = toArguments(checked);
+    const member = { decode, undo: toUndo(checked, captured) };
+    return this.#open(checked, { operation: { tag: "call", val }, arguments: captured?.encoded }, member);
   }
 
   /** @type {(body: (w: WorkflowContext) => unknown, options?: object, ...extra: unknown[]) => Promise<unknown>} */
@@ -201,6 +201,13 @@ class WorkflowContext {
     const uncalled = list.find((item) => typeof item === "function");
     if (uncalled) throw check.wrongType("an item of promises", "a promise", uncalled);
     return this.#execution.wait(this.#scope, list, timeout, toCancellable(checked));
+  }
+
+  /** @type {(...extra: unknown[]) => void} */
+  dropUndos(...extra) {
+    check.noMoreArguments("w.dropUndos()", extra);
+    this.#execution.refuseInStep();
+    host.addNote(this.#scope.id, "drop-undos");
   }
 
   /** @type {(status: unknown, ...extra: unknown[]) => void} */
@@ -248,6 +255,13 @@ function toArguments({ args }) {
   if (args === undefined) return undefined;
   if (!Array.isArray(args)) throw check.wrongType("args", "an array", args);
   return captureArguments(args);
+}
+
+/** @type {(options: Options, captured: ReturnType<typeof toArguments>) => Member["undo"]} */
+function toUndo({ undo }, captured) {
+  if (undo === undefined) return undefined;
+  if (typeof undo !== "function") throw check.wrongType("undo", "a function", undo);
+  return (key, result) => undo(key, result, ...(captured?.copy() ?? []));
 }
 
 /** @type {(name: string, value: unknown) => number} */

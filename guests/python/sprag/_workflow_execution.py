@@ -20,11 +20,14 @@ from ._workflow_errors import Cancelled, TimedOut, WorkflowMessage, leaves
 from ._workflow_inputs import StepCode, digest
 from ._workflow_loop import Operation, call_function, executions, from_document, to_ending
 from ._workflow_operations import HostOperation, Wait
-from ._workflow_steps import StepRunner
+from ._workflow_steps import StepRunner, call_undo
 from ._workflow_tasks import ScopedLoop, current_task
 
 # A function can catch every cancellation and wait again, so unwinding it may never end.
 _MAX_UNWIND_ROUNDS = 100
+
+#: The scope of the innermost `async with` around the running code, whichever `w` that code uses.
+_block = contextvars.ContextVar["Scope | None"]("block", default=None)
 
 
 def handle(function: Callable[["Scope"], Any], session_id: str | None) -> types.Success:
@@ -49,7 +52,15 @@ class _Operation:
     id: int
     future: HostOperation
     scope: "Scope"
-    step: tuple[StepCode, contextvars.Context] | None = None
+    step: StepCode | None = None
+    undo: StepCode | None = None
+    #: The context of its opening, in which those run.
+    context: contextvars.Context | None = None
+
+    def set_code(self, step: StepCode | None, undo: StepCode | None) -> None:
+        self.step = step
+        self.undo = undo
+        self.context = contextvars.copy_context()
 
     def fail(self, error: Exception) -> None:
         if not self.future.is_cancellable:
@@ -67,6 +78,7 @@ class Scope:
         self._is_cancellable = cancellable
         self.id = 0
         self.is_closed = False
+        self._has_body_opened = False
         self.late_failure: BaseException | None = None
         self._late_operation: HostOperation | None = None
         #: Whether its own timeout has cancelled it. A cancelled task also waits for this.
@@ -83,12 +95,28 @@ class Scope:
     def set_status(self, status: host.Document | None) -> None:
         host.add_request(host.Request_SetStatus(status))
 
+    def drop_undos(self) -> None:
+        self._resolve().add_note(host.Note.DROP_UNDOS)
+
+    def add_note(self, note: host.Note) -> None:
+        # In a unit test, the garbage collector can close a coroutine of an earlier execution.
+        if not self._execution.loop.is_closed():
+            host.add_note(self.id, note)
+
     def open_step(
-        self, step: host.Step, function: Callable[..., Any], arguments: tuple[Any, ...], limits: host.StepLimits | None
+        self,
+        step: host.Step,
+        function: Callable[..., Any],
+        arguments: tuple[Any, ...],
+        limits: host.StepLimits | None,
+        undo: Callable[..., Any] | None,
     ) -> HostOperation:
-        code = StepCode(step.name, function, arguments)
-        opened = self._open(host.Operation_Step(step), step.cancellable, arguments=code.digest, limits=limits)
-        opened.step = (code, contextvars.copy_context())
+        encoded = digest(f"step {step.name!r}", arguments)
+        code = StepCode(function, arguments)
+        undo_code = StepCode(undo, arguments) if undo else None
+        operation = host.Operation_Step(step)
+        opened = self._open(operation, step.cancellable, arguments=encoded, limits=limits, has_undo=bool(undo))
+        opened.set_code(code, undo_code)
         return opened.future
 
     def open_sleep(self, millis: int, cancellable: bool) -> HostOperation:
@@ -97,14 +125,18 @@ class Scope:
     def open_receive(self, receive: host.Receive, key: str | None, cancellable: bool) -> HostOperation:
         return self._open(host.Operation_Receive(receive), cancellable, key=key).future
 
-    def open_call(self, call: host.Call, arguments: tuple[Any, ...]) -> HostOperation:
+    def open_call(self, call: host.Call, arguments: tuple[Any, ...], undo: Callable[..., Any] | None) -> HostOperation:
         encoded = digest(f"call {call.event_type!r}", arguments)
-        return self._open(host.Operation_Call(call), call.cancellable, arguments=encoded).future
+        undo_code = StepCode(undo, arguments) if undo else None
+        opened = self._open(host.Operation_Call(call), call.cancellable, arguments=encoded, has_undo=bool(undo))
+        opened.set_code(None, undo_code)
+        return opened.future
 
     def open_wait(self, awaitables: Iterable[Awaitable[Any]], timeout: int | None, cancellable: bool) -> Wait:
         execution = self._execution
         futures: list[asyncio.Future[Any]] = [asyncio.ensure_future(it, loop=execution.loop) for it in awaitables]
-        wait = Wait(execution.loop, execution, cancellable, futures, has_timeout=timeout is not None)
+        on_end = partial(self.add_note, host.Note.WAIT_ENDED)
+        wait = Wait(execution.loop, execution, cancellable, futures, on_end, has_timeout=timeout is not None)
         if _is_task_cancelled():
             wait.cancel()
         if timeout is not None and not wait.done():
@@ -124,16 +156,26 @@ class Scope:
         self.id = self._execution.create_id()
         membership = host.Membership(self.id, self._parent.id, self._is_cancellable)
         self._execution.open_scope(self, host.ScopeRequest(membership, self._timeout))
+        self._outer_block = _note_opening_in(self._parent)
+        _block.set(self)
         if self._task and not self._is_cancellable:
             self._task.enter_shield(self)
+
+    def note_body_opening(self) -> None:
+        if not self._has_body_opened and not self.is_closed:
+            self._has_body_opened = True
+            self.add_note(host.Note.BODY_HAS_OPENED)
 
     async def leave(self, error: BaseException | None) -> None:
         """Waits until nothing in the scope is open. Raises the error that replaces the block's own result."""
         assert self._parent
+        if error:
+            self.add_note(host.Note.SCOPE_FAILED)
         if isinstance(error, GeneratorExit):
             # The coroutine is being closed, and cannot wait.
             self.close(has_failed=False)
             return
+        _block.set(self._outer_block)
         failure = _find_failure(error)
         self.close(has_failed=failure is not None)
         try:
@@ -155,7 +197,6 @@ class Scope:
 
     def close(self, *, has_failed: bool) -> None:
         self.is_closed = True
-        # In a unit test, the garbage collector can close a coroutine of an earlier execution.
         if not self._execution.loop.is_closed():
             host.add_request(host.Request_CloseScope(host.ScopeClosing(self.id, has_failed)))
 
@@ -164,6 +205,7 @@ class Scope:
         if self.is_closed and self.late_failure is None:
             self.late_failure = error
             self._late_operation = operation
+            self.add_note(host.Note.SCOPE_FAILED)
 
     def _resolve(self) -> "Scope":
         """`as w` outlasts its block, so for the code that follows the block, `w` is the enclosing scope again."""
@@ -177,6 +219,7 @@ class Scope:
         arguments: bytes | None = None,
         key: str | None = None,
         limits: host.StepLimits | None = None,
+        has_undo: bool = False,
     ) -> _Operation:
         execution = self._execution
         scope = self._resolve()
@@ -185,6 +228,9 @@ class Scope:
         membership = host.Membership(operation_id, scope.id, cancellable)
         opened = _Operation(operation_id, future, scope)
         execution.open(opened, host.OperationRequest(membership, operation, arguments, key, limits))
+        if has_undo:
+            host.add_note(operation_id, host.Note.HAS_UNDO)
+        _note_opening_in(scope)
         if _is_task_cancelled():
             future.cancel()
         return opened
@@ -222,9 +268,12 @@ class Execution(StepRunner):
             host.add_request(host.Request_Drop(operation_id))
 
     def run_step(self, step_try: host.StepTry) -> host.Document | None:
-        step = self._operations[step_try.id].step
-        assert step
-        return self.try_step(*step, step_try.key)
+        operation = self._operations[step_try.id]
+        assert operation.context
+        if operation.undo and (request := host.get_undo()):
+            return self.try_step(partial(call_undo, operation.undo, request.value), operation.context, step_try.key)
+        assert operation.step
+        return self.try_step(operation.step.call, operation.context, step_try.key)
 
     def run_function(self, resumption: host.Resumption | None) -> None:
         """Runs until the function cannot continue. Raises its error at the outcome of the workflow's scope."""
@@ -307,6 +356,14 @@ class Execution(StepRunner):
 
     def _find_unhandled_failure(self) -> BaseException | None:
         return next(filter(None, map(_find_failure, self.loop.take_unhandled_errors())), None)
+
+
+def _note_opening_in(scope: Scope) -> Scope | None:
+    """Tells the host if the current block has opened something in another scope than its own. Returns that block."""
+    block = _block.get()
+    if block and block is not scope:
+        block.note_body_opening()
+    return block
 
 
 def _request_cancel(operation_id: int) -> None:

@@ -22,15 +22,14 @@ _MAX_ARGUMENT_LENGTH = 256
 
 
 class StepCode:
-    """A step's function, with its arguments as they were at the opening."""
+    """The function of a step or an undo, with its arguments as they were at the opening."""
 
-    def __init__(self, name: str, function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
+    def __init__(self, function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
         self._function = function
-        self.digest = digest(f"step {name!r}", arguments)
         self._copy_arguments = _snapshot(arguments) if arguments else tuple
 
-    def call(self, key: str) -> Any:
-        return self._function(key, *self._copy_arguments())
+    def call(self, *leading: Any) -> Any:
+        return self._function(*leading, *self._copy_arguments())
 
 
 def _abbreviate(argument: object) -> str:

@@ -81,10 +81,12 @@ class Wait(_Awaited):
         steps: StepRunner,
         cancellable: bool,
         futures: list[asyncio.Future[Any]],
+        on_end: Callable[[], None],
         has_timeout: bool,
     ) -> None:
         super().__init__(loop, steps, cancellable)
         self._futures = futures
+        self._on_end = on_end
         self._has_timeout = has_timeout
         self._first: asyncio.Future[Any] | None = None
         self.add_done_callback(self._detach)
@@ -109,6 +111,7 @@ class Wait(_Awaited):
         if self.done():
             return
         self._first = future
+        self._on_end()
         if future.cancelled():
             asyncio.Future.cancel(self)
         elif error := future.exception():

@@ -5,6 +5,8 @@ import inspect
 import os
 import random
 import traceback
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 from wit_world.imports import types
 from wit_world.imports import workflow as host
@@ -13,7 +15,7 @@ from . import Failure, _causes, _unawaited, failed, log, transient
 from ._net.traffic import Traffic
 from ._workflow_errors import describe, leaves
 from ._workflow_inputs import StepCode
-from ._workflow_loop import await_value, generators, to_result
+from ._workflow_loop import await_value, from_document, generators, to_result
 
 _SEED_BYTES = 24
 _NESTED_OPERATION = (
@@ -31,7 +33,7 @@ class StepRunner:
             self._nested_use = failed("nested-operation", _NESTED_OPERATION)
             raise self._nested_use
 
-    def try_step(self, code: StepCode, context: contextvars.Context, key: str) -> host.Document | None:
+    def try_step(self, code: Callable[[str], Any], context: contextvars.Context, key: str) -> host.Document | None:
         """Returns the step's result, or raises a `Failure` whose data the host has been given."""
         self.is_in_step = True
         self._nested_use = None
@@ -56,8 +58,22 @@ class StepRunner:
         raise failure
 
 
-def _call(code: StepCode, key: str) -> host.Document | None:
-    value = code.call(key)
+def call_undo(undo: StepCode, result: host.Document | None, key: str) -> object:
+    """Nothing reads an undo's value, so it need not be JSON."""
+    value = undo.call(key, from_document(result))
+    return _await_error(value) if inspect.isawaitable(value) else _keep_error(value)
+
+
+async def _await_error(awaitable: Awaitable[object]) -> Exception | None:
+    return _keep_error(await awaitable)
+
+
+def _keep_error(value: object) -> Exception | None:
+    return value if isinstance(value, Exception) else None
+
+
+def _call(code: Callable[[str], Any], key: str) -> host.Document | None:
+    value = code(key)
     if not inspect.isawaitable(value):
         return _to_step_result(value)
     result: host.Document | None = _unawaited.run(await_value(value), _to_step_result)

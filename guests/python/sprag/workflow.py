@@ -103,6 +103,7 @@ class Workflow:
         max_attempts: int | None = None,
         give_up_after: timedelta | None = None,
         cancellable: bool = True,
+        undo: Callable[..., Any] | None = None,
     ) -> Operation:
         """Runs `code(key, *args)`, sync or async, until it succeeds. The result is its value, read back as JSON.
 
@@ -116,13 +117,18 @@ class Workflow:
         `failed(...)`, `dead_letter(...)` and a library's error for a permanent 4xx response end the step. Other errors
         are retried with backoff, as is a try that takes longer than `timeout`. The step fails as `gave-up` after
         `max_attempts` failed tries, or when a try fails `give_up_after` after the first. After a cancellation, a
-        running try finishes and gives its result, and no further try begins."""
+        running try finishes and gives its result, and no further try begins.
+
+        `undo` reverses the step. If the step succeeds, and a scope around it then ends with an error or the workflow
+        ends as cancelled, the host runs `undo(key, result, *args)` as a shielded step with a key of its own. The latest
+        undo runs first. Once a step with an undo has been tried, it is retried until it has an outcome even if it is
+        cancelled, so it cannot have `max_attempts` or `give_up_after`."""
         self._scope.check_outside_step()
         name = _check.to_text("name", name)
         if not callable(code):
             raise _check.wrong_type("code", "a function that takes the step's key", code)
         step = _host.Step(name, _to_optional_millis("give_up_after", give_up_after), _to_cancellable(cancellable))
-        return self._scope.open_step(step, code, args, _to_limits(timeout, max_attempts))
+        return self._scope.open_step(step, code, args, _to_limits(timeout, max_attempts), _to_undo(undo))
 
     def sleep(self, delay: timedelta, *, cancellable: bool = True) -> Operation:
         """Waits for this long. The session's other messages run meanwhile."""
@@ -157,6 +163,7 @@ class Workflow:
         session_id: str | None = None,
         args: list[Any] | tuple[Any, ...] = (),
         cancellable: bool = True,
+        undo: Callable[..., Any] | None = None,
     ) -> Operation:
         """Sends a message to a handler or workflow, by default in this session, and waits for its reply or output.
 
@@ -164,7 +171,8 @@ class Workflow:
         the reply's JSON, its bytes if it has another content type, or None if there is no reply or body. Invalid JSON
         fails as `bad-reply`. A cancellation is passed on to a called workflow, and the call ends when that has.
 
-        `args` tell repeated calls apart. A replay compares them as it does a step's. They are not sent."""
+        `args` tell repeated calls apart. A replay compares them as it does a step's. They are not sent. `undo` is
+        as for a step, and gets the reply as its result."""
         self._scope.check_outside_step()
         if not isinstance(args, list | tuple):
             raise _check.wrong_type("args", "a list or a tuple", args)
@@ -175,7 +183,7 @@ class Workflow:
             to_document("json", json),
             _to_cancellable(cancellable),
         )
-        return self._scope.open_call(call, tuple(args))
+        return self._scope.open_call(call, tuple(args), _to_undo(undo))
 
     def scope(
         self, *, timeout: timedelta | None = None, cancellable: bool = True
@@ -210,6 +218,11 @@ class Workflow:
         if not items and timeout is None:
             raise ValueError("awaitables must not be empty without a timeout")
         return self._scope.open_wait(items, _to_optional_millis("timeout", timeout), _to_cancellable(cancellable))
+
+    def drop_undos(self) -> None:
+        """Makes the operations that have succeeded in this scope so far final, so that their undos never run."""
+        self._scope.check_outside_step()
+        self._scope.drop_undos()
 
     def set_status(self, status: Any) -> None:
         """Sets the status that `workflow_progress` returns. It has at most 64 KiB as JSON."""
@@ -331,6 +344,12 @@ def _to_types(name: str, value: object) -> list[str]:
 def _to_cancellable(value: object) -> bool:
     if not isinstance(value, bool):
         raise _check.wrong_type("cancellable", "a bool", value)
+    return value
+
+
+def _to_undo(value: Callable[..., Any] | None) -> Callable[..., Any] | None:
+    if value is not None and not callable(value):
+        raise _check.wrong_type("undo", "a function that takes a key and the result", value)
     return value
 
 

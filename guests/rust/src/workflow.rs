@@ -73,6 +73,7 @@ mod operations;
 mod scheduler;
 mod scope;
 mod tries;
+mod undo;
 mod wait;
 
 use std::fmt;
@@ -86,6 +87,7 @@ pub use self::operations::{Call, Context, Receive, ReceiveTimeout, Sleep, Step};
 pub use self::scope::Scope;
 #[cfg(feature = "any-error")]
 pub(crate) use self::tries::is_in_step;
+pub use self::undo::WithUndo;
 pub use self::wait::{Wait, WaitTimeout};
 use crate::bindings::sprag::handler::workflow as wit;
 pub use crate::bindings::sprag::handler::workflow::{Phase, Problem};
@@ -142,8 +144,8 @@ impl Workflow {
 pub enum Error {
     /// A step, a call or the function itself failed. If the function returns this error, its event fails.
     Failure(Failure),
-    /// The operation was cancelled, for this reason. Compensate with `cancellable(false)`. If the function returns this
-    /// error, the workflow ends as cancelled.
+    /// The operation was cancelled, for this reason. If the function returns this error, the host runs its
+    /// [undos](Step::undo), and the workflow ends as cancelled. It fails instead if nobody has cancelled it.
     Cancelled(String),
     /// A [scope's timeout](Scope::timeout) has cancelled its body. If the function returns this error, its event fails.
     TimedOut,

@@ -7,7 +7,8 @@
 //! `mailbox` and `scopes`; `agenda` and `scoped_agenda`; `messages`, `operations`, `cancellation`, `tries` and `calls`;
 //! `run`. `settings` and `arguments` have the facts from which `run/changes` decides whether a workflow continues after
 //! a change of values. `upgrade` converts the workflows that earlier releases began under other rules.
-//! `ledger` precedes them all: it turns a function's single requests into the responses that a turn follows.
+//! `ledger` precedes them all: it turns a function's single requests into responses, and `undo` adds the steps that
+//! compensate to those.
 
 mod agenda;
 mod arguments;
@@ -38,7 +39,9 @@ mod tests;
 mod tries;
 mod turn;
 mod unconverted;
+mod undo;
 mod unshielded;
+mod unused_scopes;
 pub mod upgrade;
 
 pub use self::{
@@ -69,5 +72,6 @@ pub use self::{
     settings::{Setting, Settings},
     tries::FAILING_TRIES,
     turn::Turn,
+    undo::{Recipient, Undos, undo_id, undone_id},
 };
 pub use crate::problem::Problem;

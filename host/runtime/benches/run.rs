@@ -298,6 +298,12 @@ mod bare {
         fn add_request(&mut self, _: workflow::Request) {
             panic!("the bare benchmark host runs no workflows")
         }
+        fn add_note(&mut self, _: u32, _: workflow::Note) {
+            panic!("the bare benchmark host runs no workflows")
+        }
+        fn get_undo(&mut self) -> Option<workflow::UndoTry> {
+            None
+        }
         fn open_step(&mut self, _: u32, _: u32, _: String) {
             panic!("the bare benchmark host runs no workflows")
         }

@@ -95,6 +95,8 @@ pub struct StepInput {
     pub name: String,
     /// `None`: the default.
     pub timeout: Option<Duration>,
+    /// Set for an undo: the result of the operation that it undoes.
+    pub undone_result: Option<Option<Document>>,
 }
 
 impl RunInput {

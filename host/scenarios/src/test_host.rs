@@ -97,7 +97,6 @@ impl<'a> Server<'a> {
         let result = Scenario::load(file).and_then(|scenario| {
             execution::execute(&*project, Arc::new(relay), &scenario, Schedule::Baseline, &mut warnings)
         });
-        warnings.append(&mut client.warnings.lock());
         match result {
             Ok(_) => Ok(Report { warnings, ..Report::default() }),
             Err(problem) => Err(Problem::error(format!("{}\n{}", problem.describe(file), problem.trace.join("\n")))),

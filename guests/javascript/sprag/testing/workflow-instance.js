@@ -83,6 +83,11 @@ export const workflowImport = {
   addRequest(request) {
     currentInstance().requests.push(request);
   },
+  /** @type {(id: number, note: string) => void} */
+  addNote(id, note) {
+    currentInstance().requests.push({ tag: "note", val: { id, note } });
+  },
+  getUndo: () => currentInstance().task?.val?.undo,
   /** @type {(id: number, scope: number, name: string) => void} */
   openStep(id, scope, name) {
     const val = { member: { id, scope, cancellable: true }, operation: { tag: "step", val: { name } } };

@@ -264,12 +264,12 @@ export class WorkflowRelay {
   }
 
   /** @type {(task: any) => Promise<object>} */
-  async #runStep({ id, key, name, attempt, workflow, crashes }) {
+  async #runStep({ id, key, name, attempt, workflow, crashes, undo }) {
     const instance = /** @type {Instance} */ (this.#instance);
     const run = this.#host.createRun({ ...instance.run.message, eventId: key, attempt, deliveryCount: attempt });
     run.instance = instance;
     this.#runs.push(run);
-    Object.assign(instance, { task: { tag: "run-step", val: { id, key } }, isReplay: false, stepRun: run });
+    Object.assign(instance, { task: { tag: "run-step", val: { id, key, undo } }, isReplay: false, stepRun: run });
     let { result, isRaised } = await this.#execute(run, withOnlyType(run));
     const size = instance.stepResult?.body.length ?? 0;
     if (size > run.limits.body) {

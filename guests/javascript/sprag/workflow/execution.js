@@ -6,13 +6,12 @@
 // @ts-expect-error: the host provides this module.
 import * as host from "sprag:handler/workflow@0.1.7";
 
-import { log } from "../index.js";
+import { Failure, log } from "../index.js";
 import { Cancelled, TimedOut } from "./errors.js";
 import { completionOf, decodeOutcome, describeFunctionError, endingOfValue, markSignal } from "./results.js";
 import { getTaskSummary, isIdle, openStep, returnJson, scheduler } from "./scheduler.js";
 import { DONE, nestedOperation, runTry } from "./tries.js";
 
-/** @import { Failure } from "../index.js" */
 /** @import { Completion, Variant } from "./results.js" */
 
 /**
@@ -26,6 +25,7 @@ import { DONE, nestedOperation, runTry } from "./tries.js";
  * @typedef {object} Member An open operation or scope.
  * @property {Scope} [owner] The scope that its late failure fails. Only shielded operations and scopes have one.
  * @property {(key: string) => unknown} [code] A step's.
+ * @property {(key: string, result: unknown) => unknown} [undo]
  * @property {(outcome: Variant) => unknown} [decode] The value of an operation's successful outcome.
  * @property {Scope} [scope] A scope's.
  * @property {any} [promise]
@@ -109,8 +109,9 @@ export class Execution {
   continue({ kind, id, text }) {
     const member = this.#open.get(id);
     if (kind === "run-step") {
-      if (!member?.code) throw new Error(`the host asked for step ${id}, which is not open`);
-      return runTry(member.code, text, (this.step = {}));
+      const code = member?.undo ? selectCode(member) : member?.code;
+      if (!code) throw new Error(`the host asked for step ${id}, which is not open`);
+      return runTry(code, text, (this.step = {}));
     }
     this.isInFunction = true;
     if (member) {
@@ -137,6 +138,7 @@ export class Execution {
     this.refuseInStep();
     const val = { member: { id: ++this.#lastId, scope: owner.id, cancellable }, ...request };
     host.addRequest({ tag: "open", val });
+    if (member.undo) host.addNote(this.#lastId, "has-undo");
     if (!cancellable) member.owner = owner;
     return this.#add(member);
   }
@@ -152,6 +154,7 @@ export class Execution {
       () => body(scope),
       (completion) => close(scope, completion),
     );
+    if (this.#lastId > scope.id) host.addNote(scope.id, "body-has-opened");
     return promise;
   }
 
@@ -165,6 +168,7 @@ export class Execution {
     return new NativePromise((resolve, reject) => {
       const wait = { hasEnded: false };
       const end = () => {
+        if (!wait.hasEnded) host.addNote(owner.id, "wait-ended");
         wait.hasEnded = true;
         if (timers.length > 0 && this.#open.delete(timerId)) host.addRequest({ tag: "drop", val: timerId });
       };
@@ -215,6 +219,7 @@ export class Execution {
     }
     if (owner?.body && !owner.hasEnded && !owner.lateFailure && isLateFailure(completion.error)) {
       owner.lateFailure = completion;
+      host.addNote(owner.id, "scope-failed");
       // The owner throws this error, so the promise needs no handler of its own.
       promise.catch(() => {});
     }
@@ -276,6 +281,20 @@ export class Execution {
 }
 
 /**
+ * The code of an operation that has an undo: that undo if the host asks for it, and otherwise the step's own.
+ * @type {(member: Member) => Member["code"]}
+ */
+function selectCode({ code, undo, decode }) {
+  const request = host.getUndo();
+  if (!request) return code;
+  return async (key) => {
+    const value = await undo?.(key, decode?.({ tag: "returned", val: request.value }));
+    // Nothing reads the value, so it need not be JSON.
+    return value instanceof Failure ? value : undefined;
+  };
+}
+
+/**
  * Returns false if the text is invalid. `#deliver` then reports that.
  * @type {(member: Member, text: string) => boolean}
  */
@@ -297,6 +316,7 @@ const isLateFailure = (error) => !(error instanceof Cancelled || error instanceo
 /** @type {(scope: Scope, body: Completion) => void} */
 function close(scope, body) {
   scope.body = body;
+  if ("error" in body) host.addNote(scope.id, "scope-failed");
   host.addRequest({ tag: "close-scope", val: { id: scope.id, failed: hasFailed(body) } });
 }
 

@@ -34,6 +34,7 @@ class Instance:
         self.run.is_outside_step = True
         self._stack.enter_context(repeatable_sources(self.run, seed))
         self.task: Any = None
+        self.undo: wit.UndoTry | None = None
         self.error_data: str | None = None
         self.error_details: wit.ErrorDetails | None = None
         self.requests: list[Any] = []
@@ -95,6 +96,14 @@ def get_task() -> Any:
 
 def add_request(request: Any) -> None:
     current().instance.requests.append(request)
+
+
+def add_note(member_id: int, note: wit.Note) -> None:
+    add_request({"tag": "note", "val": {"id": member_id, "note": note.name.lower().replace("_", "-")}})
+
+
+def get_undo() -> wit.UndoTry | None:
+    return current().instance.undo
 
 
 def set_step_result(value: wit.Document | None) -> None:

@@ -278,6 +278,7 @@ class WorkflowRelay:
         run.expiries = dict(self._host._expiries)
         run.attempt = task["attempt"]
         run.delivery_count = task["attempt"]
+        instance.undo = task["undo"] and wit.UndoTry(_decode_document(task["undo"]["value"]))
         result, is_raised = instance.perform(wit.Task_RunStep(wit.StepTry(task["id"], task["key"])), at)
         size = len(instance.step_result.body) if instance.step_result else 0
         if size > self._host.limits.body:

@@ -238,7 +238,10 @@ impl Exchange<'_> {
             }
             Some("run-step") => {
                 let step = wit::StepTry { id: read(&task["id"]), key: read(&task["key"]) };
-                let run = self.execute(host, call(Task::RunStep(step)));
+                let mut call = call(Task::RunStep(step));
+                let undo = Some(&task["undo"]).filter(|undo| !undo.is_null());
+                call.undo = undo.map(|undo| wit::UndoTry { value: wire::to_document(&undo["value"]) });
+                let run = self.execute(host, call);
                 self.finish_step(run, task, at)
             }
             _ => {

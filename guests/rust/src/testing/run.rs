@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::panic::{catch_unwind, resume_unwind};
 
 use super::{RunResult, TestHost};
-use crate::bindings::sprag::handler::workflow::{Document, ErrorDetails, Request, Task};
+use crate::bindings::sprag::handler::workflow::{Document, ErrorDetails, Task, UndoTry};
 use crate::{Failed, Failure, Message};
 
 thread_local! {
@@ -44,7 +44,9 @@ pub(super) struct TaskCall {
     is_replay: bool,
     /// Of the task's outcome.
     pub error_data: Option<String>,
-    pub requests: Vec<Request>,
+    pub undo: Option<UndoTry>,
+    /// With the notes, as the server reads them.
+    pub requests: Vec<serde_json::Value>,
     pub step_result: Option<Document>,
     pub error: Option<ErrorDetails>,
     pub progress: Vec<Document>,
@@ -58,6 +60,7 @@ impl TaskCall {
             task,
             is_replay,
             error_data,
+            undo: None,
             requests: Vec::new(),
             step_result: None,
             error: None,

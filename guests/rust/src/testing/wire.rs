@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::run::Run;
 use crate::bindings::sprag::handler::types::{DeadLetter, Failed, Transient};
 use crate::bindings::sprag::handler::workflow::{
-    Document, Ending, Membership, Operation, Phase, Problem, Progress, Request, Signal,
+    Document, Ending, Membership, Note, Operation, Phase, Problem, Progress, Request, Signal,
 };
 use crate::{Failure, Message, Success};
 
@@ -92,6 +92,17 @@ pub(super) fn to_result(result: &Value) -> Result<Success, Failure> {
     }
 }
 
+pub(super) fn from_note(id: u32, note: Note) -> Value {
+    let note = match note {
+        Note::HasUndo => "has-undo",
+        Note::ScopeFailed => "scope-failed",
+        Note::DropUndos => "drop-undos",
+        Note::BodyHasOpened => "body-has-opened",
+        Note::WaitEnded => "wait-ended",
+    };
+    variant("note", json!({ "id": id, "note": note }))
+}
+
 pub(super) fn from_request(request: &Request) -> Value {
     let member = |it: &Membership| json!({ "id": it.id, "scope": it.scope, "cancellable": it.cancellable });
     match request {
@@ -147,7 +158,7 @@ pub(super) fn reply(run: &Run) -> Value {
     let mut reply =
         json!({ "result": from_result(&run.output.result), "isRaised": run.is_raised, "effects": effects(run) });
     if let Some(call) = &run.task {
-        reply["addedRequests"] = call.requests.iter().map(from_request).collect();
+        reply["addedRequests"] = call.requests.clone().into();
         reply["value"] = from_document(call.step_result.as_ref());
         reply["error"] = json!(call.error.as_ref().map(|it| json!({ "data": it.data, "signal": it.signal })));
     }

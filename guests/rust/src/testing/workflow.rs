@@ -1,7 +1,10 @@
 //! The fake of the `workflow` interface.
 
 use super::run::{Run, TaskCall};
-use crate::bindings::sprag::handler::workflow::{Document, ErrorDetails, Progress, Request, StepProgress, Task};
+use super::wire;
+use crate::bindings::sprag::handler::workflow::{
+    Document, ErrorDetails, Note, Progress, Request, StepProgress, Task, UndoTry,
+};
 
 /// Does nothing, because the test host reads `Handler::WORKFLOWS`.
 pub fn declare(_event_type: &str, _receives: &[String]) {}
@@ -19,7 +22,15 @@ pub fn get_task() -> Task {
 }
 
 pub fn add_request(request: &Request) {
-    with_call(|call| call.requests.push(request.clone()));
+    with_call(|call| call.requests.push(wire::from_request(request)));
+}
+
+pub fn add_note(id: u32, note: Note) {
+    with_call(|call| call.requests.push(wire::from_note(id, note)));
+}
+
+pub fn get_undo() -> Option<UndoTry> {
+    with_call(|call| call.undo.clone())
 }
 
 pub fn set_step_result(value: Option<&Document>) {

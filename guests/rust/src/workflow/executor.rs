@@ -12,7 +12,7 @@ use std::task::{self, Poll, Waker};
 
 use super::function::{Output, Task, WakeFlag, conclude, read_outcome};
 use super::scheduler::{Scheduler, WORKFLOW_SCOPE};
-use super::wit::{self, Outcome, Request, StepTry};
+use super::wit::{self, Note, Outcome, Request, StepTry};
 use super::{Context, Error, Workflow};
 use crate::annotations::{self, AnnotationScope, Origin};
 use crate::{Failure, Message, Success, imports};
@@ -116,7 +116,7 @@ impl Executor {
     fn respond(&mut self, is_concluding: bool) -> Result<(), Failure> {
         self.poll_until_idle();
         self.confirm_new_steps();
-        self.scheduler.take_requests().iter().for_each(imports::workflow::add_request);
+        self.pass_requests();
         if self.output.is_none() && is_concluding {
             self.output = self.scheduler.unhandled_failure().map(Err);
         }
@@ -124,6 +124,20 @@ impl Executor {
             imports::workflow::add_request(&request);
         }
         Ok(())
+    }
+
+    fn pass_requests(&self) {
+        for request in self.scheduler.take_requests() {
+            imports::workflow::add_request(&request);
+            if let Request::Open(opening) = request
+                && self.scheduler.has_undo(opening.member.id)
+            {
+                imports::workflow::add_note(opening.member.id, Note::HasUndo);
+            }
+        }
+        for (id, note) in self.scheduler.take_notes() {
+            imports::workflow::add_note(id, note);
+        }
     }
 
     /// The host asks for every try of a step in the state in which the function opened it, and only a poll can run the

@@ -129,7 +129,14 @@ impl Context {
 
     fn create(&self, operation: Operation) -> Handle {
         let failure = self.scheduler.tries().require_outside_step().and_then(|()| self.validate(&operation)).err();
-        let description = Description { operation, input: None, limits: None, scope: self.scope, is_cancellable: true };
+        let description = Description {
+            operation,
+            input: None,
+            limits: None,
+            scope: self.scope,
+            is_cancellable: true,
+            has_undo: false,
+        };
         Handle { scheduler: Rc::clone(&self.scheduler), description, id: None, failure, is_finished: false }
     }
 
@@ -154,7 +161,7 @@ impl Context {
 /// The future of [`Context::step`]. The compiler warns if it is not used.
 #[must_use = "a step runs only when it is awaited"]
 pub struct Step<F> {
-    handle: Handle,
+    pub(super) handle: Handle,
     code: F,
 }
 
@@ -196,8 +203,8 @@ impl<F> Step<F> {
         self
     }
 
-    /// `false` shields the step from cancellation, as a step that compensates needs. Otherwise no try begins in a
-    /// cancelled scope. A running try always finishes.
+    /// `false` shields the step from cancellation, as a step that cannot be undone needs. Otherwise no try begins in
+    /// a cancelled scope, unless the step has an [`undo`](Self::undo) and has been tried. A running try always finishes.
     pub fn cancellable(mut self, cancellable: bool) -> Self {
         self.handle.set_cancellable(cancellable);
         self
@@ -316,7 +323,7 @@ impl Future for ReceiveTimeout {
 
 /// The future of [`Context::call`]. Cancelling or dropping it cancels a called workflow.
 #[must_use = "a call is sent only when it is awaited"]
-pub struct Call(Handle);
+pub struct Call(pub(super) Handle);
 
 impl Call {
     /// Sets the callee's session. The default is the workflow's.
@@ -363,10 +370,10 @@ impl Future for Call {
 }
 
 /// Opens an operation on its first poll, and abandons it when it is dropped.
-struct Handle {
-    scheduler: Rc<Scheduler>,
+pub(super) struct Handle {
+    pub scheduler: Rc<Scheduler>,
     description: Description,
-    id: Option<u32>,
+    pub id: Option<u32>,
     /// Returned in place of opening the operation.
     failure: Option<Failure>,
     is_finished: bool,
@@ -380,6 +387,10 @@ impl Handle {
                 self.failure = Some(Failure::failed("workflow-invalid", format!("cannot use {subject}: {error}")));
             }
         }
+    }
+
+    pub fn declare_undo(&mut self) {
+        self.edit().has_undo = true;
     }
 
     fn set_cancellable(&mut self, cancellable: bool) {

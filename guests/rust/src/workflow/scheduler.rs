@@ -9,7 +9,7 @@ use std::task::{Poll, Waker};
 use super::Error;
 use super::tries::Tries;
 use super::wit::{
-    Document, Membership, Operation, OperationRequest, Outcome, Request, ScopeClosing, ScopeRequest, StepLimits,
+    Document, Membership, Note, Operation, OperationRequest, Outcome, Request, ScopeClosing, ScopeRequest, StepLimits,
 };
 use crate::log;
 
@@ -23,6 +23,7 @@ pub(super) struct Description {
     pub limits: Option<StepLimits>,
     pub scope: u32,
     pub is_cancellable: bool,
+    pub has_undo: bool,
 }
 
 /// A `try_join_all`, which cancels the operations of its branches when one of them has failed.
@@ -50,6 +51,8 @@ struct State {
     /// The ids above this one are unknown to the host.
     last_submitted_id: u32,
     requests: Vec<Request>,
+    /// About scopes. They follow the requests.
+    notes: Vec<(u32, Note)>,
     operations: BTreeMap<u32, OpenOperation>,
     scopes: BTreeMap<u32, OpenScope>,
     /// The outcomes that their futures have not taken yet.
@@ -78,6 +81,7 @@ pub(super) struct ErrorCounts {
 struct OpenOperation {
     member: Membership,
     kind: Kind,
+    has_undo: bool,
     waker: Waker,
     /// The join in which it was last polled.
     join: Option<Rc<Join>>,
@@ -130,18 +134,20 @@ impl State {
         let limits = description.limits;
         self.requests.push(Request::Open(OperationRequest { member, operation, arguments, key, limits }));
         let waker = waker.clone();
-        let open = OpenOperation { member, kind, waker, join: None, is_cancelled: false, is_polled: true };
+        let has_undo = description.has_undo;
+        let open = OpenOperation { member, kind, has_undo, waker, join: None, is_cancelled: false, is_polled: true };
         self.operations.insert(member.id, open);
         member.id
     }
 
     /// Returns whether the scope will fail with this error.
-    fn record_late_failure(&mut self, scope: u32, error: &Error) -> bool {
-        let Some(scope) = self.scopes.get_mut(&scope) else { return false };
+    fn record_late_failure(&mut self, id: u32, error: &Error) -> bool {
+        let Some(scope) = self.scopes.get_mut(&id) else { return false };
         if !scope.has_body_ended || scope.late_failure.is_some() {
             return false;
         }
         scope.late_failure = Some(error.clone());
+        self.notes.push((id, Note::ScopeFailed));
         true
     }
 
@@ -227,6 +233,10 @@ impl Scheduler {
         }
     }
 
+    pub(super) fn add_note(&self, id: u32, note: Note) {
+        self.state.borrow_mut().notes.push((id, note));
+    }
+
     pub(super) fn set_status(&self, status: Option<Document>) {
         self.state.borrow_mut().requests.push(Request::SetStatus(status));
     }
@@ -240,6 +250,10 @@ impl Scheduler {
         state.scopes.insert(member.id, OpenScope::default());
         state.requests.push(Request::OpenScope(ScopeRequest { member, timeout }));
         member
+    }
+
+    pub(super) fn last_id(&self) -> u32 {
+        self.state.borrow().last_id
     }
 
     pub(super) fn end_body(&self, id: u32) {
@@ -283,6 +297,8 @@ impl Scheduler {
             *owner = member.scope;
         }
         if !scope.has_body_ended {
+            // Dropping a future cancels it.
+            state.notes.push((id, Note::ScopeFailed));
             state.requests.push(Request::CloseScope(ScopeClosing { id, failed: false }));
         }
     }
@@ -367,13 +383,15 @@ impl Scheduler {
         }
     }
 
-    /// Wakes the steps that the next response would open, and returns whether there are any. That response leaves out
-    /// those that are not polled again.
+    /// Wakes the steps, and the calls with an undo, that the next response would open. Returns whether there are any.
+    /// That response leaves out those that are not polled again.
     pub(super) fn wake_new_steps(&self) -> bool {
         let mut state = self.state.borrow_mut();
         let first = state.last_submitted_id + 1;
         let mut wakers = Vec::new();
-        for (_, open) in state.operations.range_mut(first..).filter(|(_, open)| open.kind == Kind::Step) {
+        for (_, open) in
+            state.operations.range_mut(first..).filter(|(_, open)| open.kind == Kind::Step || open.has_undo)
+        {
             open.is_polled = false;
             wakers.push(open.waker.clone());
         }
@@ -401,6 +419,14 @@ impl Scheduler {
         });
         state.last_submitted_id = state.last_id;
         requests
+    }
+
+    pub(super) fn has_undo(&self, id: u32) -> bool {
+        self.state.borrow().operations.get(&id).is_some_and(|open| open.has_undo)
+    }
+
+    pub(super) fn take_notes(&self) -> Vec<(u32, Note)> {
+        std::mem::take(&mut self.state.borrow_mut().notes)
     }
 
     /// The oldest failure that the function has not looked at.

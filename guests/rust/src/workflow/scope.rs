@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::operations::late_option;
 use super::scheduler::Scheduler;
-use super::wit::Membership;
+use super::wit::{Membership, Note};
 use super::{Context, Error};
 use crate::outcome::millis;
 
@@ -43,7 +43,7 @@ impl Context {
     }
 }
 
-/// The future of [`Context::scope`]. Dropping it drops the body, which then cannot compensate.
+/// The future of [`Context::scope`]. Dropping it drops the body, and runs the scope's undos.
 #[must_use = "a scope runs only when it is awaited"]
 pub struct Scope<'a, T> {
     /// The future reads them at its first poll.
@@ -96,12 +96,21 @@ async fn run<T, F: Future<Output = Result<T, Error>>>(
     let _guard = AbandonOnDrop { scheduler, member };
     let result = {
         let mut body = pin!(body(Context { scope: member.id, ..outer.clone() }));
-        if member.cancellable {
-            body.await
-        } else {
-            poll_fn(|context| scheduler.poll_in(None, || body.as_mut().poll(context))).await
-        }
+        let mut has_opened = false;
+        poll_fn(|context| {
+            let last_id = scheduler.last_id();
+            let mut poll = || body.as_mut().poll(context);
+            let polled = if member.cancellable { poll() } else { scheduler.poll_in(None, poll) };
+            if scheduler.last_id() > last_id && !std::mem::replace(&mut has_opened, true) {
+                scheduler.add_note(member.id, Note::BodyHasOpened);
+            }
+            polled
+        })
+        .await
     };
+    if result.as_ref().is_err_and(|error| !matches!(error, Error::Exit(_))) {
+        scheduler.add_note(member.id, Note::ScopeFailed);
+    }
     scheduler.close_scope(member.id, result.as_ref().is_err_and(Error::is_failure));
     let result = match (poll_fn(|context| scheduler.poll_scope(member.id, context.waker())).await, result) {
         (Err(late_failure), _) => Err(late_failure),

@@ -37,6 +37,10 @@ impl Tries {
         self.result.take()
     }
 
+    pub fn is_requested(&self, id: u32) -> bool {
+        self.requested.borrow().as_ref().is_some_and(|step| step.id == id)
+    }
+
     /// Calls `code` with the step's key if the host has asked for a try of this step.
     pub fn run_if_requested(&self, id: u32, code: &dyn Fn(&str) -> StepResult) {
         let Some(step) = self.requested.borrow_mut().take_if(|step| step.id == id) else { return };

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::task::{self, Poll, ready};
 use std::time::Duration;
 
+use super::wit::Note;
 use super::{Context, Error, Sleep};
 use crate::Failure;
 
@@ -55,6 +56,7 @@ impl<'a, F: Future + Unpin + ?Sized> Wait<'a, F> {
         scheduler.tries().require_outside_step()?;
         for (index, future) in self.futures.iter_mut().enumerate() {
             if let Poll::Ready(output) = scheduler.poll_watched(|| Pin::new(future).poll(context)) {
+                scheduler.add_note(self.context.scope, Note::WaitEnded);
                 return Poll::Ready(Ok((index, output)));
             }
         }
@@ -97,6 +99,9 @@ impl<F: Future + Unpin + ?Sized> Future for WaitTimeout<'_, F> {
             return Poll::Ready(first.map(Some));
         }
         let timer = self.timer.as_mut().expect("a wait was polled after it finished");
-        Poll::Ready(ready!(Pin::new(timer).poll(context)).map(|()| None))
+        let elapsed = ready!(Pin::new(timer).poll(context));
+        let Context { scheduler, scope, .. } = &self.wait.context;
+        scheduler.add_note(*scope, Note::WaitEnded);
+        Poll::Ready(elapsed.map(|()| None))
     }
 }

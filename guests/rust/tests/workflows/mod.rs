@@ -6,6 +6,7 @@ mod held_waits;
 mod overlap;
 mod scopes;
 mod steps;
+mod undo;
 mod waits;
 
 use std::time::{Duration, UNIX_EPOCH};

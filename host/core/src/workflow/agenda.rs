@@ -141,7 +141,7 @@ impl Workflow {
         let own_time = match &operation.wait {
             Wait::Step(step) => Some(match (step.failure.as_deref(), &step.retry) {
                 (Some((_, at)), _) => timed(*at, Source::StepFailure),
-                _ if step.is_running || step.is_abandoned => return None,
+                _ if step.is_running || (step.is_abandoned && !step.must_finish()) => return None,
                 (None, Some(retry)) => timed(retry.next_try_at, Source::Retry),
                 (None, None) => timed(operation.opened_at, Source::FirstTry),
             }),

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::{
     control::Control,
-    record::{CallWait, Cancellation, Workflow},
+    record::{CallWait, Cancellation, Wait, Workflow},
     turn::Turn,
 };
 use crate::{ids::EventType, message::Message, outcome::clip, problem::Problem, seal::Seal, time::Timestamp};
@@ -106,7 +106,15 @@ impl Turn {
             position,
             dismissed: None,
             is_concluding: false,
+            function_ends_at: None,
         });
+    }
+
+    /// Continues a concluding workflow without its function, so that its undos run.
+    pub(super) fn end_function(&mut self) {
+        let Workflow { cancellation: Some(cancellation), journal, .. } = &mut self.workflow else { return };
+        cancellation.is_concluding = false;
+        cancellation.function_ends_at.get_or_insert(journal.entries + u64::from(!journal.is_behind));
     }
 
     /// Replaces the failed wake of a workflow whose cancellation is about to arrive.
@@ -114,6 +122,14 @@ impl Turn {
         self.workflow.is_interrupted = true;
         self.forget_unfinished_tries();
         let raised = self.workflow.raised_error.clone();
+        if raised.is_none() {
+            // The wake itself has failed, as when its commit was refused. It may have tried any of the steps.
+            for operation in self.workflow.operations.values_mut() {
+                if let Wait::Step(step) = &mut operation.wait {
+                    step.has_lost_try = true;
+                }
+            }
+        }
         self.withdraw_failure();
         // If the function raises it again, the cancellation has found nothing to end.
         self.workflow.raised_error = raised;
@@ -123,7 +139,7 @@ impl Turn {
     /// Cancels a failed workflow whose caller catches its error. That error remains the answer.
     pub(crate) fn cancel_for_caller(&mut self, seal: &Seal) {
         let error = self.workflow.raised_error.take().or(self.workflow.failure.take().map(Problem::from));
-        if let Some(error) = error.clone().filter(|_| !self.workflow.can_be_interrupted()) {
+        if let Some(error) = error.clone().filter(|_| !self.workflow.can_be_interrupted() && !self.workflow.has_undos) {
             // It has had its cancellation.
             self.dismiss_all(seal);
             self.clear_wake();

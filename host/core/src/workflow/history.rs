@@ -42,6 +42,10 @@ pub struct History {
     outcomes: u64,
     /// An operation that may be part of its compensation has failed.
     pub(super) has_failed_since_cancellation: bool,
+    /// An operation that the function has opened after its cancellation has failed.
+    pub(super) has_failed_compensation: bool,
+    /// The function has declared an undo.
+    pub(super) has_undos: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -50,6 +54,7 @@ struct Opened {
     standing: Standing,
     /// How many outcomes preceded its opening.
     after_outcomes: u64,
+    follows_cancellation: bool,
 }
 
 /// What the function has said about an operation, besides opening it.
@@ -58,6 +63,11 @@ pub(super) struct Standing {
     pub(super) membership: Membership,
     pub(super) is_cancel_requested: bool,
     pub(super) is_closed: bool,
+    pub(super) has_undo: bool,
+    /// Something has been opened in this scope.
+    pub(super) has_members: bool,
+    /// This scope's body has opened something, possibly in another scope.
+    pub(super) has_body_opened: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -114,6 +124,7 @@ impl History {
         let opened = self.open.remove(&id);
         if let Some(opened) = &opened {
             self.cancelled_rounds.note(&opened.operation, resolution, opened.after_outcomes, self.outcomes);
+            self.has_failed_compensation |= opened.follows_cancellation && matches!(resolution, Resolution::Failed(_));
         }
         self.last = opened.map(|opened| (id, opened.operation));
         self.note_consequences(id, resolution);
@@ -174,7 +185,13 @@ impl History {
                 }
                 Command::Join(id, membership) => {
                     self.open.entry(*id).and_modify(|open| open.standing.membership = *membership);
+                    self.open.entry(membership.scope).and_modify(|scope| scope.standing.has_members = true);
                 }
+                Command::DeclareUndo(id) => {
+                    self.has_undos = true;
+                    self.open.entry(*id).and_modify(|open| open.standing.has_undo = true);
+                }
+                Command::NoteBody(id) => _ = self.open.entry(*id).and_modify(|it| it.standing.has_body_opened = true),
                 Command::Close { id, .. } => {
                     if *id == WORKFLOW_SCOPE {
                         self.note_opening(*id, Operation::Scope { timeout: None });
@@ -183,14 +200,19 @@ impl History {
                 }
                 Command::Cancel(id) => _ = self.open.entry(*id).and_modify(|it| it.standing.is_cancel_requested = true),
                 Command::Abandon(id) => _ = self.open.remove(id),
-                Command::SetStatus(_) | Command::End(_) => {}
+                Command::UndoScope(_) | Command::DropUndos(_) | Command::SetStatus(_) | Command::End(_) => {}
             }
         }
     }
 
     fn note_opening(&mut self, id: OperationId, operation: Operation) {
-        let opened = Opened { operation, standing: Standing::default(), after_outcomes: self.outcomes };
-        self.open.insert(id, opened);
+        let (after_outcomes, follows_cancellation) = (self.outcomes, self.has_cancellation);
+        self.open.insert(id, Opened { operation, standing: Standing::default(), after_outcomes, follows_cancellation });
+    }
+
+    /// Whether the function has opened this operation after the workflow's cancellation had taken effect.
+    pub(super) fn follows_cancellation(&self, id: OperationId) -> bool {
+        self.open.get(&id).is_some_and(|opened| opened.follows_cancellation)
     }
 
     /// Whether the function has got no outcome since it opened this operation.

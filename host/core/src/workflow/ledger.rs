@@ -5,14 +5,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::protocol::{Command, Ending, Membership, Operation, OperationId, WORKFLOW_SCOPE};
+use super::protocol::{Command, Ending, Membership, Operation, OperationId, Resolution, WORKFLOW_SCOPE};
+
+/// How many forgotten operations an error names.
+const NAMED_OPERATIONS: usize = 5;
 
 /// Belongs to one instance of a function. It depends only on that instance's tasks, so a replay rebuilds it.
 #[derive(Debug, Clone, Default)]
 pub struct Ledger {
     open: BTreeMap<OperationId, Member>,
-    /// The scopes that the function's end does not cancel, including those that have ended.
-    shielded_scopes: BTreeSet<OperationId>,
+    /// Where each open scope belongs.
+    scopes: BTreeMap<OperationId, Membership>,
+    /// The open scopes that end with an error.
+    failed_scopes: BTreeSet<OperationId>,
+    /// The current task has ended a wait or delivered an error. The function may then leave other branches behind.
+    may_leave_work: bool,
     commands: Vec<Command>,
     /// How the function has ended in this task: an `End`, or the `Close` of the workflow's scope.
     exit: Option<Command>,
@@ -38,8 +45,10 @@ enum Member {
 /// What follows a call of `handle`.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TaskEnd {
-    /// The function's response is complete. `warning` is for its author.
-    Respond { commands: Vec<Command>, warning: Option<String> },
+    /// The function's response is complete.
+    Respond(Vec<Command>),
+    /// The function fails as `workflow-invalid`, with this text.
+    Invalid(String),
     /// No outcome can continue the function. Give it the outcome of [`WORKFLOW_SCOPE`] at once, so that it can raise
     /// its error. Both tasks form one response.
     Conclude,
@@ -47,9 +56,17 @@ pub enum TaskEnd {
 
 impl Ledger {
     /// Precedes the task that delivers this outcome.
-    pub fn note_outcome(&mut self, id: OperationId) {
+    pub fn note_outcome<M>(&mut self, id: OperationId, resolution: &Resolution<M>) {
         self.open.remove(&id);
+        self.scopes.remove(&id);
+        let is_error = matches!(resolution, Resolution::Failed(_) | Resolution::Cancelled(_));
+        self.may_leave_work = self.failed_scopes.remove(&id) || is_error;
         self.is_concluding = id == WORKFLOW_SCOPE;
+    }
+
+    /// A `w.wait` has ended in the current task.
+    pub fn note_wait_end(&mut self) {
+        self.may_leave_work = true;
     }
 
     pub fn add(&mut self, command: Command) {
@@ -59,8 +76,8 @@ impl Ledger {
             Command::Open(id, operation) if operation.has_effects() => _ = self.open.insert(*id, Member::Work),
             Command::Open(id, _) => _ = self.open.insert(*id, Member::Wait),
             Command::Join(id, membership) => {
-                if self.open.get(id) == Some(&Member::Scope) && self.is_shielded(*membership) {
-                    self.shielded_scopes.insert(*id);
+                if self.open.get(id) == Some(&Member::Scope) {
+                    self.scopes.insert(*id, *membership);
                 }
             }
             Command::Close { id, .. } => _ = self.open.insert(*id, Member::ClosedScope),
@@ -69,61 +86,89 @@ impl Ledger {
                     self.open.insert(*id, Member::DroppedWork);
                 }
             }
-            Command::Cancel(_) | Command::SetStatus(_) => {}
+            Command::UndoScope(id) => _ = self.failed_scopes.insert(*id),
+            Command::Cancel(_)
+            | Command::DeclareUndo(_)
+            | Command::DropUndos(_)
+            | Command::NoteBody(_)
+            | Command::SetStatus(_) => {}
         }
         self.commands.push(command);
     }
 
     /// Follows a call of `handle` that has returned `done`.
     pub fn end_task(&mut self) -> TaskEnd {
-        let mut warning = None;
+        if let Some(text) = self.describe_forgotten() {
+            return TaskEnd::Invalid(text);
+        }
         let exit = self.exit.take();
         let is_first_exit = exit.is_some() && !std::mem::replace(&mut self.has_exited, true);
         match exit {
             Some(exit) if is_first_exit && !self.open.is_empty() => {
-                if matches!(&exit, Command::End(ending) if *ending != Ending::Cancelled) {
-                    warning = self.describe_forgotten();
-                }
                 let has_failed = matches!(exit, Command::Close { has_failed: true, .. });
                 self.commands.push(Command::Close { id: WORKFLOW_SCOPE, has_failed });
                 self.open.insert(WORKFLOW_SCOPE, Member::ClosedScope);
             }
             Some(end @ Command::End(_)) => self.commands.push(end),
             _ if is_first_exit || !(self.is_concluding || self.expects_outcome()) => {
-                self.note_outcome(WORKFLOW_SCOPE);
+                self.note_outcome(WORKFLOW_SCOPE, &Resolution::<()>::Returned(None));
                 return TaskEnd::Conclude;
             }
             _ => {}
         }
-        TaskEnd::Respond { commands: std::mem::take(&mut self.commands), warning }
+        TaskEnd::Respond(std::mem::take(&mut self.commands))
     }
 
     fn expects_outcome(&self) -> bool {
         self.open.values().any(|member| matches!(member, Member::Work | Member::Wait | Member::ClosedScope))
     }
 
-    fn is_shielded(&self, membership: Membership) -> bool {
-        membership.is_shielded || self.shielded_scopes.contains(&membership.scope)
-    }
-
-    /// Names the steps and calls of this response, which the function's end cancels before they can begin.
+    /// Names the steps and calls of this response that the return of a scope or the function cancels before they begin.
     fn describe_forgotten(&self) -> Option<String> {
-        let mut forgotten = BTreeMap::new();
+        if self.may_leave_work || self.open.is_empty() {
+            return None;
+        }
+        let has_returned = matches!(&self.exit, Some(Command::End(ending)) if *ending != Ending::Cancelled);
+        let mut returned = BTreeSet::from_iter(has_returned.then_some(WORKFLOW_SCOPE));
+        // The function has ended these itself, with all of their members.
+        let mut cancelled = BTreeSet::new();
         for command in &self.commands {
             match command {
-                Command::Open(id, Operation::Step { name, .. }) => _ = forgotten.insert(id, format!("step {name}")),
-                Command::Open(id, Operation::Call(call)) => {
-                    forgotten.insert(id, format!("call {}", call.event_type));
-                }
-                Command::Join(id, membership) if self.is_shielded(*membership) => _ = forgotten.remove(id),
-                Command::Cancel(id) | Command::Abandon(id) => _ = forgotten.remove(id),
-                _ => {}
+                Command::Close { id, has_failed: false } if !self.failed_scopes.contains(id) => returned.insert(*id),
+                Command::Close { id, .. } | Command::Cancel(id) | Command::Abandon(id) => cancelled.insert(*id),
+                _ => continue,
+            };
+        }
+        if returned.is_empty() {
+            return None;
+        }
+        let mut subject = None;
+        let mut names = Vec::new();
+        for pair in self.commands.windows(2) {
+            let [Command::Open(id, operation), Command::Join(_, membership)] = pair else { continue };
+            if !operation.has_effects() || cancelled.contains(id) {
+                continue;
+            }
+            let mut around = self.scopes_around(*membership).take_while(|scope| !cancelled.contains(scope));
+            let Some(scope) = around.find(|scope| returned.contains(scope)) else { continue };
+            subject.get_or_insert(if scope == WORKFLOW_SCOPE { "the workflow" } else { "a scope" });
+            let name = format!("`{}`", operation.name());
+            if names.len() < NAMED_OPERATIONS && !names.contains(&name) {
+                names.push(name);
             }
         }
-        let mut seen = BTreeSet::new();
-        let names = Vec::from_iter(forgotten.values().map(String::as_str).filter(|name| seen.insert(*name)));
-        (!names.is_empty())
-            .then(|| format!("the workflow ended before these ran: {}; is an await missing?", names.join(", ")))
+        Some(format!(
+            "{} has returned before {} could begin. Await every step and call, or shield one that should outlast it",
+            subject?,
+            names.join(", ")
+        ))
+    }
+
+    /// The scopes whose end cancels an operation, from the innermost.
+    fn scopes_around(&self, membership: Membership) -> impl Iterator<Item = OperationId> {
+        let outer = |membership: &Membership| (!membership.is_shielded).then_some(membership.scope);
+        // The turn refuses a scope whose id is not above its parent's.
+        std::iter::successors(outer(&membership), move |id| self.scopes.get(id).and_then(outer).filter(|it| it < id))
     }
 }
 
@@ -135,6 +180,7 @@ mod tests {
     use crate::workflow::StepLimits;
 
     const END: Command = Command::End(Ending::Returned(None));
+    const DONE: Resolution = Resolution::Returned(None);
     const SCOPE: Operation = Operation::Scope { timeout: None };
 
     fn close(id: OperationId, has_failed: bool) -> Command {
@@ -151,10 +197,10 @@ mod tests {
         ledger.add(Command::Join(id, Membership { scope, is_shielded }));
     }
 
-    /// The response's last command, and its warning.
-    fn respond(ledger: &mut Ledger) -> (Option<Command>, Option<String>) {
-        let TaskEnd::Respond { mut commands, warning } = ledger.end_task() else { panic!("expected a response") };
-        (commands.pop(), warning)
+    /// The response's last command.
+    fn respond(ledger: &mut Ledger) -> Option<Command> {
+        let TaskEnd::Respond(mut commands) = ledger.end_task() else { panic!("expected a response") };
+        commands.pop()
     }
 
     #[test]
@@ -163,18 +209,18 @@ mod tests {
         open(&mut ledger, 1, step("pay"), WORKFLOW_SCOPE, false);
         respond(&mut ledger);
         let mut finished = ledger.clone();
-        finished.note_outcome(1);
+        finished.note_outcome(1, &DONE);
         finished.add(END);
-        assert_eq!(respond(&mut finished), (Some(END), None));
+        assert_eq!(respond(&mut finished), Some(END));
 
         ledger.add(Command::Abandon(1));
         ledger.add(END);
-        assert_eq!(respond(&mut ledger), (Some(close(WORKFLOW_SCOPE, false)), None));
-        ledger.note_outcome(1);
-        assert_eq!(respond(&mut ledger), (None, None));
-        ledger.note_outcome(WORKFLOW_SCOPE);
+        assert_eq!(respond(&mut ledger), Some(close(WORKFLOW_SCOPE, false)));
+        ledger.note_outcome(1, &DONE);
+        assert_eq!(respond(&mut ledger), None);
+        ledger.note_outcome(WORKFLOW_SCOPE, &DONE);
         ledger.add(END);
-        assert_eq!(respond(&mut ledger), (Some(END), None));
+        assert_eq!(respond(&mut ledger), Some(END));
     }
 
     #[test]
@@ -186,7 +232,7 @@ mod tests {
         let mut ledger = Ledger::default();
         open(&mut ledger, 1, step("pay"), WORKFLOW_SCOPE, false);
         ledger.add(close(WORKFLOW_SCOPE, true));
-        assert_eq!(respond(&mut ledger), (Some(close(WORKFLOW_SCOPE, true)), None));
+        assert_eq!(respond(&mut ledger), Some(close(WORKFLOW_SCOPE, true)));
     }
 
     #[test]
@@ -198,14 +244,19 @@ mod tests {
         ledger.add(Command::Abandon(2));
         let mut closed = ledger.clone();
         closed.add(close(1, false));
-        assert_eq!(respond(&mut closed), (Some(close(1, false)), None));
+        assert_eq!(respond(&mut closed), Some(close(1, false)));
 
         assert_eq!(ledger.end_task(), TaskEnd::Conclude);
-        assert_eq!(respond(&mut ledger), (Some(Command::Abandon(2)), None));
+        assert_eq!(respond(&mut ledger), Some(Command::Abandon(2)));
+    }
+
+    fn refusal(ledger: &mut Ledger) -> String {
+        let TaskEnd::Invalid(text) = ledger.end_task() else { panic!("expected a refusal") };
+        text
     }
 
     #[test]
-    fn the_warning_names_only_the_work_that_the_end_prevents() {
+    fn a_return_fails_only_for_the_work_that_it_prevents() {
         let mut ledger = Ledger::default();
         open(&mut ledger, 1, step("mail"), WORKFLOW_SCOPE, false);
         open(&mut ledger, 2, step("mail"), WORKFLOW_SCOPE, false);
@@ -217,10 +268,33 @@ mod tests {
         ledger.add(Command::Cancel(7));
         let mut cancelled = ledger.clone();
         cancelled.add(Command::End(Ending::Cancelled));
-        assert_eq!(respond(&mut cancelled).1, None);
+        assert_eq!(respond(&mut cancelled), Some(close(WORKFLOW_SCOPE, false)));
 
         ledger.add(END);
-        let warning = respond(&mut ledger).1.unwrap();
-        assert_eq!(warning, "the workflow ended before these ran: step mail; is an await missing?");
+        let mut raced = ledger.clone();
+        raced.note_wait_end();
+        assert_eq!(respond(&mut raced), Some(close(WORKFLOW_SCOPE, false)));
+        assert!(refusal(&mut ledger).starts_with("the workflow has returned before `step mail` could begin."));
+    }
+
+    #[test]
+    fn a_scope_that_returns_fails_for_forgotten_work_unless_it_follows_an_error() {
+        let mut ledger = Ledger::default();
+        open(&mut ledger, 1, SCOPE, WORKFLOW_SCOPE, true);
+        open(&mut ledger, 2, step("first"), 1, false);
+        respond(&mut ledger);
+        let finish = |resolution: Resolution, has_thrown: bool| {
+            let mut ledger = ledger.clone();
+            ledger.note_outcome(2, &resolution);
+            open(&mut ledger, 3, step("second"), 1, false);
+            if has_thrown {
+                ledger.add(Command::UndoScope(1));
+            }
+            ledger.add(close(1, false));
+            ledger
+        };
+        assert!(refusal(&mut finish(DONE, false)).starts_with("a scope has returned before `step second` could"));
+        assert_eq!(respond(&mut finish(DONE, true)), Some(close(1, false)));
+        assert_eq!(respond(&mut finish(Resolution::Cancelled(String::new()), false)), Some(close(1, false)));
     }
 }

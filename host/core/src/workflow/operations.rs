@@ -28,7 +28,7 @@ pub const MAX_OPEN: usize = 1_000;
 const MAX_STATUS: usize = 64 << 10;
 /// Every turn rewrites the keys of the open receives.
 const MAX_KEY: usize = 1 << 10;
-const MAX_NAME: usize = 500;
+pub(super) const MAX_NAME: usize = 500;
 const MAX_DELAY: Duration = Duration::from_secs(3_650 * 86_400);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
@@ -155,6 +155,7 @@ impl Turn {
                 Command::Join(id, _) | Command::Close { id, .. } | Command::Cancel(id) => changed.push(id),
                 Command::SetStatus(status) => self.workflow.status = status,
                 Command::End(ending) => return Some(ending),
+                Command::DeclareUndo(_) | Command::UndoScope(_) | Command::DropUndos(_) | Command::NoteBody(_) => {}
             }
         }
         self.workflow.adopt_standings(&changed, history);
@@ -230,7 +231,7 @@ impl Turn {
     pub(super) fn abandon(&mut self, id: OperationId) {
         match self.workflow.operations.get_mut(&id).map(|operation| &mut operation.wait) {
             Some(Wait::Call(call)) if call.sent.is_some() || call.answered_at.is_some() => call.is_abandoned = true,
-            Some(Wait::Step(step)) if step.is_running || step.failure.is_some() => step.is_abandoned = true,
+            Some(Wait::Step(step)) if step.is_under_way() => step.is_abandoned = true,
             _ => _ = self.workflow.operations.remove(&id),
         }
     }
@@ -330,10 +331,7 @@ impl Turn {
 
     /// The function has not caught its cancellation.
     pub fn end_as_cancelled(&mut self) {
-        let reason = match &self.workflow.cancellation {
-            Some(cancellation) => cancellation.reason.clone(),
-            None => "the function has not caught the cancellation of one of its operations".to_owned(),
-        };
+        let reason = self.cancellation_reason();
         self.end_without_result(Phase::Cancelled(reason.clone()), Failure::new(kind::CANCELLED, reason));
     }
 
@@ -361,6 +359,7 @@ impl Turn {
         workflow.cancellation.take_if(|cancellation| cancellation.is_raised);
         workflow.is_interrupted &= workflow.cancellation.is_some();
         workflow.reordered_until = None;
+        workflow.has_undos = false;
         workflow.restricts_random_bytes = true;
         workflow.secret = derived(&["restart", &workflow.secret]).to_string();
         workflow.clock = workflow.clock.max(self.now);

@@ -129,12 +129,13 @@ impl Turn {
         }
     }
 
-    /// Aborts the tries that the function has abandoned by its last commands, unless they are not cancellable.
+    /// Aborts the tries that the function has abandoned by its last commands, unless they are not cancellable or
+    /// have an undo.
     pub(super) fn abort_losers(&mut self, commands: &[Command]) {
         for (id, operation) in &mut self.workflow.operations {
             if let Wait::Step(step) = &mut operation.wait {
                 let is_loser = step.is_abandoned || commands.contains(&Command::Abandon(*id));
-                step.is_running &= !(is_loser && step.is_cancellable);
+                step.is_running &= !(is_loser && step.is_cancellable && !step.has_undo);
             }
         }
     }
@@ -167,7 +168,7 @@ impl Turn {
         self.workflow.is_unwinding = false;
         for operation in self.workflow.operations.values_mut() {
             let Wait::Step(step) = &mut operation.wait else { continue };
-            step.is_running = false;
+            step.has_lost_try |= std::mem::take(&mut step.is_running);
             step.failure = None;
         }
     }

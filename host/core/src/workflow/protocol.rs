@@ -258,6 +258,14 @@ pub enum Command {
         has_failed: bool,
     },
     Cancel(OperationId),
+    /// The step or call has an undo. It follows that operation's `Join`.
+    DeclareUndo(OperationId),
+    /// The scope ends with an error, which can be a cancellation. It precedes the scope's outcome.
+    UndoScope(OperationId),
+    /// What has succeeded in the scope so far is final.
+    DropUndos(OperationId),
+    /// The scope's body has opened an operation, in any scope.
+    NoteBody(OperationId),
     SetStatus(Option<Document>),
     End(Ending),
 }

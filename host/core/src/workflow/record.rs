@@ -114,6 +114,10 @@ pub struct Cancellation {
     /// The function has ended with an error, so the workflow only waits for its callees.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_concluding: bool,
+    /// Takes the place of that if the function has declared undos. From this position of the journal on, the function
+    /// gets no outcome, and the host undoes its work.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub function_ends_at: Option<u64>,
 }
 
 /// The steps and calls that the function has opened without a shield after it had received its cancellation.
@@ -251,6 +255,14 @@ pub struct StepWait {
     /// Its final failure with the time, until the function gets it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failure: Option<Box<(Problem, Timestamp)>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_undo: bool,
+    /// The workflow has failed during a try, whose result is unknown.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_lost_try: bool,
+    /// It has failed for good, and the function gets the workflow's cancellation in place of that failure.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_settled: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -316,6 +328,18 @@ impl OpenOperation {
     pub(super) fn holds_function(&self) -> bool {
         let Wait::Call(call) = &self.wait else { return false };
         call.is_dismissing && call.failed_at.is_some()
+    }
+}
+
+impl StepWait {
+    /// Whether it is tried until it has an outcome even if it is cancelled, because its undo needs to know that.
+    pub(super) fn must_finish(&self) -> bool {
+        self.has_undo && (self.retry.is_some() || self.has_lost_try) && !self.is_settled
+    }
+
+    /// Whether a cancellation comes too late to decide its outcome.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.is_running || self.failure.is_some() || self.must_finish()
     }
 }
 
@@ -403,6 +427,9 @@ pub struct Workflow {
     /// The function fails on the next outcome, so no try begins before it gets that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_unwinding: bool,
+    /// Its function has declared an undo.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) has_undos: bool,
     pub wake: Option<Wake>,
     pub status: Option<Document>,
     /// Why its wake has failed and awaits an operator.
@@ -464,6 +491,7 @@ impl Workflow {
             is_interrupted: false,
             is_draining: false,
             is_unwinding: false,
+            has_undos: false,
             wake: None,
             status: None,
             failure: None,
@@ -547,9 +575,10 @@ impl Workflow {
         self.awaited().filter(|it| !it.is_committed_step() && !matches!(it.wait, Wait::Scope(_)))
     }
 
-    /// The open operations, without those that the function has abandoned.
+    /// The open operations, without those that the function has abandoned and that do not hold it up.
     pub fn awaited(&self) -> impl Iterator<Item = &OpenOperation> {
-        self.operations.values().filter(|operation| !operation.is_abandoned() || operation.holds_function())
+        let must_finish = |wait: &Wait| matches!(wait, Wait::Step(step) if step.must_finish());
+        self.operations.values().filter(move |it| !it.is_abandoned() || it.holds_function() || must_finish(&it.wait))
     }
 
     /// The address of the workflow that has called this one.

@@ -55,6 +55,7 @@ pub(crate) fn compensating(wake: &str) -> Workflow {
         position: 0,
         dismissed: None,
         is_concluding: false,
+        function_ends_at: None,
     };
     Workflow { cancellation: Some(cancellation), ..running(wake) }
 }

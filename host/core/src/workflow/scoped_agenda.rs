@@ -42,7 +42,7 @@ impl Workflow {
             }
             Wait::Scope(scope) if scope.has_timed_out || is_cancelled => None,
             Wait::Scope(scope) => Some(Due::new(id, operation, scope.until?, Source::Timer)),
-            Wait::Step(step) if step.is_running || step.failure.is_some() => Self::due(id, operation),
+            Wait::Step(step) if step.is_under_way() => Self::due(id, operation),
             Wait::Call(call) if is_cancelled && call.may_continue() => {
                 at_once(Source::Callee).filter(|_| !operation.is_cancelled)
             }

@@ -31,15 +31,21 @@ impl OpenOperation {
         let Some(standing) = standing else { return };
         self.membership = standing.membership;
         self.is_cancel_requested = standing.is_cancel_requested;
-        if let Wait::Scope(scope) = &mut self.wait {
-            scope.is_closed = standing.is_closed;
+        match &mut self.wait {
+            Wait::Scope(scope) => scope.is_closed = standing.is_closed,
+            Wait::Step(step) => {
+                step.has_undo = standing.has_undo;
+                // An earlier version may have opened it with a limit, and without the undo.
+                step.give_up_after.take_if(|_| standing.has_undo);
+            }
+            _ => {}
         }
     }
 
     /// Whether it is a step or a call that can still be kept from having an effect.
     fn is_preventable(&self) -> bool {
         match &self.wait {
-            Wait::Step(step) => !step.is_running && step.failure.is_none(),
+            Wait::Step(step) => !step.is_under_way(),
             Wait::Call(call) => call.sent.is_none() && call.answered_at.is_none(),
             Wait::Sleep { .. } | Wait::Receive { .. } | Wait::Scope(_) => false,
         }
@@ -172,6 +178,7 @@ impl Workflow {
 
     /// The same for the workflow's own scope and these operations.
     pub(super) fn adopt_standings(&mut self, ids: &[OperationId], history: &History) {
+        self.has_undos = history.has_undos;
         if history.operation(WORKFLOW_SCOPE).is_none() {
             self.operations.remove(&WORKFLOW_SCOPE);
         } else if !self.operations.contains_key(&WORKFLOW_SCOPE) {

@@ -41,7 +41,7 @@ fn find_plain_result(outcome: &wit::Outcome) -> Option<&str> {
     }
 }
 
-fn to_document(document: Option<Document>) -> Option<wit::Document> {
+pub(super) fn to_document(document: Option<Document>) -> Option<wit::Document> {
     document.map(|document| wit::Document { content_type: document.content_type, body: document.body.0.into() })
 }
 

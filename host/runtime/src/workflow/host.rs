@@ -112,6 +112,15 @@ impl wit::Host for RunState {
         self.collect_request(request)
     }
 
+    fn add_note(&mut self, id: u32, note: wit::Note) -> Result<()> {
+        self.collect_note(id, note)
+    }
+
+    fn get_undo(&mut self) -> Result<Option<wit::UndoTry>> {
+        let result = self.input.step.as_ref().and_then(|step| step.undone_result.clone());
+        Ok(result.map(|value| wit::UndoTry { value: convert::to_document(value) }))
+    }
+
     fn open_step(&mut self, id: u32, scope: u32, name: String) -> Result<()> {
         self.collect_request(wit::Request::Open(wit::OperationRequest {
             member: wit::Membership { id, scope, cancellable: true },
@@ -205,7 +214,7 @@ impl RunState {
         self.begin_section(Section::Function, moment.input, moment.at, clock);
         self.sink.set_muted(moment.is_replay);
         if let Some(workflow) = &mut self.workflow {
-            workflow.ledger.note_outcome(id);
+            workflow.ledger.note_outcome(id, &resolution);
             if let Resolution::Failed(problem) = &resolution {
                 workflow.outcome_data.clone_from(&problem.data);
             }

@@ -16,7 +16,7 @@ use super::{
     pipe::Pipe,
     wire::{Options, Output, Progress, Reply, Run, RunResult, Task},
 };
-use crate::{Problem, Warnings};
+use crate::Problem;
 
 /// The name of a host's endpoint and queue, as in [`CONFIG`](super::CONFIG).
 pub(super) const ENDPOINT: &str = "sprag-test-host";
@@ -30,8 +30,6 @@ pub(super) struct Client {
     pub engine: Mutex<Option<Engine>>,
     /// The workflows that have started, by their numbers.
     pub starts: Mutex<Vec<Start>>,
-    /// About the functions' requests, for the next report.
-    pub warnings: Mutex<Warnings>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -43,14 +41,7 @@ pub(super) struct Start {
 
 impl Client {
     pub(super) fn new(pipe: Arc<Pipe>) -> Self {
-        Self {
-            pipe,
-            is_scenario: false,
-            options: Mutex::default(),
-            engine: Mutex::default(),
-            starts: Mutex::default(),
-            warnings: Mutex::default(),
-        }
+        Self { pipe, is_scenario: false, options: Mutex::default(), engine: Mutex::default(), starts: Mutex::default() }
     }
 
     pub(super) fn for_scenario(pipe: Arc<Pipe>, body_limit: usize) -> Self {

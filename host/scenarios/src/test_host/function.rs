@@ -26,8 +26,9 @@ use sprag_runtime::{
 
 use super::{
     client::Client,
-    effects, requests,
-    wire::{self, Message, Outcome, Reply, Run, Task},
+    effects,
+    requests::{self, FunctionRequest},
+    wire::{self, Message, Outcome, Reply, Run, Task, UndoTry},
 };
 
 /// The kind of a panic in Rust. The step is tried again, as after a component's trap.
@@ -93,13 +94,18 @@ impl RelayedFunction {
         if let Some(submitted) = requests {
             return Ok(requests::to_commands(submitted)?);
         }
+        if added_requests.iter().any(FunctionRequest::ends_wait) {
+            self.ledger.note_wait_end();
+        }
         requests::to_commands(added_requests)?.into_iter().for_each(|command| self.ledger.add(command));
-        let TaskEnd::Respond { commands, warning } = self.ledger.end_task() else {
-            let task = Task::Resume { id: WORKFLOW_SCOPE, outcome: Outcome::Returned(None), error_data: None };
-            return self.collect_response(task, moment);
-        };
-        self.client.warnings.lock().extend(warning.filter(|_| !moment.is_replay));
-        Ok(commands)
+        match self.ledger.end_task() {
+            TaskEnd::Respond(commands) => Ok(commands),
+            TaskEnd::Invalid(text) => Err(Failure::new(kind::INVALID, text).into()),
+            TaskEnd::Conclude => {
+                let task = Task::Resume { id: WORKFLOW_SCOPE, outcome: Outcome::Returned(None), error_data: None };
+                self.collect_response(task, moment)
+            }
+        }
     }
 
     fn check_sizes(&self, commands: &[Command]) -> Result<(), Failure> {
@@ -169,6 +175,7 @@ impl WorkflowFunction for RelayedFunction {
     }
 
     async fn resume(&mut self, moment: Moment, id: OperationId, resolution: Resolution<Signal>) -> Response {
+        self.ledger.note_outcome(id, &resolution);
         let error_data = if let Resolution::Failed(problem) = &resolution { problem.data.clone() } else { None };
         let outcome = match resolution {
             Resolution::Returned(value) => Outcome::Returned(value.map(Into::into)),
@@ -177,7 +184,6 @@ impl WorkflowFunction for RelayedFunction {
             Resolution::Failed(problem) => Outcome::Failed(problem.into()),
             Resolution::Cancelled(reason) => Outcome::Cancelled(reason),
         };
-        self.ledger.note_outcome(id);
         self.run_function(Task::Resume { id, outcome, error_data }, &moment).await
     }
 
@@ -186,7 +192,17 @@ impl WorkflowFunction for RelayedFunction {
         let name = input.step.as_ref().map(|step| step.name.clone()).unwrap_or_default();
         let workflow = input.session.as_ref().and_then(|it| self.client.find_workflow(it, &input.event_type));
         let attempt = input.attempt;
-        let task = |crashes| Task::RunStep { id, key: key.clone(), name: name.clone(), attempt, workflow, crashes };
+        let result = input.step.as_ref().and_then(|step| step.undone_result.clone());
+        let undo = result.map(|value| UndoTry { value: value.map(Into::into) });
+        let task = |crashes| Task::RunStep {
+            id,
+            key: key.clone(),
+            name: name.clone(),
+            attempt,
+            workflow,
+            crashes,
+            undo: undo.clone(),
+        };
         let crashes = attempt == 1 && self.client.options.lock().crash_steps;
         if crashes && let Err(end) = self.try_step(task(true), &input, now).await {
             return to_step_failure(end, None);

@@ -165,8 +165,7 @@ impl Messenger {
             }
             (None, _) => End::Done,
         };
-        let mut warnings = take(&mut simulator.probe.journal.lock().warnings);
-        warnings.append(&mut self.client.warnings.lock());
+        let warnings = take(&mut simulator.probe.journal.lock().warnings);
         Ok(Report {
             warnings,
             result: result.into(),

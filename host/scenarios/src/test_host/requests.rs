@@ -32,12 +32,40 @@ impl From<workflow::Document> for Document {
 #[serde(tag = "tag", content = "val", rename_all = "kebab-case")]
 pub(super) enum FunctionRequest {
     Open(Opening),
-    OpenScope { member: Member, timeout: Option<u64> },
-    CloseScope { id: OperationId, failed: bool },
+    OpenScope {
+        member: Member,
+        timeout: Option<u64>,
+    },
+    CloseScope {
+        id: OperationId,
+        failed: bool,
+    },
     Cancel(OperationId),
     Drop(OperationId),
     SetStatus(Option<Document>),
     End(Ending),
+    /// As passed to `add-note`.
+    Note {
+        id: OperationId,
+        note: Note,
+    },
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Note {
+    HasUndo,
+    ScopeFailed,
+    DropUndos,
+    BodyHasOpened,
+    WaitEnded,
+}
+
+impl FunctionRequest {
+    /// Only the ledger needs to know that.
+    pub(super) fn ends_wait(&self) -> bool {
+        matches!(self, Self::Note { note: Note::WaitEnded, .. })
+    }
 }
 
 #[derive(Deserialize)]
@@ -94,6 +122,13 @@ pub(super) fn to_commands(requests: Vec<FunctionRequest>) -> Result<Vec<Command>
             FunctionRequest::Drop(id) => commands.push(Command::Abandon(id)),
             FunctionRequest::SetStatus(status) => commands.push(Command::SetStatus(status.map(Into::into))),
             FunctionRequest::End(ending) => commands.push(Command::End(to_ending(ending))),
+            FunctionRequest::Note { id, note } => commands.extend(match note {
+                Note::HasUndo => Some(Command::DeclareUndo(id)),
+                Note::ScopeFailed => Some(Command::UndoScope(id)),
+                Note::DropUndos => Some(Command::DropUndos(id)),
+                Note::BodyHasOpened => Some(Command::NoteBody(id)),
+                Note::WaitEnded => None,
+            }),
         }
     }
     Ok(commands)

@@ -128,6 +128,8 @@ pub(super) enum Task {
         attempt: u32,
         workflow: Option<usize>,
         crashes: bool,
+        /// For `get-undo`.
+        undo: Option<UndoTry>,
     },
     /// A message for a plain handler.
     Handle {
@@ -135,6 +137,11 @@ pub(super) enum Task {
         attempt: u32,
         delivery_count: u32,
     },
+}
+
+#[derive(Clone, Serialize)]
+pub(super) struct UndoTry {
+    pub value: Option<Document>,
 }
 
 #[derive(Clone, Serialize)]
@@ -153,7 +160,7 @@ pub(super) struct Reply {
     pub result: RunResult,
     /// `handle` has returned this failure. Otherwise the client has imposed it, as for an exceeded limit.
     pub is_raised: bool,
-    /// As passed to `add-request`.
+    /// As passed to `add-request` and `add-note`.
     #[serde(default)]
     pub added_requests: Vec<FunctionRequest>,
     /// As passed to `submit`.

@@ -6,11 +6,14 @@ use sprag_core::{
     format::FormatConfig,
     ids::Digest,
     run::End,
-    workflow::{Command, Entry, History, JournalPosition, Mismatch, Operation, OperationId, ReplayCheck, Workflow},
+    workflow::{
+        Command, Entry, History, JournalPosition, Mismatch, Operation, OperationId, Recipient, ReplayCheck, Resolution,
+        Undos, Workflow, undo_id,
+    },
 };
 use sprag_runtime::{
     RunInput,
-    workflow::{FunctionCheckpoint, Moment, Response, WorkflowFunction},
+    workflow::{FunctionCheckpoint, Moment, Response, Signal, WorkflowFunction},
 };
 
 use super::{
@@ -20,18 +23,22 @@ use super::{
 };
 use crate::handlers::Handler;
 
+/// For how many of the next undos a replay saves checkpoints.
+const UNDOS_PER_REPLAY: u32 = 64;
+
 pub(super) struct Instance {
     pub(super) function: Box<dyn WorkflowFunction>,
     /// Has the start message, and the services of the current delivery.
     pub(super) input: Arc<RunInput>,
     pub(super) history: History,
+    pub(super) undos: Undos,
     /// The function's response to the last entry, if the journal does not have it yet.
     pub(super) unrecorded: Option<Response>,
     /// The journal that it has seen. `None` if the instance cannot be used in another turn.
     position: Option<JournalPosition>,
-    /// The steps that its last response has opened, until they have a checkpoint.
+    /// The steps that its last response has opened, and the undos that it has declared, until they have a checkpoint.
     new_steps: Vec<OperationId>,
-    /// For each open step, the function's state after the response that opened it.
+    /// For each open step, the function's state after the response that opened it. An undo has its operation's.
     pub(super) checkpoints: BTreeMap<OperationId, Arc<dyn FunctionCheckpoint>>,
     /// It has got no checkpoint for some steps while it held others.
     pub(super) has_lacked_room: bool,
@@ -43,7 +50,7 @@ pub(super) enum Purpose<'a> {
     Continue,
     /// Optionally with another entry at one position.
     Check(Option<&'a (u64, Entry)>),
-    /// It stops after the response that opens this step, which has no checkpoint.
+    /// It stops after the response that opens this operation, whose try or undo has no checkpoint.
     Step(OperationId),
 }
 
@@ -97,6 +104,7 @@ impl Instance {
             function,
             input: Arc::default(),
             history: History::default(),
+            undos: Undos::default(),
             unrecorded: None,
             position: None,
             new_steps: Vec::new(),
@@ -105,16 +113,21 @@ impl Instance {
         }
     }
 
+    /// Whether it would respond to further outcomes exactly as a replay would.
+    pub(super) fn can_continue(&self) -> bool {
+        self.undos.has_function_ended() || self.function.can_continue()
+    }
+
     /// Notes that the instance has seen all of this journal.
     pub(super) fn set_position(&mut self, workflow: &Workflow) {
         self.position = Some(JournalPosition::of(workflow));
-        self.checkpoints.retain(|id, _| workflow.step(*id).is_some());
+        self.checkpoints.retain(|id, _| needs_checkpoint(*id, workflow));
     }
 
     /// Gives a checkpoint to the steps of the last response that can still be tried.
     pub(super) async fn save_checkpoint(&mut self, workflow: &Workflow) -> Result<(), WorkflowError> {
         let mut steps = take(&mut self.new_steps);
-        steps.retain(|id| workflow.step(*id).is_some());
+        steps.retain(|id| needs_checkpoint(*id, workflow));
         if steps.is_empty() {
             return Ok(());
         }
@@ -132,13 +145,32 @@ impl Instance {
         self.save_checkpoint(workflow).await
     }
 
-    pub(super) fn note_response(&mut self, response: &Response) {
+    /// Responds to the outcome that has this position in the journal.
+    pub(super) async fn resume(
+        &mut self,
+        moment: Moment,
+        id: OperationId,
+        resolution: Resolution<Signal>,
+        position: u64,
+        workflow: &Workflow,
+    ) -> Response {
         self.new_steps.clear();
-        for command in response.iter().flatten() {
-            if let Command::Open(id, Operation::Step { .. }) = command {
-                self.new_steps.push(*id);
+        match self.undos.route(id, resolution, workflow.has_function_ended_by(position)) {
+            Recipient::Host(response) => Ok(response?),
+            Recipient::Function(id, resolution) => {
+                let commands = self.function.resume(moment, id, resolution).await?;
+                self.take_response(commands, workflow)
             }
         }
+    }
+
+    fn take_response(&mut self, commands: Vec<Command>, workflow: &Workflow) -> Response {
+        self.new_steps.extend(commands.iter().filter_map(|command| match command {
+            Command::Open(id, Operation::Step { .. }) => Some(*id),
+            Command::DeclareUndo(id) => Some(undo_id(*id)),
+            _ => None,
+        }));
+        Ok(self.undos.follow(commands, workflow)?)
     }
 
     /// Brings a kept instance to the end of the journal. `None` if that takes a replay from the start.
@@ -162,7 +194,7 @@ impl Instance {
         workflow: &Workflow,
         delivery: &RunInput,
     ) -> Result<bool, WorkflowError> {
-        let Some(position) = self.position.take().filter(|_| self.function.can_continue()) else { return Ok(false) };
+        let Some(position) = self.position.take().filter(|_| self.can_continue()) else { return Ok(false) };
         let Some(entries) = records.entries_after(workflow, position.entries).await? else { return Ok(false) };
         if !position.leads_to(&entries, workflow) {
             return Ok(false);
@@ -174,7 +206,7 @@ impl Instance {
             Ok(ControlFlow::Continue(())) if check.finish().is_ok() => {}
             _ => return Ok(false),
         }
-        Ok(self.function.can_continue())
+        Ok(self.can_continue())
     }
 
     async fn follow_all(
@@ -230,16 +262,16 @@ impl Instance {
                     if !workflow.restricts_random_bytes {
                         self.function.allow_random_bytes();
                     }
-                    self.function.start(moment, workflow.random_seed()).await
+                    let response = self.function.start(moment, workflow.random_seed()).await;
+                    response.and_then(|commands| self.take_response(commands, workflow))
                 }
                 Entry::Finished { id, at, resolution, .. } => {
                     let resolution =
                         resolution.convert(|signal| inputs::restore(signal, delivery, formats).map(Box::new))?;
                     let moment = Moment { input: Arc::clone(&self.input), at, is_replay };
-                    self.function.resume(moment, id, resolution).await
+                    self.resume(moment, id, resolution, position, workflow).await
                 }
             };
-            self.note_response(&response);
             match response {
                 Err(error) if matches!(error.end, End::Transient { .. }) => return Err(error.into()),
                 response if is_new => {
@@ -256,6 +288,10 @@ impl Instance {
         }
         Ok(Ok(ControlFlow::Continue(())))
     }
+}
+
+fn needs_checkpoint(id: OperationId, workflow: &Workflow) -> bool {
+    workflow.step(id).is_some() || workflow.is_about_to_undo(id, UNDOS_PER_REPLAY)
 }
 
 /// The instance that a workflow keeps between its turns.

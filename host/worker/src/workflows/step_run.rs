@@ -2,13 +2,23 @@
 
 use std::sync::Arc;
 
-use sprag_core::{time::Timestamp, workflow::StepTicket};
+use sprag_core::{
+    time::Timestamp,
+    workflow::{OperationId, StepTicket, undone_id},
+};
 use sprag_runtime::{RunInput, StepInput};
 
 use super::{replay::Instance, services::WorkflowServices, tries::EndedTry};
 
-/// `start` has the workflow's start message.
-pub(super) fn input_for(ticket: &StepTicket, start: &RunInput, delivery: &RunInput) -> RunInput {
+/// The operation whose opening has given the function this try's code.
+pub(super) fn find_opening(ticket: &StepTicket) -> OperationId {
+    undone_id(ticket.due.id).unwrap_or(ticket.due.id)
+}
+
+/// `instance` is the turn's own.
+pub(super) fn input_for(ticket: &StepTicket, instance: &Instance, delivery: &RunInput) -> RunInput {
+    let id = ticket.due.id;
+    let undone_result = instance.undos.result_for(id);
     let name = ticket.name.strip_prefix("step ").unwrap_or(&ticket.name).to_owned();
     RunInput {
         attempt: ticket.number,
@@ -16,8 +26,8 @@ pub(super) fn input_for(ticket: &StepTicket, start: &RunInput, delivery: &RunInp
         id_seed: Some(ticket.seed.clone()),
         trace: delivery.trace.clone().or_else(|| delivery.message.trace()),
         record_success: delivery.record_success,
-        step: Some(Arc::new(StepInput { id: ticket.due.id, name, timeout: ticket.timeout })),
-        ..start.clone()
+        step: Some(Arc::new(StepInput { id, name, timeout: ticket.timeout, undone_result })),
+        ..RunInput::clone(&instance.input)
     }
 }
 
@@ -33,7 +43,7 @@ pub(super) async fn run(
     let start = Arc::clone(&instance.input);
     let began = services.now(&start).max(earliest);
     let function = &mut instance.function;
-    let result = function.run_step(input, began, ticket.due.id, ticket.key.clone()).await;
+    let result = function.run_step(input, began, find_opening(ticket), ticket.key.clone()).await;
     let ended = services.now(&start).max(began);
     EndedTry { result, began, ended, is_local: function.was_try_local(), recording: function.take_recording() }
 }

@@ -86,7 +86,7 @@ _workflow = _add_interface(
     "workflow",
     "_workflow_instance",
     "declare describe_error error_data get_progress report_progress get_step_progress get_task add_request "
-    "set_step_result",
+    "add_note get_undo set_step_result",
     Document="content_type body",
     Step="name give_up_after cancellable",
     Receive="event_types timeout",
@@ -98,6 +98,7 @@ _workflow = _add_interface(
     StepLimits="timeout max_attempts",
     StepProgress="step attempt value",
     StepTry="id key",
+    UndoTry="value",
     Membership="id scope cancellable",
     OperationRequest="member operation arguments key limits",
     ScopeRequest="member timeout",
@@ -106,6 +107,8 @@ _workflow = _add_interface(
 )
 Phase = Enum("Phase", "RUNNING COMPLETED CANCELLED FAILED", start=0)
 _workflow.Phase = Phase
+Note = Enum("Note", "HAS_UNDO SCOPE_FAILED DROP_UNDOS BODY_HAS_OPENED WAIT_ENDED", start=0)
+_workflow.Note = Note
 _add_variant(_workflow, "Operation", "Step Sleep Receive Call")
 _add_variant(_workflow, "Ending", "Returned Discarded Restarted", empty="Cancelled")
 _add_variant(_workflow, "Outcome", "Returned Received Failed Cancelled", empty="Elapsed")

@@ -89,6 +89,7 @@ impl TurnRun {
         let resolution = match &due.source {
             Source::CancelRequest => return Ok(Next::Enter(self.cancel_scope(&due))),
             Source::Timer if self.turn.workflow.scope(due.id).is_some() && self.may_fire(&due) => {
+                self.history.check_scope_is_used(due.id, &[])?;
                 return Ok(Next::Enter(self.cancel_scope(&due)));
             }
             Source::Callee => return Ok(Next::Enter(self.cancel_callees(context))),
@@ -217,6 +218,7 @@ impl TurnRun {
     ) -> Result<Vec<Command>, FunctionError> {
         let commands = response?;
         self.turn.check(&commands, offer.map(|offer| offer.due.id))?;
+        self.history.check_closed_scopes(&commands)?;
         Ok(commands)
     }
 

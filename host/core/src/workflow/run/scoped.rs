@@ -60,6 +60,7 @@ impl TurnRun {
         }
         if let Some(step) = self.turn.step_mut(offer.due.id) {
             step.failure = None;
+            step.is_settled = true;
         }
         self.progress = self.progress.max(if offer.due.is_try() { Progress::Tried } else { Progress::Repeatable });
         true
@@ -83,7 +84,7 @@ impl TurnRun {
     /// A failed workflow that is cancelled, and raises the same error again, has nothing left to run. That does not
     /// hold if a shielded operation has failed again, or if a resubmission can still repair its recorded failure.
     pub(super) fn conclude_if_repeated(&mut self, offer: Option<&Offer>, error: &FunctionError) -> bool {
-        let workflow = &mut self.turn.workflow;
+        let workflow = &self.turn.workflow;
         let is_same = error.raised.is_some()
             && workflow
                 .raised_error
@@ -95,11 +96,34 @@ impl TurnRun {
         let awaits_repair = error.failure().is_some_and(|error| {
             self.history.failures.iter().any(|failure| !failure.is_cancellable && failure.is_retractable_by(&error))
         });
-        let is_over =
-            workflow.is_interrupted && is_same && !has_new_failure && !awaits_repair && !workflow.has_running_steps();
-        let Some(cancellation) = workflow.cancellation.as_mut().filter(|_| is_over) else { return false };
+        let is_repeated = workflow.is_interrupted && is_same;
+        let is_over = if workflow.has_undos {
+            self.leaves_only_undos(offer, error, is_repeated)
+        } else {
+            is_repeated && !has_new_failure && !awaits_repair
+        };
+        let is_over = is_over && !self.turn.workflow.has_running_steps();
+        let Some(cancellation) = self.turn.workflow.cancellation.as_mut().filter(|_| is_over) else { return false };
         cancellation.is_concluding = true;
+        if let Some(Offer { due, resolution: Resolution::Failed(problem) }) = offer.filter(|it| it.due.is_try()) {
+            self.turn.keep_failure(due.id, problem.clone());
+            self.progress = Progress::Tried;
+        }
         true
+    }
+
+    /// The same for a function that has declared undos. It shields the work that cannot be undone, so the failure of a
+    /// shielded operation is what calls for them. Only one that it has opened after its cancellation needs a repair.
+    fn leaves_only_undos(&self, offer: Option<&Offer>, error: &FunctionError, is_repeated: bool) -> bool {
+        let workflow = &self.turn.workflow;
+        let is_final = match offer.filter(|offer| matches!(offer.resolution, Resolution::Failed(_))) {
+            Some(Offer { due, .. }) => {
+                workflow.operations.get(&due.id).is_some_and(|it| workflow.is_shielded(it))
+                    && !self.history.follows_cancellation(due.id)
+            }
+            None => is_repeated,
+        };
+        is_final && error.raised.is_some() && !self.history.has_failed_compensation
     }
 
     /// The signal on which a dismissed function has failed counts as received.
@@ -118,10 +142,14 @@ impl TurnRun {
         Next::Enter(self.conclude(context))
     }
 
-    /// Ends the workflow once its callees have ended.
+    /// Ends the workflow once its callees have ended and its undos have run.
     pub(super) fn conclude(&mut self, context: &dyn TurnContext) -> Stage {
         self.is_spent = true;
         self.progress = self.progress.max(Progress::Repeatable);
+        if self.turn.workflow.has_undos {
+            self.turn.end_function();
+            return Stage::Close;
+        }
         self.turn.cancel_calls();
         self.turn.dismiss_obstacles(context.seal());
         if self.turn.workflow.has_cancelled_callee() { Stage::Close } else { self.end_interrupted(context) }

@@ -12,6 +12,7 @@ use crate::{
     workflow::{
         agenda::Due,
         protocol::{Document, Operation, OperationId, Resolution},
+        undo::undone_id,
     },
 };
 
@@ -25,8 +26,9 @@ impl TurnRun {
     pub(super) fn try_step(&mut self, due: Due, context: &dyn TurnContext) -> Next {
         let workflow = &self.turn.workflow;
         let has_others = workflow.operations.values().filter(|it| it.scope().is_none()).nth(1).is_some();
-        // A try sees the variables as they were after the step's opening, which takes another instance.
-        let has_moved_on = !self.history.has_just_opened(due.id);
+        // A try sees the variables as they were after the step's opening, which takes another instance. An undo sees
+        // them as its operation did.
+        let has_moved_on = !self.history.has_just_opened(due.id) || undone_id(due.id).is_some();
         let is_ahead = self.progress != Progress::None;
         if is_ahead && (has_others || has_moved_on || !workflow.has_only_local_work() || !context.may_run_ahead()) {
             return Next::Enter(Stage::Save);

@@ -87,6 +87,7 @@ impl TurnRun {
     ) -> Result<Stage, Failure> {
         let checked = response.and_then(|commands| {
             unwinding.turn.check(&commands, Some(offer.due.id))?;
+            unwinding.history.check_closed_scopes(&commands)?;
             self.check_cancelled_rounds(&unwinding, &commands)?;
             Ok(commands)
         });
@@ -95,7 +96,7 @@ impl TurnRun {
             Err(error) => {
                 let stage = self.function_failed(unwinding.cause, error, context)?;
                 // The function never runs again, so no later turn would find what it has opened on the way.
-                if self.turn.workflow.is_concluding() {
+                if self.turn.workflow.is_concluding() || self.turn.workflow.has_function_ended_by(u64::MAX) {
                     self.turn.take_unshielded_from(unwinding.turn);
                 }
                 Ok(stage)

@@ -2,7 +2,7 @@
 
 use std::{future::pending, pin::pin, sync::Arc};
 
-use sprag_core::workflow::{Event, RunningSteps, StepTicket, Turn, TurnContext as _, TurnRun, Workflow};
+use sprag_core::workflow::{Event, RunningSteps, StepTicket, Turn, TurnContext as _, TurnRun, Workflow, undone_id};
 use sprag_runtime::{RunInput, workflow::FunctionCheckpoint};
 use tokio::time::sleep;
 
@@ -15,6 +15,9 @@ use crate::workflows::{
     tries::{TaskResult, Try},
     turn_access::{MIN_TURN, TurnAccess},
 };
+
+/// The undo of an earlier operation than this replays the journal by itself.
+const MIN_REPLAYED_FOR_UNDOS: u32 = 32;
 
 /// Where a try gets the function's state from.
 enum Source {
@@ -101,7 +104,7 @@ impl Driver<'_> {
                 Some(checkpoint) => Source::Checkpoint(Arc::clone(checkpoint)),
                 None => Source::Replay(Arc::clone(record.get_or_insert_with(|| Arc::new(workflow.clone())))),
             };
-            let input = RunInput { request_gate: None, ..step_run::input_for(ticket, &instance.input, self.delivery) };
+            let input = RunInput { request_gate: None, ..step_run::input_for(ticket, instance, self.delivery) };
             if !self.start_try(ticket.clone(), input, source, run.turn())? {
                 break;
             }
@@ -110,11 +113,16 @@ impl Driver<'_> {
     }
 
     /// If the instance had no room for the checkpoints of these steps, one replay saves those of the steps that remain.
+    /// It also saves those of the next undos, each of which would otherwise replay a long journal.
     async fn prepare_checkpoints(&mut self, workflow: &Workflow, tickets: &[&StepTicket]) -> Result<(), WorkflowError> {
         let instance = self.instance.as_mut().ok_or_else(not_loaded)?;
         instance.save_checkpoint(workflow).await?;
-        let lacks_one = tickets.iter().any(|ticket| !instance.checkpoints.contains_key(&ticket.due.id));
-        if lacks_one && instance.has_lacked_room && !workflow.journal.is_behind {
+        let is_worth_replay = |id| match undone_id(id) {
+            Some(undone) => undone >= MIN_REPLAYED_FOR_UNDOS,
+            None => instance.has_lacked_room,
+        };
+        let mut ids = tickets.iter().map(|ticket| ticket.due.id);
+        if ids.any(|id| !instance.checkpoints.contains_key(&id) && is_worth_replay(id)) && !workflow.journal.is_behind {
             self.replay(workflow).await?;
             self.instance.as_mut().ok_or_else(not_loaded)?.save_checkpoint(workflow).await?;
         }
@@ -166,7 +174,8 @@ impl Driver<'_> {
                     copy
                 }
                 Source::Replay(workflow) => {
-                    replay(services.records(), &workflow, function, &delivery, Purpose::Step(ticket.due.id)).await??
+                    let purpose = Purpose::Step(step_run::find_opening(&ticket));
+                    replay(services.records(), &workflow, function, &delivery, purpose).await??
                 }
             };
             if let Some(limiter) = services.config.limiter.as_ref().filter(|_| !has_permit) {
