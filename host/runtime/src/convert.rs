@@ -290,7 +290,7 @@ mod tests {
                 ..Decoded::default()
             }),
             event_type: "Shop.Order".into(),
-            ..crate::input::nothing()
+            ..RunInput::default()
         };
         for (claims, event_type) in [
             ("subject", "subject"),

@@ -51,7 +51,7 @@ use crate::{
     ends::{self, Came, Stop},
     engine::Runtime,
     http::{Http, Outbound},
-    input::{RunInput, RunOutput, nothing},
+    input::{RunInput, RunOutput},
     instances::{IdleHolder, Kept, Key, Live, Restored},
     log::{Pipe, Sink, Stdio},
     recording::{Redactor, SecretMask},
@@ -386,7 +386,7 @@ impl Handler {
 
     /// Runs the handler on one message. A query waits for its turn first; its time limit counts from then.
     pub async fn run(&self, input: RunInput) -> RunOutput {
-        if input.speculative && !self.can_run_ahead() {
+        if input.is_speculative() && !self.can_run_ahead() {
             return RunOutput::aborted(Duration::ZERO);
         }
         if self.is_service() {
@@ -394,7 +394,7 @@ impl Handler {
         }
         let input = Arc::new(input);
         let _running = Running::begin(&self.running);
-        if !input.is_query {
+        if !input.is_query() {
             return self.run_in_turn(input).await;
         }
         let _query_turn = self.runtime.inner.query_turns.acquire().await;
@@ -565,8 +565,7 @@ impl Handler {
     fn describe_blocking(&self) -> Result<(Vec<String>, Vec<Definition>), String> {
         let executor =
             tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(|error| error.to_string())?;
-        let mut store =
-            self.store(Arc::new(nothing()), RunClock::start(DESCRIBE_TIME)).map_err(|stop| stop.to_string())?;
+        let mut store = self.store(Arc::default(), RunClock::start(DESCRIBE_TIME)).map_err(|stop| stop.to_string())?;
         let described = executor.block_on(async {
             tokio::time::timeout(DESCRIBE_TIME, async {
                 let exports = self.instantiate(&mut store).await?;

@@ -128,7 +128,7 @@ impl Http {
 
     pub(crate) fn begin(&mut self, input: &RunInput, clock: &Arc<RunClock>) {
         let limits = &self.calls.shared.config.limits;
-        let memos = input.memos.as_ref().filter(|_| input.environment.is_none() && !input.speculative);
+        let memos = input.memos.as_ref().filter(|_| input.environment.is_none() && !input.is_speculative());
         self.calls.run = Some(Run {
             trace: input.trace.clone().or_else(|| input.message.trace()),
             clock: Arc::clone(clock),

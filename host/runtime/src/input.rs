@@ -57,10 +57,7 @@ pub struct RunInput {
     pub trace: Option<Trace>,
     /// The queue or subscription that the endpoint reads.
     pub source_entity: EntityName,
-    /// Earlier messages of the session are uncommitted, so the run is aborted before its first external call.
-    pub speculative: bool,
-    /// The run is a query: it shares no instance with messages, and fails at its first write. SQL is the caller's to restrict.
-    pub is_query: bool,
+    pub mode: RunMode,
     /// Also record a run that succeeds.
     pub record_success: bool,
     /// Moves the handler's wall clock to the clock that decides when its scheduled messages are due.
@@ -71,10 +68,19 @@ pub struct RunInput {
     pub request_gate: Option<Arc<RequestGate>>,
     /// Keeps a run that is repeated after a conflict from sending its requests again.
     pub memos: Option<Arc<RunMemos>>,
-    /// Set for a try of a workflow's step.
-    pub step: Option<Arc<StepInput>>,
     /// `None`: a step's reports reach no query.
     pub running_steps: Option<Arc<dyn RunningSteps>>,
+}
+
+#[derive(Clone)]
+pub enum RunMode {
+    Message,
+    /// Earlier messages of the session are uncommitted, so the run is aborted before its first external call.
+    Speculative,
+    /// The run shares no instance with messages, and fails at its first write. SQL is the caller's to restrict.
+    Query,
+    /// A try of a workflow's step.
+    Step(Arc<StepInput>),
 }
 
 /// Replaces a try's progress.
@@ -98,6 +104,18 @@ pub struct StepInput {
 }
 
 impl RunInput {
+    pub fn is_speculative(&self) -> bool {
+        matches!(self.mode, RunMode::Speculative)
+    }
+
+    pub fn is_query(&self) -> bool {
+        matches!(self.mode, RunMode::Query)
+    }
+
+    pub fn step(&self) -> Option<&StepInput> {
+        if let RunMode::Step(step) = &self.mode { Some(step) } else { None }
+    }
+
     /// Lets the memo of this try outlive the delivery that launches it.
     pub fn detach_memo(&mut self) {
         if let Some(shared) = self.memos.take() {
@@ -123,50 +141,43 @@ pub struct PendingRequest<'a> {
 }
 
 impl Default for RunInput {
-    /// An empty message, without state or destinations.
+    /// An empty message, without state or destinations, as for `describe`.
     fn default() -> Self {
-        nothing()
-    }
-}
-
-/// The input of `describe`: there is no message and nothing may be sent.
-pub(crate) fn nothing() -> RunInput {
-    struct Nowhere;
-    impl Destinations for Nowhere {
-        fn check(&self, _: &EntityName) -> Result<(), String> {
-            Err("`describe` cannot send".into())
+        struct Nowhere;
+        impl Destinations for Nowhere {
+            fn check(&self, _: &EntityName) -> Result<(), String> {
+                Err("`describe` cannot send".into())
+            }
         }
-    }
-    RunInput {
-        endpoint: EndpointName::from(""),
-        decoded: Arc::default(),
-        message: Arc::new(Message::default()),
-        message_id: None,
-        event_id: EventId::from(""),
-        event_type: EventType::from(""),
-        session: None,
-        is_ordered: true,
-        enqueued_at: Timestamp::default(),
-        attempt: 0,
-        delivery_count: 1,
-        source: String::new(),
-        id_seed: None,
-        dispatched_at: Timestamp::default(),
-        destinations: Arc::new(Nowhere),
-        state: Arc::new(NoState),
-        sql: None,
-        max_body: 0,
-        trace: None,
-        source_entity: "".into(),
-        speculative: false,
-        is_query: false,
-        request_gate: None,
-        memos: None,
-        step: None,
-        running_steps: None,
-        record_success: false,
-        clock_skew: Default::default(),
-        environment: None,
+        Self {
+            endpoint: EndpointName::from(""),
+            decoded: Arc::default(),
+            message: Arc::new(Message::default()),
+            message_id: None,
+            event_id: EventId::from(""),
+            event_type: EventType::from(""),
+            session: None,
+            is_ordered: true,
+            enqueued_at: Timestamp::default(),
+            attempt: 0,
+            delivery_count: 1,
+            source: String::new(),
+            id_seed: None,
+            dispatched_at: Timestamp::default(),
+            destinations: Arc::new(Nowhere),
+            state: Arc::new(NoState),
+            sql: None,
+            max_body: 0,
+            trace: None,
+            source_entity: "".into(),
+            mode: RunMode::Message,
+            request_gate: None,
+            memos: None,
+            running_steps: None,
+            record_success: false,
+            clock_skew: Default::default(),
+            environment: None,
+        }
     }
 }
 
@@ -179,50 +190,49 @@ pub struct RunOutput {
     /// Empty unless the run ended as done or as a handoff (P3).
     pub unit: UnitOfWork,
     pub took: Duration,
-    /// The end is transient because the store did not answer in the middle of the run: nothing is known of the handler (P6, P22).
-    pub store_failed: bool,
-    /// The end is transient because the host had no memory for the run, which says nothing about the message.
-    pub lacks_memory: bool,
-    /// The end is transient because a service cannot run the job yet.
-    pub is_outage: bool,
+    pub interruption: Option<Interruption>,
     /// The end is not the own answer of a service's job, which may have taken effect.
     pub is_in_doubt: bool,
     /// A service's `once` has returned the result of an earlier run.
     pub is_repeat: bool,
     /// Log lines that were over the limit.
     pub log_dropped: u64,
-    /// The run used HTTP or SQL, or had access to files. If it was speculative, it was aborted first and must be repeated.
+    /// The run used HTTP or SQL, or had access to files.
     pub external: bool,
+}
+
+/// The cause of a transient end that says nothing about the message or its handler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Interruption {
+    /// The store did not answer during the run.
+    Store,
+    /// The host had no memory for the run.
+    Memory,
+    /// A service cannot run the job yet.
+    Outage,
+    /// A speculative run was aborted, and must be repeated after its batch has committed.
+    Batch,
 }
 
 impl RunOutput {
     /// An output without effects.
     pub fn empty(end: End, took: Duration, external: bool) -> Self {
-        Self {
-            end,
-            unit: UnitOfWork::default(),
-            took,
-            store_failed: false,
-            lacks_memory: false,
-            is_outage: false,
-            is_in_doubt: false,
-            is_repeat: false,
-            log_dropped: 0,
-            external,
-        }
+        let unit = UnitOfWork::default();
+        Self { end, unit, took, interruption: None, is_in_doubt: false, is_repeat: false, log_dropped: 0, external }
     }
 
     /// The output of a message that has to wait for its service.
     pub fn waiting(reason: &str, took: Duration) -> Self {
-        Self { is_outage: true, ..Self::empty(End::transient(clip(reason)), took, true) }
+        Self { interruption: Some(Interruption::Outage), ..Self::empty(End::transient(clip(reason)), took, true) }
     }
 
     pub fn without_memory(took: Duration, external: bool) -> Self {
-        Self { lacks_memory: true, ..Self::empty(End::transient(NO_MEMORY), took, external) }
+        Self { interruption: Some(Interruption::Memory), ..Self::empty(End::transient(NO_MEMORY), took, external) }
     }
 
     pub(crate) fn aborted(took: Duration) -> Self {
-        Self::empty(End::transient("the run must wait until earlier messages are committed"), took, true)
+        let end = End::transient("the run must wait until earlier messages are committed");
+        Self { interruption: Some(Interruption::Batch), ..Self::empty(end, took, false) }
     }
 }
 

@@ -78,8 +78,8 @@ pub use self::{
     http::{HttpGrant, RequestGate, SimulatedHttp},
     initialization::mark_initialization,
     input::{
-        Anywhere, Destinations, NoState, PendingRequest, ProgressReporter, ResolvedDestination, RunInput, RunOutput,
-        RunSql, RunningSteps, StateReader, StepInput, Trace, Unavailable,
+        Anywhere, Destinations, Interruption, NoState, PendingRequest, ProgressReporter, ResolvedDestination, RunInput,
+        RunMode, RunOutput, RunSql, RunningSteps, StateReader, StepInput, Trace, Unavailable,
     },
     javascript_stack::add_source_lines,
     memo::RunMemos,

@@ -212,7 +212,7 @@ impl Lines {
             return;
         }
         self.room -= size;
-        if self.input.speculative {
+        if self.input.is_speculative() {
             self.pending.push((level, text.to_owned()));
         } else {
             self.emit(handler, level, text);

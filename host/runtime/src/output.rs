@@ -9,14 +9,14 @@ use sprag_core::{
 
 use crate::{
     ends::{self, Came},
-    input::RunOutput,
+    input::{Interruption, RunOutput},
     run_state::RunState,
 };
 
 impl RunState {
     pub(crate) fn finish_run(&mut self, came: Came, digest: Digest, took: Duration) -> RunOutput {
         let http_failure = self.end_http();
-        if self.external && self.input.speculative {
+        if self.external && self.input.is_speculative() {
             return RunOutput::aborted(took);
         }
         let log_dropped = self.sink.end();
@@ -27,7 +27,7 @@ impl RunState {
         if self.clock.memory.excuse(&end) {
             return RunOutput::without_memory(took, self.external);
         }
-        let store_failed = self.faults.store_failed();
+        let interruption = self.faults.store_failed().then_some(Interruption::Store);
         let needs_recording = self.needs_recording(&end);
         if needs_recording {
             self.recorder.reads(&mut self.work.seen);
@@ -46,6 +46,6 @@ impl RunState {
             failure.explain(&mut end);
         }
         let external = self.external || !self.shared.config.folders.is_empty();
-        RunOutput { unit, store_failed, log_dropped, ..RunOutput::empty(end, took, external) }
+        RunOutput { unit, interruption, log_dropped, ..RunOutput::empty(end, took, external) }
     }
 }

@@ -57,7 +57,7 @@ pub(crate) fn destination(input: &RunInput) -> Result<Destination, String> {
 
 /// The reply-to address that the handler sees in place of `$caller`. A query keeps `$caller`, because it saves nothing.
 pub(crate) fn caller_address(input: &RunInput) -> Option<String> {
-    (call::expects_reply(&input.message) && !input.is_query)
+    (call::expects_reply(&input.message) && !input.is_query())
         .then(|| call::address(&input.endpoint, &input.source, input.session.as_ref()))
 }
 

@@ -259,7 +259,7 @@ impl RunState {
     pub(crate) fn begin_external_call(&mut self) -> wasmtime::Result<()> {
         self.external = true;
         self.clock.memory.note_effects();
-        wasmtime::ensure!(!self.input.speculative, "a speculative run cannot make external calls");
+        wasmtime::ensure!(!self.input.is_speculative(), "a speculative run cannot make external calls");
         Ok(())
     }
 

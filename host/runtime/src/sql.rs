@@ -176,7 +176,7 @@ impl RunState {
             in_savepoint,
             finds_indirect_writes: self.shared.http.is_some()
                 && !self.shared.config.allow_requests_after_writes
-                && !self.input.is_query
+                && !self.input.is_query()
                 && !self.work.sql.has_written,
         };
         let recorded = self.recorder.statement(&statement);

@@ -39,7 +39,7 @@ pub(crate) struct Suspension {
 impl Suspension {
     pub(crate) fn of(state: &RunState) -> Self {
         let memory = state.snapshot.as_ref().map(|snapshot| Arc::clone(&snapshot.memory));
-        let sql = state.input.step.as_ref().and_then(|_| state.input.sql.clone());
+        let sql = state.input.step().and_then(|_| state.input.sql.clone());
         Self { memory, clock: Arc::clone(&state.clock), sql }
     }
 

@@ -153,7 +153,7 @@ impl Handler for ProbedHandler {
 
     async fn run(&self, mut input: RunInput) -> RunOutput {
         let postgres = self.probe.postgres.as_ref();
-        if input.is_query {
+        if input.is_query() {
             return match postgres {
                 Some(postgres) => postgres.run_query(&*self.inner, input).await,
                 None => self.inner.run(input).await,

@@ -19,7 +19,7 @@ use tokio::{sync::watch, time::Instant};
 pub trait Handler: Send + Sync + 'static {
     fn name(&self) -> &HandlerName;
     fn digest(&self) -> Digest;
-    /// Whether it honours [`RunInput::speculative`].
+    /// Whether it honours [`sprag_runtime::RunMode::Speculative`].
     fn can_run_ahead(&self) -> bool {
         false
     }

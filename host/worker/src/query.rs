@@ -19,7 +19,7 @@ use sprag_core::{
 };
 use sprag_macros::async_trait;
 use sprag_runtime::{
-    Environment, RunInput, RunSql, StateReader, Unavailable,
+    Environment, RunInput, RunMode, RunSql, StateReader, Unavailable,
     query::{READ_ONLY, forbidden},
 };
 use sprag_store::snapshot::Snapshot;
@@ -99,10 +99,7 @@ pub async fn run(endpoint: &EndpointConfig, handlers: &dyn Handlers, query: Quer
         max_body: endpoint.max_body,
         trace: query.trace,
         environment: query.environment,
-        is_query: true,
-        request_gate: None,
-        memos: None,
-        step: None,
+        mode: RunMode::Query,
         clock_skew: endpoint.transport.clock_skew(),
         ..RunInput::default()
     };

@@ -6,7 +6,7 @@ use sprag_core::{
     run::{End, StateRead, StateWrite, Version},
     timer::{self, Timer},
 };
-use sprag_runtime::{RunInput, RunOutput};
+use sprag_runtime::{Interruption, RunInput, RunOutput};
 
 use crate::fence::Fence;
 
@@ -30,7 +30,7 @@ pub(crate) async fn check(fence: Fence<'_>, input: &RunInput) -> Result<Option<S
         }
         Err(error) => {
             let end = End::transient(format!("cannot read timer {name:?}: {error}"));
-            return Err(Box::new(RunOutput { store_failed: true, ..not_run(end) }));
+            return Err(Box::new(RunOutput { interruption: Some(Interruption::Store), ..not_run(end) }));
         }
     };
     // The message may have been erased during the read.

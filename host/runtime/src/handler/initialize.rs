@@ -24,7 +24,7 @@ use crate::{
     ends::{self, Came},
     environment::Environment,
     initialization::{EVENT_TYPE, Mark, mark_in},
-    input::{RunInput, nothing},
+    input::RunInput,
     recording::{HttpError, HttpRequest, HttpResponse},
     run_clock::RunClock,
     run_state::{MAX_SNAPSHOT, RunState},
@@ -123,7 +123,7 @@ impl Handler {
                 event_type: EVENT_TYPE.into(),
                 message: Arc::new(Message { body: Body::Data(body.into()), ..Message::default() }),
                 environment: Some(environment.clone()),
-                ..nothing()
+                ..RunInput::default()
             });
             let mut store = self.store(Arc::clone(&input), RunClock::start(TIME))?;
             let came = match tokio::time::timeout(TIME, self.call_initializer(&mut store, &input)).await {

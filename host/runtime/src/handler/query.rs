@@ -33,6 +33,6 @@ impl RunState {
     /// Precedes each write. Traps a query, and a workflow outside a step, so that the handler cannot ignore the error.
     pub(crate) fn forbid_in_query(&self, action: &str) -> wasmtime::Result<()> {
         self.require_step(action)?;
-        if self.input.is_query { Err(wasmtime::Error::new(Stop::ReadOnly(forbidden(action)))) } else { Ok(()) }
+        if self.input.is_query() { Err(wasmtime::Error::new(Stop::ReadOnly(forbidden(action)))) } else { Ok(()) }
     }
 }

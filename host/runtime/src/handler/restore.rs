@@ -13,7 +13,7 @@ use crate::{
     bindings::Everything,
     config::HandlerConfig,
     engine::{Mode, Runtime},
-    input::{RunInput, nothing},
+    input::RunInput,
     instances::Live,
     javascript_stack::Interpreter,
     log::Sink,
@@ -31,7 +31,7 @@ const CANCEL_POLL: Duration = Duration::from_millis(100);
 pub(super) const MAX_RESOURCES: u32 = 1_000;
 
 /// The input of an idle instance.
-static NO_INPUT: LazyLock<Arc<RunInput>> = LazyLock::new(|| Arc::new(nothing()));
+static NO_INPUT: LazyLock<Arc<RunInput>> = LazyLock::new(Arc::default);
 
 impl Handler {
     pub(super) async fn instantiate(&self, store: &mut Store<RunState>) -> Result<Everything> {
@@ -98,7 +98,7 @@ impl Handler {
     }
 
     async fn memory_after_describe(&self) -> Result<Vec<u8>> {
-        let mut store = self.store(Arc::new(nothing()), RunClock::start(self.config().limits.time))?;
+        let mut store = self.store(Arc::default(), RunClock::start(self.config().limits.time))?;
         let errors = match self.instantiate(&mut store).await?.call_describe(&mut store).await {
             Ok(info) => info.event_types,
             Err(error) => store.data().sink.last_words().into_iter().chain([error.root_cause().to_string()]).collect(),

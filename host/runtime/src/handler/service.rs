@@ -56,7 +56,7 @@ impl Handler {
 
     /// A service's jobs go to its workers, and not through [`Handler::run`].
     pub(super) fn refuse_service_run(&self, input: &RunInput) -> RunOutput {
-        let feature = if input.is_query { "answer a query" } else { "run without a worker" };
+        let feature = if input.is_query() { "answer a query" } else { "run without a worker" };
         let end = End::failed(kind::NEEDS_COMPONENT, needs_component(self.name(), feature));
         RunOutput::empty(end, Duration::ZERO, false)
     }

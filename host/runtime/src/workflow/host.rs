@@ -74,7 +74,7 @@ impl wit::Host for RunState {
     }
 
     async fn get_step_progress(&mut self, event_type: String) -> Result<Vec<wit::StepProgress>> {
-        let Some(running) = self.input.running_steps.clone().filter(|_| self.input.is_query) else {
+        let Some(running) = self.input.running_steps.clone().filter(|_| self.input.is_query()) else {
             return Ok(Vec::new());
         };
         let Some(workflow) = self.read_workflow(event_type).await?.filter(Workflow::is_running) else {
@@ -154,7 +154,7 @@ impl wit::Host for RunState {
 }
 
 fn list_try(input: &RunInput) -> Option<ProgressReporter> {
-    let step = input.step.as_ref()?;
+    let step = input.step()?;
     Some(input.running_steps.as_ref()?.add(RunningStep {
         workflow: input.event_type.clone(),
         id: step.id,

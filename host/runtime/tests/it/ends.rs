@@ -15,7 +15,7 @@ use sprag_core::{
     run::{End, Version},
     time::Timestamp,
 };
-use sprag_runtime::{Handler, HandlerConfig, Limits, RunInput, StateReader, Unavailable};
+use sprag_runtime::{Handler, HandlerConfig, Interruption, Limits, RunInput, StateReader, Unavailable};
 
 use crate::support::*;
 
@@ -143,7 +143,7 @@ async fn time_that_the_store_let_go_by_is_the_stores_fault() {
             eprintln!("{body}: inconclusive, because the first read came late");
             continue;
         }
-        assert!(output.store_failed, "{body} after {answers} answers: {:?}", output.end);
+        assert_eq!(output.interruption, Some(Interruption::Store), "{body} after {answers} answers: {:?}", output.end);
         let End::Transient { text, .. } = &output.end else { panic!("{:?}", output.end) };
         assert!(text.contains("did not respond"), "{text}");
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use sprag_core::run::End;
-use sprag_runtime::{Limits, RunInput};
+use sprag_runtime::{Interruption, Limits, RunInput, RunMode};
 
 use crate::{
     http::Server,
@@ -118,9 +118,9 @@ async fn speculative_runs_queries_and_replays_send_no_forbidden_request() {
     let input = |body: &str| RunInput { event_type: "Conformance".into(), ..input(body) };
     for post in [sent("POST"), started("POST")] {
         let earlier = server.got().len();
-        let aborted = handler.run(RunInput { speculative: true, ..input(&post) }).await;
-        assert!(aborted.external && matches!(aborted.end, End::Transient { .. }), "{aborted:?}");
-        let (_, text) = failure(handler.run(RunInput { is_query: true, ..input(&post) }).await.end);
+        let aborted = handler.run(RunInput { mode: RunMode::Speculative, ..input(&post) }).await;
+        assert_eq!(aborted.interruption, Some(Interruption::Batch), "{aborted:?}");
+        let (_, text) = failure(handler.run(RunInput { mode: RunMode::Query, ..input(&post) }).await.end);
         assert!(text.starts_with("a query cannot send an HTTP request other than GET or HEAD"), "{text}");
 
         let recording = record(&handler, input(&post)).await;
@@ -129,7 +129,7 @@ async fn speculative_runs_queries_and_replays_send_no_forbidden_request() {
         assert_eq!(server.got().len(), earlier + 1);
     }
     let get = json!({"steps": [step("GET", &url, json!({}))]}).to_string();
-    assert_eq!(handler.run(RunInput { is_query: true, ..input(&get) }).await.end, End::Done);
+    assert_eq!(handler.run(RunInput { mode: RunMode::Query, ..input(&get) }).await.end, End::Done);
     assert_eq!(server.got().len(), 3);
 }
 

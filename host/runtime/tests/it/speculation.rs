@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sprag_core::run::{End, UnitOfWork};
-use sprag_runtime::{Folder, HandlerConfig, Isolation, RunInput, RunOutput};
+use sprag_runtime::{Folder, HandlerConfig, Interruption, Isolation, RunInput, RunMode, RunOutput};
 
 use crate::{
     http::{Server, handler},
@@ -12,12 +12,13 @@ use crate::{
 };
 
 fn speculative(body: &str) -> RunInput {
-    RunInput { speculative: true, ..input(body) }
+    RunInput { mode: RunMode::Speculative, ..input(body) }
 }
 
 #[track_caller]
 fn assert_aborted(output: RunOutput) {
-    assert!(output.external && matches!(output.end, End::Transient { .. }), "{output:?}");
+    assert_eq!(output.interruption, Some(Interruption::Batch));
+    assert!(matches!(output.end, End::Transient { .. }), "{output:?}");
     assert_eq!(output.unit, UnitOfWork::default());
 }
 
@@ -40,7 +41,7 @@ async fn an_aborted_run_executes_no_statement_and_logs_nothing() {
     let (log, handler, database) = (log(), sql_handler(), Arc::new(FakeDatabase::default()));
     let input = RunInput { sql: Some(database.clone()), ..speculative("SELECT ahead") };
     assert_aborted(handler.run(input.clone()).await);
-    assert!(handler.run(RunInput { speculative: false, ..input }).await.external);
+    assert!(handler.run(RunInput { mode: RunMode::Message, ..input }).await.external);
     assert_eq!((database.statements.lock().len(), log.lines_with("SELECT ahead").len()), (1, 1));
 
     assert_eq!(probe().run(speculative("log not aborted")).await.end, End::Done);

@@ -183,7 +183,7 @@ impl WorkflowFunction for RelayedFunction {
 
     async fn run_step(&mut self, input: RunInput, now: Timestamp, id: OperationId, key: String) -> StepResult {
         self.can_continue = false;
-        let name = input.step.as_ref().map(|step| step.name.clone()).unwrap_or_default();
+        let name = input.step().map(|step| step.name.clone()).unwrap_or_default();
         let workflow = input.session.as_ref().and_then(|it| self.client.find_workflow(it, &input.event_type));
         let attempt = input.attempt;
         let task = |crashes| Task::RunStep { id, key: key.clone(), name: name.clone(), attempt, workflow, crashes };

@@ -21,7 +21,7 @@ impl ReadSite {
     /// `position` counts the run's reads. It stands for keys that no run has read yet.
     pub(super) fn new(input: &RunInput, resource: u64, position: usize) -> Self {
         let event_type = input.event_type.as_str();
-        let step = input.step.as_ref().map(|step| step.name.as_str());
+        let step = input.step().map(|step| step.name.as_str());
         let descriptions = [
             hash((event_type, step, resource)),
             hash((event_type, resource)),

@@ -11,6 +11,7 @@ use sprag_core::{
     run::{End, Version},
 };
 use sprag_engine::{CommitError, Committed, Written, commit_error};
+use sprag_runtime::Interruption;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -39,7 +40,7 @@ pub(super) async fn commit(
 ) -> Result<Step, CommitError> {
     let (endpoint, arrival) = (context.claim.endpoint, context.facts.arrival());
     let output = run.map(|run| &run.output);
-    let is_outage = output.is_some_and(|output| output.is_outage);
+    let is_outage = output.is_some_and(|output| output.interruption == Some(Interruption::Outage));
     let verdict = run.map(|run| verdict_of(&endpoint.config, run));
     if let Some(batch) = context.batch.take_if(|_| !Batch::accepts(&concluded, output))
         && !batch.commit_before(&concluded).await
@@ -85,7 +86,8 @@ pub(super) async fn commit_save(
 }
 
 fn verdict_of(config: &EndpointConfig, run: &Run) -> Verdict {
-    let end = run.summary.observed_end(&run.output.end).filter(|_| !run.output.is_outage);
+    let end =
+        run.summary.observed_end(&run.output.end).filter(|_| run.output.interruption != Some(Interruption::Outage));
     end.map_or(Verdict::Nothing, |end| config.intake.verdict(&end))
 }
 

@@ -5,7 +5,7 @@ use sprag_core::{
     machine::{self, Concluded, Ended, Known},
     run::{End, UnitOfWork},
 };
-use sprag_runtime::RunOutput;
+use sprag_runtime::{Interruption, RunOutput};
 use tracing::warn;
 
 use super::{context::DeliveryContext, finished::Run};
@@ -13,7 +13,7 @@ use super::{context::DeliveryContext, finished::Run};
 /// Moves the run's unit of work into the result. Its recording stays, in case the run is concluded again.
 pub(super) fn conclude(context: &DeliveryContext<'_, '_>, run: &mut Run, attempt: u32) -> Concluded {
     let (endpoint, arrival) = (context.claim.endpoint, context.facts.arrival());
-    let RunOutput { end, unit, took, is_outage, is_in_doubt, .. } = &mut run.output;
+    let RunOutput { end, unit, took, interruption, is_in_doubt, .. } = &mut run.output;
     let rest = UnitOfWork { recording: unit.recording.clone(), ..UnitOfWork::default() };
     let ended = Ended {
         end: end.clone(),
@@ -28,7 +28,7 @@ pub(super) fn conclude(context: &DeliveryContext<'_, '_>, run: &mut Run, attempt
         // The skip, or the wake that commits those tries, is queued behind this message.
         must_park: run.precedes_skip
             || context.claim.step_tries.get().is_some_and(|tries| tries.is_pending_beside(&arrival.message)),
-        is_outage: *is_outage,
+        is_outage: *interruption == Some(Interruption::Outage),
         is_in_doubt: *is_in_doubt,
     };
     let known = Known { now: endpoint.now(), call: context.call(), ..context.known.clone() };

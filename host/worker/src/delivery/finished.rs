@@ -10,7 +10,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_engine::CommitError;
-use sprag_runtime::RunOutput;
+use sprag_runtime::{Interruption, RunOutput};
 use tracing::warn;
 
 use super::context::DeliveryContext;
@@ -41,7 +41,7 @@ pub(super) fn count_for_limits(claim: ClaimContext<'_>, summary: &RunSummary) {
 }
 
 pub(super) fn record_capacity(endpoint: &Endpoint, output: &RunOutput, summary: &RunSummary) {
-    if let Some(end) = summary.observed_end(&output.end).filter(|_| !output.store_failed) {
+    if let Some(end) = summary.observed_end(&output.end).filter(|_| output.interruption != Some(Interruption::Store)) {
         endpoint.capacity.record(&end, output.external);
     }
 }
@@ -159,9 +159,9 @@ impl Run {
 
     /// A failure of the store during the run is treated like a failed commit, so that an outage uses up no deliveries.
     pub(super) fn store_error(&mut self) -> Option<CommitError> {
-        match &self.output.end {
+        match (&self.output.end, self.output.interruption) {
             _ if self.failed_save.is_some() => self.failed_save.take(),
-            End::Transient { text, .. } if self.output.store_failed => Some(CommitError::Unavailable(text.clone())),
+            (End::Transient { text, .. }, Some(Interruption::Store)) => Some(CommitError::Unavailable(text.clone())),
             _ => self.had_sql_conflict().then_some(CommitError::StateConflict),
         }
     }

@@ -11,7 +11,7 @@ use sprag_core::{
     time::Timestamp,
 };
 use sprag_engine::{CommitError, commit_error};
-use sprag_runtime::{RequestGate, RunInput, RunSql, StateReader, waiting};
+use sprag_runtime::{Interruption, RequestGate, RunInput, RunMode, RunSql, StateReader, waiting};
 
 use super::{
     admission,
@@ -148,7 +148,7 @@ async fn execute(
             let running = pin!(runner.run(fence, resources, &mut saver, is_repeated, input));
             match &request_gate {
                 _ if speculative => match tokio::time::timeout(shared_commit::MAX_WAIT, running).await {
-                    Ok((output, summary)) if !output.external => (output, summary),
+                    Ok((output, summary)) if output.interruption != Some(Interruption::Batch) => (output, summary),
                     _ => return Ok(Err(Obstacle::Batch)),
                 },
                 Some(gate) => {
@@ -168,16 +168,17 @@ async fn execute(
         }
     };
 
-    if !end_run(context, &output, &summary).await || output.lacks_memory {
+    let lacks_memory = output.interruption == Some(Interruption::Memory);
+    if !end_run(context, &output, &summary).await || lacks_memory {
         transaction.iter().for_each(|transaction| transaction.end());
         return Ok(Err(match output.end {
             _ if speculative => Obstacle::Batch,
-            End::Transient { text, .. } if output.lacks_memory => Obstacle::Memory(text),
+            End::Transient { text, .. } if lacks_memory => Obstacle::Memory(text),
             _ => Obstacle::Lock,
         }));
     }
     let endpoint = context.claim.endpoint;
-    if !output.is_outage {
+    if output.interruption != Some(Interruption::Outage) {
         count_for_limits(context.claim, &summary);
         record_capacity(endpoint, &output, &summary);
     }
@@ -186,7 +187,8 @@ async fn execute(
     let mut run = Run::new(output, summary, started_at, transaction);
     (run.receipt, run.precedes_skip) = (receipt, precedes_skip);
     let mut run = run.prepare_commit(endpoint, context.facts.arrival());
-    let is_transient = matches!(run.output.end, End::Transient { .. }) && !run.output.store_failed;
+    let is_transient =
+        matches!(run.output.end, End::Transient { .. }) && run.output.interruption != Some(Interruption::Store);
     if is_transient && !precedes_skip && context.known.answer.is_pending() {
         run.precedes_skip = Box::pin(endpoint.has_queued_skip(context.claim.claim.session())).await?;
     }
@@ -259,14 +261,12 @@ fn run_input(
         sql: transaction.map(|transaction| Arc::clone(transaction) as Arc<dyn RunSql>),
         max_body: config.max_body,
         trace: context.observer.trace().or_else(|| arrival.decoded.trace.clone()),
-        speculative,
+        mode: if speculative { RunMode::Speculative } else { RunMode::Message },
         clock_skew: config.transport.clock_skew(),
         environment: None,
-        is_query: false,
         record_success: machine::keeps_completed(&endpoint.rules, arrival),
         request_gate,
         memos: Some(Arc::clone(&context.memos)),
-        step: None,
         running_steps: match runner {
             Runner::Turn(_) => crate::workflows::step_progress::of_session(config, arrival.session.as_ref()),
             Runner::Handler(_) => None,

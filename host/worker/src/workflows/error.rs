@@ -7,7 +7,7 @@ use sprag_core::{
     run::End,
     workflow::{Mismatch, kind},
 };
-use sprag_runtime::{RunOutput, workflow::FunctionError};
+use sprag_runtime::{Interruption, RunOutput, workflow::FunctionError};
 
 use crate::timers::not_run;
 
@@ -69,9 +69,12 @@ impl WorkflowError {
     pub(super) fn into_output(self) -> RunOutput {
         let text = self.to_string();
         match self {
-            Self::Store(_) | Self::Transport(_) => RunOutput { store_failed: true, ..not_run(End::transient(text)) },
-            Self::Interrupted { store_failed, .. } => RunOutput { store_failed, ..not_run(End::transient(text)) },
-            Self::Unsaved | Self::ReplayLimit(_) | Self::NotCopied(_) => not_run(End::transient(text)),
+            Self::Store(_) | Self::Transport(_) | Self::Interrupted { store_failed: true, .. } => {
+                RunOutput { interruption: Some(Interruption::Store), ..not_run(End::transient(text)) }
+            }
+            Self::Interrupted { .. } | Self::Unsaved | Self::ReplayLimit(_) | Self::NotCopied(_) => {
+                not_run(End::transient(text))
+            }
             Self::LackedMemory => RunOutput::without_memory(Duration::ZERO, true),
             Self::Unreadable { .. } | Self::Missing(_) | Self::Message(_) => {
                 not_run(End::failed(kind::UNAVAILABLE, text))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sprag_core::{time::Timestamp, workflow::StepTicket};
-use sprag_runtime::{RunInput, StepInput};
+use sprag_runtime::{RunInput, RunMode, StepInput};
 
 use super::{replay::Instance, services::WorkflowServices, tries::EndedTry};
 
@@ -16,7 +16,7 @@ pub(super) fn input_for(ticket: &StepTicket, start: &RunInput, delivery: &RunInp
         id_seed: Some(ticket.seed.clone()),
         trace: delivery.trace.clone().or_else(|| delivery.message.trace()),
         record_success: delivery.record_success,
-        step: Some(Arc::new(StepInput { id: ticket.due.id, name, timeout: ticket.timeout })),
+        mode: RunMode::Step(Arc::new(StepInput { id: ticket.due.id, name, timeout: ticket.timeout })),
         ..start.clone()
     }
 }

@@ -85,7 +85,7 @@ async fn batches_read_and_write_like_serial_runs(bench: Bench) {
     let speculative = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&speculative);
     let world = World::build(bench, setup(), move |input, _| {
-        counted.fetch_add(input.speculative.into(), SeqCst);
+        counted.fetch_add(input.is_speculative().into(), SeqCst);
         async move {
             let n = input.event_id.as_str()[1..].parse().expect("a number");
             let page = input.state.scan(&input.endpoint, "k", after(n).as_deref(), 2).await.expect("the store answers");
@@ -138,7 +138,7 @@ async fn a_conflict_repeats_the_batch_without_losing_an_update(bench: Bench) {
     let store = Arc::new(OnceLock::<Arc<dyn sprag_store::Store>>::new());
     let shared = Arc::clone(&store);
     let world = World::build(bench, setup(), move |input, _| {
-        let store = shared.get().filter(|_| input.speculative).cloned();
+        let store = shared.get().filter(|_| input.is_speculative()).cloned();
         async move {
             if let Some(store) = store {
                 mark_log(&*store).await;
@@ -184,7 +184,7 @@ async fn an_external_call_waits_for_the_commit_of_its_predecessor(bench: Bench) 
                 call.pass().await;
             }
             // A crash must not repeat the call for the sake of a later message.
-            let follows_uncommitted_call = input.event_id.as_str() == "E9" && input.speculative;
+            let follows_uncommitted_call = input.event_id.as_str() == "E9" && input.is_speculative();
             (if follows_uncommitted_call { fails("ran ahead") } else { End::Done }, append(&input).await)
         }
     })
@@ -218,7 +218,7 @@ async fn hang_in_first_batch(bench: Bench, run_time: Duration) -> bool {
     let was_stuck = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&was_stuck);
     let world = World::build(bench, setup(), move |input, _| {
-        let is_stuck = input.speculative && !flag.swap(true, SeqCst);
+        let is_stuck = input.is_speculative() && !flag.swap(true, SeqCst);
         async move {
             if is_stuck {
                 std::future::pending::<()>().await;

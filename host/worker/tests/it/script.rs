@@ -16,7 +16,7 @@ use sprag_core::{
     run::{End, UnitOfWork},
 };
 use sprag_macros::async_trait;
-use sprag_runtime::{RunInput, RunOutput};
+use sprag_runtime::{Interruption, RunInput, RunOutput};
 use sprag_worker::handlers::{Handler, Handlers, Resolved};
 use tokio::sync::watch;
 
@@ -75,9 +75,9 @@ impl Handler for Scripted {
     async fn run(&self, input: RunInput) -> RunOutput {
         let event = input.event_id.to_string();
         let (external, took) = (event == EXTERNAL, Duration::from_millis(1));
-        if external && input.speculative {
-            let (end, unit) = (End::transient("aborted"), UnitOfWork::default());
-            return RunOutput { unit, ..RunOutput::empty(end, took, external) };
+        if external && input.is_speculative() {
+            let end = End::transient("aborted");
+            return RunOutput { interruption: Some(Interruption::Batch), ..RunOutput::empty(end, took, false) };
         }
         let number = {
             let mut runs = self.0.runs.lock();
@@ -90,9 +90,12 @@ impl Handler for Scripted {
         self.0.log.lock().push(entry.clone());
         let (end, unit) = (self.0.handle)(input, number).await;
         self.0.log.lock().push(Entry { ended: true, ..entry });
-        let store_failed = matches!(&end, End::Transient { text, .. } if text == STORE_FAILED);
-        let lacks_memory = matches!(&end, End::Transient { text, .. } if text == NO_MEMORY);
-        RunOutput { unit, store_failed, lacks_memory, ..RunOutput::empty(end, took, external) }
+        let interruption = match &end {
+            End::Transient { text, .. } if text == STORE_FAILED => Some(Interruption::Store),
+            End::Transient { text, .. } if text == NO_MEMORY => Some(Interruption::Memory),
+            _ => None,
+        };
+        RunOutput { unit, interruption, ..RunOutput::empty(end, took, external) }
     }
 }
 

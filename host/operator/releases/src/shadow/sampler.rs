@@ -68,10 +68,9 @@ impl Sampler {
     pub(crate) async fn run(&self, live: &dyn Handler, mut input: RunInput) -> RunOutput {
         self.throttle.live_runs.fetch_add(1, Relaxed);
         let _running = Arc::clone(&self.throttle.running);
-        if input.is_query || !self.includes(&input) {
+        if input.is_query() || !self.includes(&input) {
             return live.run(input).await;
         }
-        let is_speculative = input.speculative;
         let keeps_success = input.record_success;
         // Room is reserved first, so that a run that will be dropped does not pay for a recording.
         let reserved = self.reserve(&input);
@@ -83,7 +82,7 @@ impl Sampler {
             output.unit.recording = None;
         }
         // These runs say nothing about the handler, and the worker repeats them.
-        if output.store_failed || output.lacks_memory || (is_speculative && output.external) {
+        if output.interruption.is_some() {
             return output;
         }
         if let Some((slot, mut sample)) = reserved
@@ -178,6 +177,7 @@ mod tests {
         run::{End, UnitOfWork},
     };
     use sprag_macros::async_trait;
+    use sprag_runtime::{Interruption, RunMode};
 
     use super::*;
 
@@ -199,9 +199,12 @@ mod tests {
             let end = if action == "complete" { End::Done } else { End::transient(action) };
             let recording = (input.record_success || end != End::Done).then(|| vec![0; 1 << 10].into());
             let unit = UnitOfWork { recording, ..UnitOfWork::default() };
-            let store_failed = action == "outage";
-            let external = action == "http";
-            RunOutput { unit, store_failed, ..RunOutput::empty(end, Duration::ZERO, external) }
+            let interruption = match action {
+                "outage" => Some(Interruption::Store),
+                "http" => Some(Interruption::Batch),
+                _ => None,
+            };
+            RunOutput { unit, interruption, ..RunOutput::empty(end, Duration::ZERO, false) }
         }
     }
 
@@ -229,8 +232,8 @@ mod tests {
     async fn queries_and_runs_that_will_be_repeated_are_ignored() {
         let (sampler, samples) = Sampler::new(Percent::ALL, 1 << 10, Arc::default());
         run(&sampler, input("outage")).await;
-        run(&sampler, RunInput { speculative: true, ..input("http") }).await;
-        run(&sampler, RunInput { is_query: true, ..input("complete") }).await;
+        run(&sampler, RunInput { mode: RunMode::Speculative, ..input("http") }).await;
+        run(&sampler, RunInput { mode: RunMode::Query, ..input("complete") }).await;
         assert_eq!((samples.len(), sampler.take_dropped()), (0, 0));
     }
 

@@ -60,7 +60,7 @@ pub(super) async fn run(input: RunInput, process: Arc<Process>, scenario: Arc<Or
     if duration > LOCK_DURATION {
         trace.count("slow run");
     }
-    if input.speculative {
+    if input.is_speculative() {
         trace.count("batched run");
     }
     (end, unit)
