@@ -2,11 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use sprag_api::{Actions, jobs::Jobs};
 use sprag_operations::{Cluster, Watchdog, WorkflowRecovery};
 use sprag_releases::{ReleaseService, ReleaseTasks};
 use sprag_worker::Stop;
-use tokio::{sync::oneshot, task::JoinHandle};
+use tokio::sync::oneshot;
 
 use crate::{
     failure::Failure,
@@ -28,8 +29,7 @@ impl Part for ReleasesPart {
     }
 
     fn start(self: Box<Self>, _: &Stop) -> Result<Vec<StopStep>, Failure> {
-        let (stop, stopped) = oneshot::channel();
-        Ok(vec![publish_final_status(stop, tokio::spawn(self.tasks.run(self.actions, stopped)))])
+        Ok(vec![spawn_with_final_status(|stop| self.tasks.run(self.actions, stop))])
     }
 }
 
@@ -37,7 +37,7 @@ impl Part for ReleasesPart {
 impl Part for Watchdog {
     fn start(self: Box<Self>, stop: &Stop) -> Result<Vec<StopStep>, Failure> {
         let stop = stop.clone();
-        tokio::spawn(self.run(async move { stop.wait().await }));
+        tokio::spawn(self.run(Box::pin(async move { stop.wait().await })));
         Ok(Vec::new())
     }
 }
@@ -45,7 +45,7 @@ impl Part for Watchdog {
 impl Part for WorkflowRecovery {
     fn start(self: Box<Self>, stop: &Stop) -> Result<Vec<StopStep>, Failure> {
         let stop = stop.clone();
-        tokio::spawn(self.run(async move { stop.wait().await }));
+        tokio::spawn(self.run(Box::pin(async move { stop.wait().await })));
         Ok(Vec::new())
     }
 }
@@ -73,14 +73,15 @@ pub(crate) struct ClusterPart(pub Option<Arc<Cluster>>);
 impl Part for ClusterPart {
     fn start(self: Box<Self>, _: &Stop) -> Result<Vec<StopStep>, Failure> {
         let Some(cluster) = self.0 else { return Ok(Vec::new()) };
-        let (stop, stopped) = oneshot::channel();
-        Ok(vec![publish_final_status(stop, tokio::spawn(cluster.run(stopped)))])
+        Ok(vec![spawn_with_final_status(|stop| cluster.run(stop))])
     }
 }
 
-/// For a task that publishes its status once more when `stop` is dropped. It outlasts the worker, so that the status
+/// Starts a task that publishes its status once more when it is stopped. It outlasts the worker, so that the status
 /// includes the last messages.
-fn publish_final_status(stop: oneshot::Sender<()>, task: JoinHandle<()>) -> StopStep {
+fn spawn_with_final_status(run: impl FnOnce(BoxFuture<'static, ()>) -> BoxFuture<'static, ()>) -> StopStep {
+    let (stop, stopped) = oneshot::channel::<()>();
+    let task = tokio::spawn(run(Box::pin(async { _ = stopped.await })));
     StopStep::infallible(StopPhase::FinalStatus, async move {
         drop(stop);
         if !matches!(tokio::time::timeout(FINAL_STATUS_TIMEOUT, task).await, Ok(Ok(()))) {

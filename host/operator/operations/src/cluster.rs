@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use sprag_api::{
     Result,
@@ -90,8 +91,13 @@ impl Cluster {
     }
 
     /// Polls until `stop`, then publishes the final counts and hands this host's duties over.
-    pub async fn run(self: Arc<Self>, stop: impl Future) {
-        let mut stop = std::pin::pin!(stop);
+    /// The future is boxed so that it is compiled in this crate.
+    #[inline(never)]
+    pub fn run(self: Arc<Self>, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(self.poll_until(stop))
+    }
+
+    async fn poll_until(self: Arc<Self>, mut stop: BoxFuture<'static, ()>) {
         let mut is_serving = true;
         while is_serving {
             is_serving = tokio::time::timeout(POLL_INTERVAL, &mut stop).await.is_err();

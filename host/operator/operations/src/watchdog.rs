@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use sprag_api::view::{HealthCheck, Stall, StallKind};
 use sprag_core::{ids::EntityName, time::Skew};
@@ -99,7 +100,13 @@ impl Watchdog {
         self.report.clone()
     }
 
-    pub async fn run(mut self, stop: impl Future) {
+    /// The future is boxed so that it is compiled in this crate.
+    #[inline(never)]
+    pub fn run(self, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(self.watch_until(stop))
+    }
+
+    async fn watch_until(mut self, stop: BoxFuture<'static, ()>) {
         let directory = self.directory.clone();
         let sinks = self.sinks.clone();
         let check_destinations = async {
@@ -117,7 +124,7 @@ impl Watchdog {
             }
         };
         tokio::select! {
-            _ = stop => {}
+            () = stop => {}
             () = check_destinations => {}
             () = watch => {}
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use sprag_api::Actions;
 
 use crate::{
@@ -25,7 +26,13 @@ pub struct ReleaseTasks {
 impl ReleaseTasks {
     /// Follows the record until `stop`, which should come after the worker's last run. `actions` resubmits the events
     /// that failed on a withdrawn canary.
-    pub async fn run(self, actions: Arc<dyn Actions + Send + Sync>, stop: impl Future) {
+    /// The future is boxed so that it is compiled in this crate.
+    #[inline(never)]
+    pub fn run(self, actions: Arc<dyn Actions + Send + Sync>, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(self.follow_until(actions, stop))
+    }
+
+    async fn follow_until(self, actions: Arc<dyn Actions + Send + Sync>, stop: BoxFuture<'static, ()>) {
         let Self { follower, mover, resubmitter, stranded, supervisor, group } = self;
         let status = Arc::clone(&supervisor.status);
         let keep_copy = async {
@@ -41,7 +48,7 @@ impl ReleaseTasks {
             () = stranded.run() => {}
             () = supervisor.run() => {}
             () = keep_copy => {}
-            _ = stop => {}
+            () = stop => {}
         }
         if let Err(error) = supervisor.leave().await {
             tracing::warn!(%error, "cannot save this host's last run counts");

@@ -30,7 +30,7 @@ pub use account::{Account, Credential, Malformed};
 use client::{Client, Request};
 use document::{Document, Key};
 use fault::Fault;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 #[cfg(feature = "test-server")]
 pub use opening::drop_database;
 pub use options::{OpenError, Options};
@@ -64,10 +64,14 @@ impl std::fmt::Debug for CosmosInbox {
 
 impl CosmosInbox {
     /// Asks the account for its consistency, and makes sure of the container.
-    pub async fn open(options: Options) -> Result<Self, OpenError> {
-        let client = Client::new(&options)?;
-        opening::prepare(&client).await?;
-        Ok(Self(Arc::new(Inner { client, purger: purge::Purger::default() })))
+    /// The future is boxed so that it is compiled in this crate.
+    #[inline(never)]
+    pub fn open(options: Options) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let client = Client::new(&options)?;
+            opening::prepare(&client).await?;
+            Ok(Self(Arc::new(Inner { client, purger: purge::Purger::default() })))
+        })
     }
 
     /// How often the service has said since the start that there were too many requests (429). Each was waited out, within the time of its call (A59).

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use sprag_sql::{SchemaSteps, SqlStore};
 
 use crate::{
@@ -41,11 +42,17 @@ impl PostgresStore {
         Self::prepare(Connections::new(&options)?, options, Purpose::Inspection).await
     }
 
-    pub(crate) async fn prepare(
+    /// The future is boxed so that it is compiled in this crate.
+    #[inline(never)]
+    pub(crate) fn prepare(
         connections: Connections,
         options: Options,
         purpose: Purpose,
-    ) -> Result<SqlStore, OpenError> {
+    ) -> BoxFuture<'static, Result<SqlStore, OpenError>> {
+        Box::pin(Self::set_up(connections, options, purpose))
+    }
+
+    async fn set_up(connections: Connections, options: Options, purpose: Purpose) -> Result<SqlStore, OpenError> {
         let auto_create = options.auto_create_table;
         let role = options.sql_role.clone();
         let pool = connections.clone();

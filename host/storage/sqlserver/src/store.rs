@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use sprag_sql::{SchemaSteps, SqlStore};
 
 use crate::{
@@ -16,7 +17,13 @@ pub enum SqlServerStore {}
 
 impl SqlServerStore {
     /// Connects, and creates or checks the tables.
-    pub async fn open(options: Options) -> Result<SqlStore, OpenError> {
+    /// The future is boxed so that it is compiled in this crate.
+    #[inline(never)]
+    pub fn open(options: Options) -> BoxFuture<'static, Result<SqlStore, OpenError>> {
+        Box::pin(Self::connect(options))
+    }
+
+    async fn connect(options: Options) -> Result<SqlStore, OpenError> {
         let connections = Connections::new(&options)?;
         let (auto_create, role, as_store) = (options.auto_create_table, options.sql_role, options.sql_as_store);
         if role.is_some() && as_store {

@@ -478,7 +478,7 @@ async fn waiting_is_no_stall() {
         Default::default(),
         20 * SECOND,
     );
-    watchdog.run(sleep(90 * SECOND)).await;
+    watchdog.run(Box::pin(sleep(90 * SECOND))).await;
     assert_eq!(world.count(|counters| &counters.stalled_seconds), 0);
     assert_eq!(shown(&world).await.waiting, 2);
     world.end().await;

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use sprag_api::{Error, Result};
 use sprag_worker::handlers::Handlers;
 use tokio::time::{Instant, sleep};
@@ -23,12 +24,16 @@ pub struct WorkflowRecovery {
 }
 
 impl WorkflowRecovery {
-    pub async fn run(self, stop: impl Future) {
-        tokio::select! {
-            _ = stop => {}
-            () = self.repeat() => {}
-            () = self.maintain_index() => {}
-        }
+    /// The future is boxed so that it is compiled in this crate.
+    #[inline(never)]
+    pub fn run(self, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::select! {
+                () = stop => {}
+                () = self.repeat() => {}
+                () = self.maintain_index() => {}
+            }
+        })
     }
 
     async fn maintain_index(&self) {

@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use sprag_core::{
     ids::{EndpointName, EntityName},
@@ -45,13 +46,17 @@ pub(super) struct Receivers {
 
 impl PostgresEngine {
     /// Connects, prepares the tables and starts the background tasks, which end with the last clone.
-    pub async fn open(options: Options) -> Result<Self, OpenError> {
-        let options = Options { idle_limit: options.idle_limit.or(Some(IDLE_LIMIT)), ..options };
-        let engine = Self::connect(options, Purpose::Host).await?;
-        let inner = &engine.queues.0;
-        tokio::spawn(upkeep::run(Arc::downgrade(inner)));
-        tokio::spawn(lane_poll::run(Arc::downgrade(inner), Arc::clone(&inner.floors)));
-        Ok(engine)
+    /// The future is boxed so that it is compiled in this crate.
+    #[inline(never)]
+    pub fn open(options: Options) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let options = Options { idle_limit: options.idle_limit.or(Some(IDLE_LIMIT)), ..options };
+            let engine = Self::connect(options, Purpose::Host).await?;
+            let inner = &engine.queues.0;
+            tokio::spawn(upkeep::run(Arc::downgrade(inner)));
+            tokio::spawn(lane_poll::run(Arc::downgrade(inner), Arc::clone(&inner.floors)));
+            Ok(engine)
+        })
     }
 
     pub(super) async fn connect(options: Options, purpose: Purpose) -> Result<Self, OpenError> {

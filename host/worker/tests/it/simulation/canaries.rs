@@ -86,7 +86,7 @@ impl Application for Canaries {
             live: Scripts(script),
             candidate: Scripts(self.requests.script(parts, Version::Candidate)),
         });
-        let background = Box::pin(tasks.run(Arc::clone(&operations.actions), pending::<()>()));
+        let background = tasks.run(Arc::clone(&operations.actions), Box::pin(pending()));
         Services { handlers, operations, releases: Some(service), hub: None, background }
     }
 }
