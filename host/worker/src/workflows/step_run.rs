@@ -6,7 +6,7 @@ use sprag_core::{
     time::Timestamp,
     workflow::{OperationId, StepTicket, undone_id},
 };
-use sprag_runtime::{RunInput, StepInput};
+use sprag_runtime::{RunInput, RunMode, StepInput};
 
 use super::{replay::Instance, services::WorkflowServices, tries::EndedTry};
 
@@ -26,7 +26,7 @@ pub(super) fn input_for(ticket: &StepTicket, instance: &Instance, delivery: &Run
         id_seed: Some(ticket.seed.clone()),
         trace: delivery.trace.clone().or_else(|| delivery.message.trace()),
         record_success: delivery.record_success,
-        step: Some(Arc::new(StepInput { id, name, timeout: ticket.timeout, undone_result })),
+        mode: RunMode::Step(Arc::new(StepInput { id, name, timeout: ticket.timeout, undone_result })),
         ..RunInput::clone(&instance.input)
     }
 }
