@@ -74,7 +74,7 @@ impl wit::Host for RunState {
     }
 
     async fn get_step_progress(&mut self, event_type: String) -> Result<Vec<wit::StepProgress>> {
-        let Some(running) = self.input.running_steps.clone().filter(|_| self.input.is_query) else {
+        let Some(running) = self.input.running_steps.clone().filter(|_| self.input.is_query()) else {
             return Ok(Vec::new());
         };
         let Some(workflow) = self.read_workflow(event_type).await?.filter(Workflow::is_running) else {
@@ -110,6 +110,15 @@ impl wit::Host for RunState {
 
     fn add_request(&mut self, request: wit::Request) -> Result<()> {
         self.collect_request(request)
+    }
+
+    fn add_note(&mut self, id: u32, note: wit::Note) -> Result<()> {
+        self.collect_note(id, note)
+    }
+
+    fn get_undo(&mut self) -> Result<Option<wit::UndoTry>> {
+        let result = self.input.step().and_then(|step| step.undone_result.clone());
+        Ok(result.map(|value| wit::UndoTry { value: convert::to_document(value) }))
     }
 
     fn open_step(&mut self, id: u32, scope: u32, name: String) -> Result<()> {
@@ -154,7 +163,7 @@ impl wit::Host for RunState {
 }
 
 fn list_try(input: &RunInput) -> Option<ProgressReporter> {
-    let step = input.step.as_ref()?;
+    let step = input.step()?;
     Some(input.running_steps.as_ref()?.add(RunningStep {
         workflow: input.event_type.clone(),
         id: step.id,
@@ -205,7 +214,7 @@ impl RunState {
         self.begin_section(Section::Function, moment.input, moment.at, clock);
         self.sink.set_muted(moment.is_replay);
         if let Some(workflow) = &mut self.workflow {
-            workflow.ledger.note_outcome(id);
+            workflow.ledger.note_outcome(id, &resolution);
             if let Resolution::Failed(problem) = &resolution {
                 workflow.outcome_data.clone_from(&problem.data);
             }
