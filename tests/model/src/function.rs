@@ -353,6 +353,10 @@ impl<'a> Context<'a> {
         self.open(id, Member { membership, tasks: Vec::new() }, Request::OpenScope { id, membership, timeout });
         let _close_if_dropped = Deferred(|| {
             let mut state = self.state.lock();
+            // Dropping a scope cancels its body, unless that has ended.
+            if !state.closed.contains_key(&id) {
+                state.requests.push(Request::UndoScope(id));
+            }
             state.close(id, false);
             state.returning.remove(&id);
         });

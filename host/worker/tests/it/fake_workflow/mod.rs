@@ -101,7 +101,7 @@ pub(crate) fn body_of(input: &RunInput) -> String {
 
 /// In an undo's try, the result of the undone operation. A call without a reply has an empty one.
 pub(crate) fn undone_result(input: &RunInput) -> Option<String> {
-    let result = input.step.as_ref()?.undone_result.as_ref()?;
+    let result = input.step()?.undone_result.as_ref()?;
     Some(result.as_ref().map(text_of).unwrap_or_default())
 }
 

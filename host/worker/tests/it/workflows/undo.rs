@@ -170,11 +170,11 @@ impl Experiment {
         world.try_go_with(Arc::new(handlers)).await.expect("the worker starts");
     }
 
-    async fn restart_after_crash(self: &Arc<Self>, world: &World) -> ! {
+    async fn restart_after_crash(self: &Arc<Self>, world: &World) {
         self.crashed.notified().await;
         world.kill().await;
         self.start_host(world).await;
-        pending().await
+        pending::<()>().await;
     }
 
     async fn run_order(&self, world: &World) -> Phase {
@@ -250,7 +250,7 @@ async fn run(work: Work, plan: Plan) -> Log {
     experiment.start_host(&world).await;
     let phase = tokio::select! {
         biased;
-        never = experiment.restart_after_crash(&world) => never,
+        () = experiment.restart_after_crash(&world) => unreachable!("it waits without end after the restart"),
         phase = experiment.run_order(&world) => phase,
     };
     let commits = world.peek(OUT, Part::Active).await.iter().map(|peeked| body_text(&peeked.message)).collect();

@@ -91,7 +91,8 @@ async fn a_skip_undoes_nothing() {
 
 async fn a_new_version_can_add_an_undo_to_a_finished_step() {
     let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
-        if context.version == 1 { context.step("flight") } else { context.undoable_step("flight") }.await?;
+        let flight = if context.version == 1 { context.step("flight") } else { context.undoable_step("flight") };
+        flight.await?;
         context.receive(None).await.map(|_| returned("booked"))
     })
     .await;
