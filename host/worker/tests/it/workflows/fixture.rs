@@ -320,6 +320,11 @@ impl Fixture {
         self.recorder.tries.lock().iter().map(|(name, _)| name.clone()).collect()
     }
 
+    /// The key of each try.
+    pub(super) fn keys(&self) -> Vec<String> {
+        self.recorder.tries.lock().iter().map(|(_, key)| key.clone()).collect()
+    }
+
     pub(super) fn distinct_keys(&self) -> usize {
         self.recorder.tries.lock().iter().map(|(_, key)| key).collect::<BTreeSet<_>>().len()
     }

@@ -1,5 +1,7 @@
 //! Undos after an operator's actions and after deployments.
 
+use std::time::Duration;
+
 use sprag_core::{
     action::ActionKind,
     outcome::Outcome,
@@ -18,6 +20,7 @@ simulated! {
     a_repaired_workflow_undoes_nothing
     a_skip_undoes_nothing
     a_new_version_can_add_an_undo_to_a_finished_step
+    an_undo_has_the_same_key_whichever_undos_precede_it
 }
 
 async fn book(context: Context) -> Result<Ending, Raised> {
@@ -103,4 +106,27 @@ async fn a_new_version_can_add_an_undo_to_a_finished_step() {
     assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
     assert_eq!(fixture.tries(), ["flight", "undo flight"]);
     fixture.world.end().await;
+}
+
+/// After a restore from a backup, a workflow can be cancelled at another point, but providers remember the keys.
+async fn an_undo_has_the_same_key_whichever_undos_precede_it() {
+    let mut keys = Vec::new();
+    for payments in [1, 2] {
+        let fixture = Fixture::start(Bench::Embedded, move |context: Context| async move {
+            for _ in 0..payments {
+                context.undoable_step("pay").await?;
+            }
+            context.sleep(Duration::from_secs(60)).await.map(|_| returned("paid"))
+        })
+        .await;
+        fixture.send("o", "start", ORDER, "").await;
+        fixture.until_waiting("o", "sleep").await;
+        fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
+        fixture.until_ended("o").await;
+        let tried = fixture.keys();
+        assert_eq!(tried.len(), 2 * payments);
+        keys.push([tried[0].clone(), tried[2 * payments - 1].clone()]);
+        fixture.world.end().await;
+    }
+    assert_eq!(keys[0], keys[1], "the keys of the first payment and of its undo");
 }
