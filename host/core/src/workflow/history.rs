@@ -8,6 +8,7 @@ use super::{
     journal::{Details, Entry, Journal, Mismatch},
     protocol::{Command, Membership, Operation, OperationId, Resolution, StoredMessage, WORKFLOW_SCOPE},
     record::{Wait, Workflow},
+    undo::undo_id,
 };
 use crate::{
     identity::derived,
@@ -190,6 +191,7 @@ impl History {
                 Command::DeclareUndo(id) => {
                     self.has_undos = true;
                     self.open.entry(*id).and_modify(|open| open.standing.has_undo = true);
+                    self.identify_undo(*id);
                 }
                 Command::NoteBody(id) => _ = self.open.entry(*id).and_modify(|it| it.standing.has_body_opened = true),
                 Command::Close { id, .. } => {
@@ -233,6 +235,14 @@ impl History {
         let count = self.counts.entry(name.clone()).or_default();
         *count += 1;
         self.identities.insert(id, format!("{name}\n{count}"));
+    }
+
+    /// An undo's identity follows from its operation's. A count of undos would depend on where the workflow is
+    /// cancelled, so after a restore one key could stand for the undos of two operations.
+    fn identify_undo(&mut self, id: OperationId) {
+        if let Some(identity) = self.identities.get(&id) {
+            self.identities.insert(undo_id(id), format!("undo\n{identity}"));
+        }
     }
 
     /// `None` unless the function has the operation open.

@@ -280,7 +280,7 @@ impl Undo {
         Ok((membership.scope, Self { operation: id, name, timeout, result: None }))
     }
 
-    /// Journals store its name and arguments, and its key derives from the name: do not reword them.
+    /// Journals store its name and arguments: do not reword them.
     fn to_step(&self) -> Operation {
         let mut name = format!("undo {}", self.name.strip_prefix("step ").unwrap_or(&self.name));
         name.truncate(name.floor_char_boundary(MAX_NAME - "step ".len()));
