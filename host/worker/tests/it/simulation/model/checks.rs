@@ -120,7 +120,11 @@ fn read_end(workflow: &Workflow, outcome: &mut Outcome, record: &mut Record) {
     record.timing.clocks.extend(observations.clocks);
     record.timing.edits.extend(observations.edits);
     record.facts.replies.extend(observations.replies);
-    record.facts.is_forced |= matches!(&workflow.phase, Phase::Cancelled(reason) if reason.contains(FORCE));
+    record.facts.is_forced |= match &workflow.phase {
+        Phase::Cancelled(reason) => reason.contains(FORCE),
+        Phase::Failed(_) => record.is_forced && !is_child(workflow.session.as_str()),
+        _ => false,
+    };
     outcome.received.extend(observations.received);
     if let Phase::Completed(Some(result)) = &workflow.phase
         && !is_child(workflow.session.as_str())
