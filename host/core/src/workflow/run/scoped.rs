@@ -121,7 +121,12 @@ impl TurnRun {
                 workflow.operations.get(&due.id).is_some_and(|it| workflow.is_shielded(it))
                     && !self.history.follows_cancellation(due.id)
             }
-            None => is_repeated,
+            // Forward work has failed after the cancellation. No second cancellation could start the undos, and no
+            // resubmission can repeat that work. A try's result commits first.
+            None => {
+                let has_failed_work = self.history.has_failed_since_cancellation && error.is_deliberate();
+                is_repeated || (has_failed_work && offer.is_none_or(|offer| !offer.due.is_try()))
+            }
         };
         is_final && error.raised.is_some() && !self.history.has_failed_compensation
     }

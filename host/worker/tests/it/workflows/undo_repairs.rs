@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use sprag_core::{
     action::ActionKind,
     outcome::Outcome,
@@ -11,7 +12,7 @@ use sprag_core::{
 use super::fixture::{BROKEN, Fixture, completed, error_kind};
 use crate::{
     fake_workflow::{Context, DECISION, ORDER, Raised, returned},
-    world::{Bench, simulated},
+    world::{Bench, simulated, until},
 };
 
 simulated! {
@@ -21,6 +22,7 @@ simulated! {
     a_skip_undoes_nothing
     a_new_version_can_add_an_undo_to_a_finished_step
     an_undo_has_the_same_key_whichever_undos_precede_it
+    a_failure_after_the_cancellation_does_not_keep_the_undos_from_running
 }
 
 async fn book(context: Context) -> Result<Ending, Raised> {
@@ -129,4 +131,24 @@ async fn an_undo_has_the_same_key_whichever_undos_precede_it() {
         fixture.world.end().await;
     }
     assert_eq!(keys[0], keys[1], "the keys of the first payment and of its undo");
+}
+
+async fn a_failure_after_the_cancellation_does_not_keep_the_undos_from_running() {
+    let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
+        context.undoable_step("pay").await?;
+        let (shipped, _) = join(context.undoable_step("ship"), context.receive(None)).await;
+        context.shielded_step("mail").await?;
+        shipped.map(|_| returned("shipped"))
+    })
+    .await;
+    fixture.break_step("ship");
+    fixture.hold_step("ship");
+    fixture.send("o", "start", ORDER, "").await;
+    until("the step runs", async || fixture.tries() == ["pay", "ship"]).await;
+    fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
+    fixture.until_workflow("o", |workflow| workflow.cancellation.as_ref().is_some_and(|it| it.is_raised)).await;
+    fixture.release_step("ship");
+    assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
+    assert_eq!(fixture.published().await, ["pay", "mail", "undo pay"]);
+    fixture.world.end().await;
 }
