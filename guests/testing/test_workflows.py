@@ -227,12 +227,12 @@ def test_a_resubmission_repeats_a_failed_call() -> None:
     assert (flow(host).output, len(flow(host).calls)) == ("shipped", 2)
 
 
-def test_a_resubmission_repeats_all_failures_that_the_error_quotes() -> None:
+def test_a_resubmission_repeats_all_failures_that_have_caused_the_error() -> None:
     async def function(w: Workflow, _: Message) -> object:
         step = w.step("pay", lambda _: state.get_json("paid") or sprag.failed("declined", "no funds"))
         results = await asyncio.gather(step, w.call("shipping", "Ship"), w.sleep(SECOND), return_exceptions=True)
-        if any(isinstance(result, Failure) for result in results):
-            raise sprag.failed("incomplete", str(results))
+        if failures := [result for result in results if isinstance(result, Failure)]:
+            raise sprag.failed("incomplete", "2 of 3 failed") from ExceptionGroup("failures", failures)
         return results
 
     host = start(function, call=lambda _: sprag.failed("lost", "no parcel"))
@@ -241,6 +241,24 @@ def test_a_resubmission_repeats_all_failures_that_the_error_quotes() -> None:
     host.call = lambda _: "shipped"
     host.resubmit("Flow")
     assert flow(host).output == [7, "shipped", None]
+
+
+def test_a_resubmission_leaves_a_tolerated_failure_alone_that_has_the_same_text() -> None:
+    def pay(_: str) -> object:
+        return state.get_json("paid") or sprag.failed("declined", "no funds")
+
+    async def function(w: Workflow, _: Message) -> object:
+        operations = [w.step("tip", pay), w.step("pay", pay), w.sleep(SECOND)]
+        tipped, paid, _slept = await asyncio.gather(*operations, return_exceptions=True)
+        if isinstance(paid, Failure):
+            raise ExceptionGroup("unpaid", [paid])
+        return [isinstance(tipped, Failure), paid]
+
+    host = start(function)
+    assert host.advance(SECOND)[-1].kind == "declined"
+    host.state.set_json("paid", 7)
+    host.resubmit("Flow")
+    assert flow(host).output == [True, 7]
 
 
 def test_a_cancellation_is_raised_at_all_open_and_later_operations_except_shielded_ones() -> None:

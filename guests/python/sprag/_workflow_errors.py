@@ -1,4 +1,4 @@
-"""Carries an error's attributes, and the signal that caused it, between a workflow's code and the host."""
+"""Carries an error's attributes, and the signal or operations that caused it, between a workflow's code and the host."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -7,7 +7,7 @@ from typing import Any, NoReturn
 from wit_world.imports import types
 from wit_world.imports import workflow as host
 
-from . import Failure, Message, _json, failed, log
+from . import Failure, Message, _causes, _json, failed, log
 from ._arguments import to_compact_json
 
 _MAX_DATA_BYTES = 16 << 10
@@ -74,9 +74,16 @@ def describe(error: BaseException) -> None:
         host.describe_error(host.ErrorDetails(data, message._receive_id if message else None))
 
 
-def to_failure(problem: host.Problem) -> Failure:
+def report_causes(error: BaseException) -> None:
+    """Names the operations whose failures are the error, its causes or the members of its groups."""
+    if ids := [vars(link)["_sprag_operation"] for link in _causes.walk(error) if "_sprag_operation" in vars(link)]:
+        host.report_causes(ids)
+
+
+def to_failure(problem: host.Problem, operation_id: int) -> Failure:
     """The exception for the `failed` outcome that the host has just delivered."""
     failure = failed(problem.kind, problem.text)
+    vars(failure)["_sprag_operation"] = operation_id
     data = _json.loads(host.error_data() or "{}")
     # A callee in another language can attach any JSON value.
     members = data if isinstance(data, dict) else {"details": data}

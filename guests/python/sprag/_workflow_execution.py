@@ -268,7 +268,7 @@ class Execution(StepRunner):
             self._has_received = True
             future.set_result(WorkflowMessage(outcome.value.message, outcome.value.payload, operation.id))
         elif isinstance(outcome, host.Outcome_Failed):
-            operation.fail(_errors.to_failure(outcome.value))
+            operation.fail(_errors.to_failure(outcome.value, operation.id))
         elif isinstance(outcome, host.Outcome_Elapsed):
             future.set_result(None)
         elif future.is_cancelling:
@@ -300,6 +300,9 @@ class Execution(StepRunner):
         if not isinstance(result, BaseException):
             result = self._find_unhandled_failure() or result
         if isinstance(result, BaseException):
+            # The result is only the first failure of a group that the function has raised.
+            raised = self._main.exception() if self._main.done() and not self._main.cancelled() else None
+            _errors.report_causes(raised if raised and result in leaves(raised) else result)
             _errors.raise_from_function(result, self._has_received)
         # Without a result, the host reports that the function is stuck.
         if result:

@@ -1,11 +1,11 @@
-//! What a workflow knows about a [`Failure`] besides its kind and text: its data, and the message that caused it.
+//! What a workflow knows about a [`Failure`] besides its kind and text: its data, and what has caused it.
 //!
 //! Handlers construct and destructure `Failure` and `Message`, so those types cannot get further fields. A table holds
 //! the annotations instead, by kind and text. If equal failures have different annotations, the capacity of the kind's
 //! string tells them apart. Unlike its address, the capacity is the same in every replay.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bindings::sprag::handler::types::{DeadLetter, Failed, Failure};
 
@@ -19,6 +19,8 @@ pub(crate) struct Annotation {
     /// A JSON object.
     pub data: Option<String>,
     pub cause: Option<Origin>,
+    /// The operations whose failures it is or wraps.
+    pub operations: BTreeSet<u32>,
 }
 
 /// How the function got a message.

@@ -101,7 +101,7 @@ impl Message {
 
     /// In a workflow, the failure applies to this signal even if others were received after it.
     fn bad_body(&self, text: String) -> Failure {
-        let annotation = Annotation { data: None, cause: annotations::origin_of(&self.event_id) };
+        let annotation = Annotation { cause: annotations::origin_of(&self.event_id), ..Annotation::default() };
         annotations::attach(Failure::dead_letter("bad-body", text), annotation)
     }
 

@@ -71,6 +71,17 @@ impl Failure {
         }
     }
 
+    /// Marks an error of a workflow's step or call as a cause of this failure. If the workflow's function returns this
+    /// failure, a resubmission tries that operation again. A failure can have several causes.
+    ///
+    /// Like details, causes do not survive `clone`, or a change of the kind or the text.
+    pub fn with_cause(self, cause: &crate::workflow::Error) -> Failure {
+        let crate::workflow::Error::Failure(cause) = cause else { return self };
+        let mut annotation = annotations::find(&self);
+        annotation.operations.extend(annotations::find(cause).operations);
+        annotations::attach(self, annotation)
+    }
+
     /// Sets the minimum delay before the next attempt. A dead letter ignores it.
     pub fn retry_after(self, delay: Duration) -> Failure {
         let retry_after = Some(millis(delay));

@@ -43,7 +43,8 @@ pub trait Actions {
     async fn action(&self, id: ActionId, wait: Duration) -> Result<Action>;
 }
 
-/// An action on one event. Only a resubmission takes `body`, `body_base64`, `headers`, `original`, `again` and `to`.
+/// An action on one event. Only a resubmission takes `body`, `body_base64`, `headers`, `original`, `again`, `steps` and
+/// `to`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema, Args)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ActionInput")]
@@ -69,6 +70,11 @@ pub struct EventActionRequest {
     #[serde(default)]
     #[arg(long)]
     pub again: bool,
+    /// Failed steps of the event's workflow to try again, by name or by number in the timeline.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[arg(long = "step", value_name = "STEP", conflicts_with_all = ["again", "original", "to"])]
+    #[arg(help = "Try this failed step of the event's workflow again, by its name or number; can be repeated")]
+    pub steps: Vec<String>,
     /// The event's `attempts` when you read it. The request is refused if another action has run the event since.
     #[arg(skip)]
     pub seen_attempts: Option<u32>,
@@ -93,6 +99,7 @@ pub struct EventAction {
     pub headers: BTreeMap<String, Value>,
     pub original: bool,
     pub again: bool,
+    pub steps: Vec<String>,
     pub seen_attempts: Option<u32>,
 }
 
@@ -109,6 +116,7 @@ impl EventAction {
             headers,
             original: false,
             again: false,
+            steps: Vec::new(),
             seen_attempts: None,
         }
     }

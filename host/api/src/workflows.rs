@@ -130,12 +130,25 @@ pub struct CancelWorkflows {
     pub selection: WorkflowSelection,
 }
 
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct RetryWorkflows {
+    /// Failed steps to try again although the workflow's error does not name them, by name or by number in the timeline.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[arg(long = "step", value_name = "STEP")]
+    #[arg(help = "Also try this failed step again, by its name or number; can be repeated")]
+    pub steps: Vec<String>,
+    #[serde(flatten)]
+    #[command(flatten)]
+    pub selection: WorkflowSelection,
+}
+
 #[derive(Debug, Clone)]
 pub enum WorkflowAction {
     Signal(SignalWorkflows),
     Cancel(CancelWorkflows),
     /// Resubmits the event of a failed workflow, and ends the delay before a step's next try.
-    Retry(WorkflowSelection),
+    Retry(RetryWorkflows),
 }
 
 impl WorkflowAction {
@@ -143,7 +156,7 @@ impl WorkflowAction {
         match self {
             Self::Signal(SignalWorkflows { selection, .. })
             | Self::Cancel(CancelWorkflows { selection, .. })
-            | Self::Retry(selection) => selection,
+            | Self::Retry(RetryWorkflows { selection, .. }) => selection,
         }
     }
 
@@ -151,7 +164,7 @@ impl WorkflowAction {
         match self {
             Self::Signal(SignalWorkflows { selection, .. })
             | Self::Cancel(CancelWorkflows { selection, .. })
-            | Self::Retry(selection) => selection,
+            | Self::Retry(RetryWorkflows { selection, .. }) => selection,
         }
     }
 }

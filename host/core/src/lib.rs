@@ -28,6 +28,7 @@ pub mod run;
 pub mod seal;
 pub mod session_keys;
 pub mod session_state;
+pub mod shell;
 pub mod sql;
 pub mod sql_catalog;
 pub mod sql_savepoints;

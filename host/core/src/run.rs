@@ -93,6 +93,23 @@ pub struct TurnFailure {
     pub raised: Option<crate::problem::Problem>,
     /// It has raised that error on purpose, and no operation of a compensation has failed.
     pub has_concluded: bool,
+    /// The operations whose recorded failures the function has raised, directly or as causes of its error.
+    pub causes: Vec<u32>,
+    pub confirmation: Option<Confirmation>,
+}
+
+/// What an operator accepts by resubmitting a failed workflow. This is a stored format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Confirmation {
+    /// The arguments that differ from the journal's, by their digest.
+    Arguments(u64),
+    /// The changed values of `env` and `config`, by their digest.
+    Settings(u64),
+    /// A loop that began before the upgrade does not depend on the order of a set.
+    SetOrder,
+    /// A loop that ignores its cancellation ends by itself.
+    FiniteLoop,
 }
 
 impl UnitOfWork {

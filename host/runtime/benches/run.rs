@@ -277,6 +277,7 @@ mod bare {
     impl workflow::Host for State {
         fn declare(&mut self, _: String, _: Vec<String>) {}
         fn describe_error(&mut self, _: workflow::ErrorDetails) {}
+        fn report_causes(&mut self, _: Vec<u32>) {}
         fn error_data(&mut self) -> Option<String> {
             None
         }

@@ -46,7 +46,7 @@ pub(crate) use self::{
 pub use self::{
     error::WorkflowError,
     moves::{MoveMode, MoveTotals, WorkflowMove},
-    records::{JournalReader, WorkflowRecords, may_repeat_operation},
+    records::{JournalReader, WorkflowRecords},
     services::unsupported_reason,
     versions::{Fit, check_fit, serving_version},
 };

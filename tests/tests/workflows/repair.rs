@@ -1,4 +1,4 @@
-//! An operator corrects or drops the signal on which a workflow has failed, or cancels that workflow.
+//! An operator corrects or drops the signal on which a workflow has failed, names its failed steps, or cancels it.
 
 #![allow(clippy::unwrap_used, reason = "a failing helper fails its test")]
 
@@ -150,6 +150,31 @@ fn a_wait_that_nothing_awaits_selects_its_workflow(host: &Host) {
     until("it has taken Stop", PATIENCE, || host.items("/api/workflows?waiting_for=Stop").is_empty().then_some(()));
 }
 
+fn an_operator_names_a_tolerated_step(project: &Project, host: &Host) {
+    let tolerated = json!({ "try": { "step": "mail", "fail": "bounced" }, "catch": { "status": "not sent" } });
+    let script = json!({ "seq": [{ "settle": [tolerated, { "sleep": 1 }, go()] }, { "throw": "incomplete" }] });
+    start_at(host, "named", &script, "receive Go");
+    let mail = || detail(host, "named")["timeline"][0].clone();
+    until("the step has failed", PATIENCE, || (mail()["state"] == "failed").then_some(()));
+    assert!(preview(project, "retry --session named --step mail").contains("it has not failed"));
+    send(host, "named", "Go", "named-go", "{}");
+    let wake = failed_wake(host, "named");
+    assert_refused(project, "resubmit named-go --step mail", "not the failed event of a running workflow");
+    let error = || detail(host, "named")["error"].clone();
+
+    sprag(project, &format!("resubmit {wake}"));
+    assert!(error()["text"].as_str().unwrap().contains(&format!("sprag resubmit {wake} --step mail")), "{}", error());
+    sprag(project, &format!("resubmit {wake} --step other"));
+    assert_eq!(error()["kind"], "repair-refused");
+
+    let ended_at = mail()["ended_at"].clone();
+    assert!(ended_at.is_string(), "{}", mail());
+    sprag(project, "workflows retry --session named --step mail --yes").done();
+    until("the step has failed again", PATIENCE, || {
+        (error()["kind"] == "incomplete" && mail()["ended_at"] != ended_at).then_some(())
+    });
+}
+
 fn repair_workflows(engine: Engine) {
     let project = Project::new(engine, RUST, "");
     let host = project.run();
@@ -160,6 +185,7 @@ fn repair_workflows(engine: Engine) {
     a_failed_compensation_is_not_cancelled(&project, &host);
     previews_name_the_work_that_runs_again(&project, &host);
     an_earlier_signal_can_be_dropped(&project, &host);
+    an_operator_names_a_tolerated_step(&project, &host);
     a_wait_that_nothing_awaits_selects_its_workflow(&host);
 }
 

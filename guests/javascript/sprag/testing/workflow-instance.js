@@ -25,6 +25,8 @@ export class Instance {
   stepResult;
   /** @type {{ data?: string, signal?: number } | undefined} */
   errorDetails;
+  /** @type {number[]} The operations that have caused the function's error. */
+  causes = [];
   /** @type {string | undefined} Of the outcome that the function has just got. */
   errorData;
   /** @type {{ kind: string, text: string } | undefined} Fails the function, even if it catches the error. */
@@ -98,6 +100,10 @@ export const workflowImport = {
   /** @param {Instance["errorDetails"]} details */
   describeError(details) {
     currentInstance().errorDetails = details;
+  },
+  /** @param {Uint32Array} operations */
+  reportCauses(operations) {
+    currentInstance().causes = [...operations];
   },
   errorData: () => currentInstance().errorData,
   /** @param {string} eventType */

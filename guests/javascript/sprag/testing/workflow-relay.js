@@ -250,7 +250,7 @@ export class WorkflowRelay {
     const { run } = instance;
     if (outcome?.tag === "received") outcome.val = { message: this.#toInput(outcome.val).raw };
     const task = input ? { tag } : { tag, val: { id, outcome } };
-    Object.assign(instance, { task, isReplay, errorData, requests: [], errorDetails: undefined });
+    Object.assign(instance, { task, isReplay, errorData, requests: [], errorDetails: undefined, causes: [] });
     const logged = run.logs.length;
     const ended = await this.#execute(run, input?.raw ?? withOnlyType(run));
     if (isReplay) run.logs.length = logged;
@@ -259,6 +259,7 @@ export class WorkflowRelay {
       ...(refused ?? ended),
       addedRequests: instance.requests,
       error: instance.errorDetails,
+      causes: instance.causes,
       effects: NO_EFFECTS,
     };
   }

@@ -6,6 +6,8 @@ import { parseJson, toStateJson } from "../json.js";
 const MAX_DATA_BYTES = 16 << 10;
 /** Every Failure has these members. */
 const BUILT_IN_MEMBERS = ["name", "message", "stack", "failure", "kind"];
+/** Of a failure: the id of the operation that has ended with it. */
+const OPERATION = Symbol("operation");
 
 const encoder = new TextEncoder();
 
@@ -28,16 +30,19 @@ export class TimedOut extends Failure {
 }
 
 /**
- * The failures among an error's causes and the parts of an AggregateError, at any depth.
- * @type {(error: unknown) => Failure[]}
+ * The operations whose failures are an error, its causes or the parts of an AggregateError, at any depth.
+ * @type {(error: unknown) => number[]}
  */
-export function findWrappedFailures(error) {
+export function findFailedOperations(error) {
   const errors = new Set([error]);
+  const ids = [];
   for (const link of errors) {
-    if (link instanceof Error) errors.add(link.cause);
+    if (!(link instanceof Error)) continue;
+    if (OPERATION in link) ids.push(Number(link[OPERATION]));
+    errors.add(link.cause);
     if (link instanceof AggregateError) link.errors.forEach((part) => errors.add(part));
   }
-  return [...errors].slice(1).filter((link) => link instanceof Failure);
+  return ids;
 }
 
 /**
@@ -64,9 +69,9 @@ export function encodeErrorData(error) {
   return members.length === 0 ? undefined : `{${members.join()}}`;
 }
 
-/** @type {(problem: { kind: string, text: string }, data: string | undefined) => Failure} */
-export function decodeFailure({ kind, text }, data) {
-  const failure = failed(kind, text);
+/** @type {(problem: { kind: string, text: string }, data: string | undefined, id: number) => Failure} */
+export function decodeFailure({ kind, text }, data, id) {
+  const failure = Object.defineProperty(failed(kind, text), OPERATION, { value: id });
   if (data === undefined) return failure;
   const parsed = parseJson(data);
   // A callee in another language can send any JSON value.

@@ -205,7 +205,7 @@ export class Execution {
   /** @type {(id: number, member: Member) => void} */
   #deliver(id, { owner, decode, scope, promise, resolve, reject }) {
     const { outcome } = host.getTask().val;
-    const completion = scope ? conclude(scope, outcome) : decodeOutcome(decode, outcome);
+    const completion = scope ? conclude(scope, outcome) : decodeOutcome(decode, outcome, id);
     if ("value" in completion) {
       if (outcome.tag === "received") {
         this.#hasReceived = true;

@@ -6,7 +6,7 @@ import * as host from "sprag:handler/workflow@0.1.7";
 import { Failure, explicitSuccess, failed, failureOf } from "../index.js";
 import { toJson } from "../json.js";
 import { findUnreadableMessage } from "../message-errors.js";
-import { Cancelled, decodeFailure, encodeErrorData, findWrappedFailures } from "./errors.js";
+import { Cancelled, decodeFailure, encodeErrorData, findFailedOperations } from "./errors.js";
 
 /**
  * @typedef {{ tag: string, val?: any }} Variant
@@ -33,9 +33,9 @@ export function toDocument(name, value, write = toJson) {
   return { contentType: "application/json", body: encoder.encode(write(name, value)) };
 }
 
-/** @type {(decode: ((outcome: Variant) => unknown) | undefined, outcome: Variant) => Completion} */
-export function decodeOutcome(decode, outcome) {
-  if (outcome.tag === "failed") return { error: decodeFailure(outcome.val, host.errorData()) };
+/** @type {(decode: ((outcome: Variant) => unknown) | undefined, outcome: Variant, id: number) => Completion} */
+export function decodeOutcome(decode, outcome, id) {
+  if (outcome.tag === "failed") return { error: decodeFailure(outcome.val, host.errorData(), id) };
   if (outcome.tag === "cancelled") return { error: new Cancelled(outcome.val, "the operation") };
   try {
     return { value: decode?.(outcome) };
@@ -95,21 +95,11 @@ export function describeError(error) {
  */
 export function describeFunctionError(error, hasReceived) {
   describeError(error);
+  const causes = findFailedOperations(error);
+  if (causes.length > 0) host.reportCauses(Uint32Array.from(causes));
   const message = findUnreadableMessage(error);
   const failure = error instanceof Failure ? /** @type {Variant} */ (failureOf(error)) : undefined;
   // The host would reject the latest signal for a start message that the function parses late.
   const concernsStart = failure?.tag === "dead-letter" && hasReceived && message && !(RECEIVE in message);
-  return concernsStart ? failed(failure.val.reason, failure.val.text) : withQuotedCauses(error);
-}
-
-/**
- * The host finds the operations that a resubmission must try again by the texts that the function's error quotes.
- * @type {(error: unknown) => unknown}
- */
-function withQuotedCauses(error) {
-  const causes = error instanceof Failure ? [] : findWrappedFailures(error);
-  if (causes.length === 0) return error;
-  const { text } = /** @type {Variant} */ (failureOf(error)).val;
-  const unquoted = new Set(causes.map(({ message }) => message).filter((message) => !text.includes(message)));
-  return failed("exception", [text, ...unquoted].join("\ncaused by: "));
+  return concernsStart ? failed(failure.val.reason, failure.val.text) : error;
 }

@@ -36,6 +36,7 @@ class Instance:
         self.task: Any = None
         self.error_data: str | None = None
         self.error_details: wit.ErrorDetails | None = None
+        self.causes: list[int] = []
         self.requests: list[Any] = []
         self.step_result: wit.Document | None = None
         self.progress: list[Any] = []
@@ -44,6 +45,7 @@ class Instance:
         self.task = task
         self.requests = []
         self.error_details = None
+        self.causes = []
         # `move_to` would change TZ in the environment, which a run replaces.
         self._clock.shift(timedelta(milliseconds=at - self._millis))
         self._millis = at
@@ -103,6 +105,10 @@ def set_step_result(value: wit.Document | None) -> None:
 
 def describe_error(details: wit.ErrorDetails) -> None:
     current().instance.error_details = details
+
+
+def report_causes(operations: list[int]) -> None:
+    current().instance.causes = operations
 
 
 def error_data() -> str | None:

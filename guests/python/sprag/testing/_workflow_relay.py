@@ -253,7 +253,8 @@ class WorkflowRelay:
             return self._run_step(instance, task, at)
         instance.error_data = task.get("errorData")
         result, is_raised = instance.perform(wit.Task_Start() if tag == "start" else self._to_resume(task), at)
-        return _to_reply(result, is_raised=is_raised, addedRequests=instance.requests, error=instance.error_details)
+        fields = {"addedRequests": instance.requests, "error": instance.error_details, "causes": instance.causes}
+        return _to_reply(result, is_raised=is_raised, **fields)
 
     def _to_resume(self, task: _Json) -> Any:
         value = task["outcome"].get("val")

@@ -47,6 +47,7 @@ pub(super) struct TaskCall {
     pub requests: Vec<Request>,
     pub step_result: Option<Document>,
     pub error: Option<ErrorDetails>,
+    pub causes: Vec<u32>,
     pub progress: Vec<Document>,
     /// Fails the run, whatever the function returns.
     violation: Option<Failure>,
@@ -61,6 +62,7 @@ impl TaskCall {
             requests: Vec::new(),
             step_result: None,
             error: None,
+            causes: Vec::new(),
             progress: Vec::new(),
             violation: None,
         }

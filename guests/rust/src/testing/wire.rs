@@ -150,6 +150,7 @@ pub(super) fn reply(run: &Run) -> Value {
         reply["addedRequests"] = call.requests.iter().map(from_request).collect();
         reply["value"] = from_document(call.step_result.as_ref());
         reply["error"] = json!(call.error.as_ref().map(|it| json!({ "data": it.data, "signal": it.signal })));
+        reply["causes"] = json!(call.causes);
     }
     reply
 }

@@ -30,6 +30,10 @@ pub fn describe_error(details: &ErrorDetails) {
     with_call(|call| call.error = Some(details.clone()));
 }
 
+pub fn report_causes(operations: &[u32]) {
+    with_call(|call| call.causes = operations.to_vec());
+}
+
 pub fn error_data() -> Option<String> {
     with_call(|call| call.error_data.clone())
 }

@@ -46,7 +46,7 @@ pub(super) fn read_outcome(id: u32, outcome: Outcome) -> Result<Outcome, Error> 
     }
     match outcome {
         Outcome::Failed(problem) => {
-            let annotation = Annotation { data: imports::workflow::error_data(), cause: None };
+            let annotation = Annotation { data: imports::workflow::error_data(), cause: None, operations: [id].into() };
             Err(Error::Failure(annotations::attach(Failure::failed(problem.kind, problem.text), annotation)))
         }
         Outcome::Cancelled(reason) => Err(Error::Cancelled(reason)),
@@ -66,6 +66,7 @@ pub(super) fn conclude(output: Output, has_signal: bool) -> Result<Ending, Failu
     };
     let annotation = annotations::find(&failure);
     let is_about_start = annotation.cause == Some(Origin::Start);
+    imports::workflow::report_causes(&Vec::from_iter(annotation.operations.iter().copied()));
     describe_error(annotation);
     match failure {
         // The host would reject the signal, which is valid.

@@ -44,6 +44,23 @@ fn details_survive_added_context() {
 }
 
 #[test]
+fn a_resubmission_repeats_only_the_cause_of_a_reworded_error() {
+    let mut host = host!(async |w: Context, _| {
+        let pay = |_: &str| sprag_handler::state::get("card")?.map_or_else(|| decline(None), |_| Ok(()));
+        let results = join_all([w.step("tip", pay), w.step("pay", pay), w.step("fee", pay)]).await;
+        if let Err(cause) = &results[1] {
+            return Err(Failure::failed("incomplete", "not paid").with_cause(cause).into());
+        }
+        Ok(results[0].is_ok())
+    });
+    start(&mut host);
+    assert_eq!(host.workflow("Flow").phase, Phase::Failed);
+    host.state.set_json("card", &1);
+    host.resubmit();
+    assert_eq!(output(&host), json!(false));
+}
+
+#[test]
 fn the_error_that_is_returned_chooses_the_rejected_signal() {
     let mut host = host!(async |w: Context, _| {
         let signals = try_join_all([w.receive("Go"), w.receive("Go")]).await?;

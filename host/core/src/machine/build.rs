@@ -19,7 +19,7 @@ use crate::{
     run::UnitOfWork,
     session_state::{Block, BlockKind, SessionState},
     time::Timestamp,
-    workflow::control::SignalRepair,
+    workflow::control::WakeRepair,
 };
 
 pub(super) fn commit(rules: &Rules, effects: Vec<Effect>) -> Commit {
@@ -353,7 +353,7 @@ pub fn without_delivery_fields(mut message: Message) -> Message {
 pub(super) fn kept(arrival: &Arrival) -> Option<Box<Message>> {
     // The handoff has kept the message already, and its settlement may not carry the body.
     let mut message = (arrival.kind != MessageType::HandoffFailed).then(|| Box::new(plain(arrival)))?;
-    SignalRepair::remove(&mut message);
+    WakeRepair::remove(&mut message);
     Some(message)
 }
 

@@ -31,7 +31,7 @@ pub enum Control {
         limit_key: Option<String>,
         /// Counts only in an operator's resubmission.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        repair: Option<SignalRepair>,
+        repair: Option<WakeRepair>,
         /// Its caller has been resubmitted. Counts only in a signed retry.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_requested: bool,
@@ -91,6 +91,17 @@ impl RejectedSignal {
     }
 }
 
+/// What an operator's resubmission of a failed wake changes in the journal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum WakeRepair {
+    Signal(SignalRepair),
+    /// The failed operations to try again, by their names or their numbers in the timeline.
+    Steps {
+        steps: Vec<String>,
+    },
+}
+
 /// Selects the signal that the resubmission of a failed wake changes. The wake's body is the new payload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignalRepair {
@@ -98,7 +109,7 @@ pub struct SignalRepair {
     pub is_dropped: bool,
 }
 
-impl SignalRepair {
+impl WakeRepair {
     /// Leaves a message unchanged that is not a wake.
     pub fn mark(&self, wake: &mut Message) {
         set_repair(wake, Some(self.clone()));
@@ -113,7 +124,7 @@ impl SignalRepair {
 }
 
 /// Returns whether the message is a wake.
-fn set_repair(message: &mut Message, repair: Option<SignalRepair>) -> bool {
+fn set_repair(message: &mut Message, repair: Option<WakeRepair>) -> bool {
     let Some(Control::Wake { has_caller, limit_key, .. }) = Control::of(message) else { return false };
     Control::Wake { has_caller, limit_key, repair, is_requested: false, crashes: None }.mark(message);
     true

@@ -12,8 +12,6 @@ use super::{
 use crate::{
     identity::derived,
     ids::{EventId, MessageId},
-    outcome::Failure,
-    problem::Problem,
     time::Timestamp,
 };
 
@@ -31,6 +29,8 @@ pub struct History {
     deadlines: BTreeMap<OperationId, Timestamp>,
     /// Of the steps and calls that have not finished: the name, and which of its occurrences this is.
     identities: BTreeMap<OperationId, String>,
+    /// The ids of the operations that have been opened, in the order of the timeline.
+    pub(super) opening_order: Vec<OperationId>,
     pub(super) failures: Vec<RecordedFailure>,
     pub(super) signals: Vec<ReceivedSignal>,
     /// The operation that finished last.
@@ -66,7 +66,6 @@ pub(super) struct RecordedFailure {
     pub(super) position: u64,
     pub(super) id: OperationId,
     pub(super) name: String,
-    pub(super) error: Problem,
     /// It is the failure of a called workflow.
     pub(super) has_begun: bool,
     /// For a call, the one whose key its repeat keeps.
@@ -77,9 +76,9 @@ pub(super) struct RecordedFailure {
 }
 
 impl RecordedFailure {
-    /// Whether the resubmission of a workflow that has failed with this error tries to reopen the operation.
-    pub(super) fn is_retractable_by(&self, error: &Failure) -> bool {
-        !self.has_begun && !self.has_consequences && self.error.is_quoted_by(error)
+    /// Whether a resubmission may reopen the operation, provided that the journal fits without this failure.
+    pub(super) fn is_retractable(&self) -> bool {
+        !self.has_begun && !self.has_consequences
     }
 }
 
@@ -131,7 +130,6 @@ impl History {
                     position,
                     id,
                     name,
-                    error: error.beginning(),
                     has_begun: call.is_some_and(|call| call.has_begun),
                     first_call: call.and_then(|call| call.first_call_after(&error.kind)),
                     is_cancellable,
@@ -165,6 +163,7 @@ impl History {
             self.holds_signal &= !command.is_action();
             match command {
                 Command::Open(id, operation) => {
+                    self.opening_order.push(*id);
                     self.identify(*id, operation);
                     self.arguments.note_opened(*id, operation);
                     if let Some(timeout) = operation.timeout() {

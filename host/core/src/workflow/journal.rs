@@ -8,7 +8,6 @@ use super::protocol::{Command, OperationId, Resolution, StoredMessage, WORKFLOW_
 use crate::{
     call,
     ids::{Digest, EntityName, EventId, EventType, MessageId, SessionId},
-    outcome::Failure,
     time::Timestamp,
 };
 
@@ -115,12 +114,6 @@ impl Entry {
             _ => None,
         }
     }
-
-    /// The operation whose failure this entry records, if the function's error repeats that failure.
-    pub fn failure_quoted_by(&self, error: &Failure) -> Option<OperationId> {
-        let Self::Finished { id, resolution: Resolution::Failed(failure), .. } = self else { return None };
-        failure.is_quoted_by(error).then_some(*id)
-    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,6 +132,10 @@ pub struct Journal {
     /// The positions, from 1, of the outcomes that replays skip, because a repair has reopened their operations.
     #[serde(default)]
     pub retracted: BTreeSet<u64>,
+    /// How many entries an operator's resubmission has found. Until the function opens another operation, the
+    /// resubmission also applies to the failures among them that the function raises next.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) resubmitted_entries: Option<u64>,
     /// A hash chain over the entries and their corrections.
     #[serde(default)]
     pub(super) digest: u64,
@@ -161,7 +158,10 @@ impl Journal {
         self.entries += 1;
         match entry {
             Entry::Started { .. } | Entry::Finished { .. } => self.is_behind = true,
-            Entry::Opened { .. } => self.operations += 1,
+            Entry::Opened { .. } => {
+                self.operations += 1;
+                self.resubmitted_entries = None;
+            }
             Entry::Abandoned { .. } | Entry::Cancelled { .. } => {}
         }
         self.tail.push(entry);

@@ -164,6 +164,9 @@ impl Turn {
         self.workflow.suspect_signal = details.signal;
         self.workflow.raised_error = details.raised;
         self.workflow.has_concluded = details.has_concluded;
+        self.workflow.failure_causes = details.causes;
+        self.workflow.confirmation = details.confirmation;
+        self.workflow.journal.resubmitted_entries = None;
         self.update_call_record(Progress::Failed { failure, outcome: Outcome::Failed }, None);
     }
 

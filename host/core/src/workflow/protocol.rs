@@ -1,6 +1,6 @@
 //! What a workflow's function and the host tell each other. These mirror the `workflow` interface of the contract.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -38,7 +38,7 @@ pub mod kind {
     pub const STILL_RUNNING: &str = "still-running";
     /// An operator has taken a signal out of a failed workflow.
     pub const DROPPED: &str = "dropped";
-    /// An operator's change to a signal cannot be applied.
+    /// An operator's change to a signal, or request to repeat a step, cannot be applied.
     pub const REPAIR_REFUSED: &str = "repair-refused";
     /// A call has no destination, or several.
     pub const CALL_REFUSED: &str = "call-refused";
@@ -235,6 +235,8 @@ pub struct ErrorDetails {
     pub data: Option<String>,
     /// The receive whose signal has caused it.
     pub signal: Option<OperationId>,
+    /// The operations whose failures it is or wraps.
+    pub causes: BTreeSet<OperationId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

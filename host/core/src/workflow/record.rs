@@ -20,7 +20,7 @@ use crate::{
     named_enum::named_enum,
     outcome::Failure,
     problem::Problem,
-    run::Version,
+    run::{Confirmation, Version},
     time::Timestamp,
 };
 
@@ -419,6 +419,12 @@ pub struct Workflow {
     /// As in [`crate::run::TurnFailure`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) has_concluded: bool,
+    /// The operations whose recorded failures a resubmission retracts.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) failure_causes: Vec<OperationId>,
+    /// What a resubmission accepts.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) confirmation: Option<Confirmation>,
     pub caller: Option<Caller>,
     /// Of the start message. Steps add none.
     pub hops: i64,
@@ -471,6 +477,8 @@ impl Workflow {
             suspect_signal: None,
             raised_error: None,
             has_concluded: false,
+            failure_causes: Vec::new(),
+            confirmation: None,
             caller: None,
             hops: 0,
             correlation_id: None,
@@ -562,6 +570,12 @@ impl Workflow {
         let has_reply = |wait: &Wait| matches!(wait, Wait::Call(CallWait { answered_at: Some(_), failure: None, .. }));
         let answered = self.operations.iter().filter(|(_, operation)| has_reply(&operation.wait));
         answered.map(|(id, _)| self.data_keys().answer(*id)).collect()
+    }
+
+    /// Whether resubmitting this failed workflow could send a call again, or reopen another operation that has ended.
+    /// Nothing is known about one that the upgrade has held.
+    pub fn may_repeat_operation(&self) -> bool {
+        self.has_failed_call() || self.upgrade_hold.is_some() || !self.failure_causes.is_empty()
     }
 
     /// Whether the function waits for a call that has failed. A resubmission may send that call again.

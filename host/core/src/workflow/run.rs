@@ -11,6 +11,7 @@ mod callees;
 mod changes;
 mod failures;
 mod repairs;
+mod retractions;
 mod saves;
 mod scoped;
 mod state;

@@ -218,6 +218,8 @@ impl Turn {
         self.workflow.suspect_signal = None;
         self.workflow.raised_error = None;
         self.workflow.has_concluded = false;
+        self.workflow.failure_causes.clear();
+        self.workflow.confirmation = None;
     }
 
     pub(super) fn delete_journal(&mut self) {

@@ -28,7 +28,7 @@ use crate::{
     outcome_rules::check_state,
     race::{RaceGuard, Snapshots},
     reason::needs_reason,
-    signal_repair,
+    signal_repair, step_repair,
 };
 
 pub(crate) struct ActionService {
@@ -58,6 +58,7 @@ impl Actions for ActionService {
         let guard = snapshots.at(&self.directory, endpoint)?;
         guard.check_event(&row).await?;
         guard.check_seen(&row, request.seen_attempts).await?;
+        step_repair::check(endpoint, &row, &request).await?;
         let draft = Draft { guard: &guard, seal: &self.seal, row: &row, request: &request, caller };
         let new = match signal_repair::draft(&guard, &self.seal, &row, &request, caller).await? {
             Some(repair) => repair,

@@ -8,6 +8,7 @@ use sprag_core::{
     message::{Message, Value, property},
     outcome::Outcome,
     seal::Seal,
+    workflow::control::WakeRepair,
 };
 use sprag_endpoints::messages::fresh_id;
 use sprag_store::{NewAction, Store, query};
@@ -76,7 +77,10 @@ impl Draft<'_> {
 
     /// A resubmission with this message of the event.
     pub(super) fn resubmit(&self, message: Option<Message>) -> Result<NewAction> {
-        let message = resubmission(message, self.row, self.request)?;
+        let mut message = resubmission(message, self.row, self.request)?;
+        if !self.request.steps.is_empty() {
+            WakeRepair::Steps { steps: self.request.steps.clone() }.mark(&mut message);
+        }
         if self.is_edit() {
             self.guard.endpoint.check_size(&self.guard.endpoint.source, &message).map_err(Error::Invalid)?;
         }
@@ -177,6 +181,7 @@ fn reason_of(request: &EventAction) -> Option<String> {
     let headers: Vec<&str> = request.headers.keys().map(String::as_str).collect();
     let changed = match (request.body.is_some(), headers.is_empty()) {
         (false, true) if request.original => "the original message".to_owned(),
+        (false, true) if !request.steps.is_empty() => "with named steps".to_owned(),
         (false, true) => return request.reason.clone(),
         (true, true) => "with another body".to_owned(),
         (false, false) => format!("with headers {}", headers.join(", ")),

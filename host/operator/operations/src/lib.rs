@@ -53,6 +53,7 @@ mod sessions;
 mod signal_repair;
 pub mod sources;
 mod state;
+mod step_repair;
 mod storage;
 mod watchdog;
 mod workflows;

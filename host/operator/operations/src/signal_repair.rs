@@ -7,7 +7,11 @@ use sprag_core::{
     action::ActionKind,
     outcome::Outcome,
     seal::Seal,
-    workflow::{Entry, Resolution, StoredMessage, Workflow, control::SignalRepair, keys},
+    workflow::{
+        Entry, Resolution, StoredMessage, Workflow,
+        control::{SignalRepair, WakeRepair},
+        keys,
+    },
 };
 use sprag_endpoints::{events::find_row, journal};
 use sprag_store::{NewAction, query::EventRow};
@@ -48,7 +52,7 @@ pub(crate) async fn draft(
             "the message of the workflow's failed event {wake:?} is no longer stored"
         )));
     };
-    SignalRepair { event_id: event_id.clone(), is_dropped }.mark(&mut message);
+    WakeRepair::Signal(SignalRepair { event_id: event_id.clone(), is_dropped }).mark(&mut message);
     let resubmission = EventAction { kind: ActionKind::Resubmit, ..request.clone() };
     let action = Draft { guard, seal, row: &wake, request: &resubmission, caller }.resubmit(Some(message))?;
     let change = format!("{} signal {event_id}", if is_dropped { "drops" } else { "corrects" });

@@ -70,7 +70,7 @@ pub(super) fn note_faults(instance: &WorkflowInstance, faults: PageFaults) {
 
 /// A failure that the function has not raised itself.
 pub(super) fn host_error(kind: &'static str, text: impl Into<String>) -> FunctionError {
-    FunctionError { end: End::failed(kind, text.into()), log_tail: None, raised: None }
+    End::failed(kind, text.into()).into()
 }
 
 impl Handler {
@@ -156,7 +156,7 @@ impl Handler {
         if is_healthy {
             self.restore_function(instance, PageFaults::Possible).await;
         }
-        FunctionError { end, log_tail, raised }
+        FunctionError { log_tail, raised, ..end.into() }
     }
 
     pub(super) async fn restore_function(&self, instance: WorkflowInstance, faults: PageFaults) {

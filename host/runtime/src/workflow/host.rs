@@ -30,6 +30,8 @@ use crate::{
 const MAX_DEFINITIONS: usize = 1_000;
 /// A called workflow's error travels in a header.
 const MAX_ERROR_DATA: usize = 16 << 10;
+/// Bounds the host's work. No journal has more operations.
+const MAX_CAUSES: usize = 2 * sprag_core::workflow::MAX_OPERATIONS as usize;
 const MAX_PROGRESS: usize = 64 << 10;
 
 impl wit::Host for RunState {
@@ -50,7 +52,16 @@ impl wit::Host for RunState {
             return Err(Error::new(Stop::Output(text)));
         }
         if let Some(workflow) = &mut self.workflow {
-            workflow.error_details = ErrorDetails { data: details.data, signal: details.signal };
+            workflow.error_details.data = details.data;
+            workflow.error_details.signal = details.signal;
+        }
+        Ok(())
+    }
+
+    async fn report_causes(&mut self, operations: Vec<u32>) -> Result<()> {
+        ensure!(operations.len() <= MAX_CAUSES, "an error can have at most {MAX_CAUSES} causes");
+        if let Some(workflow) = &mut self.workflow {
+            workflow.error_details.causes = operations.into_iter().collect();
         }
         Ok(())
     }

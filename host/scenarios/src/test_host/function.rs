@@ -71,7 +71,7 @@ impl RelayedFunction {
 
     async fn run_function(&mut self, task: Task, moment: &Moment) -> Response {
         self.can_continue = false;
-        self.restore().map_err(|end| FunctionError { end, log_tail: None, raised: None })?;
+        self.restore().map_err(FunctionError::from)?;
         let commands = self.collect_response(task, moment)?;
         self.check_sizes(&commands)?;
         for command in &commands {
@@ -87,8 +87,12 @@ impl RelayedFunction {
     /// Runs the task, and the further one that the ledger may ask for.
     fn collect_response(&mut self, task: Task, moment: &Moment) -> Response {
         let run = Run { task, at: moment.at.0, is_replay: moment.is_replay, workflows: Vec::new() };
-        let Reply { result, is_raised, added_requests, requests, error, .. } = self.client.run(&run);
-        check_done(result.into(), is_raised, error.unwrap_or_default())?;
+        let Reply { result, is_raised, added_requests, requests, error, causes, .. } = self.client.run(&run);
+        let wire::ErrorDetails { data, signal } = error.unwrap_or_default();
+        check_done(
+            result.into(),
+            is_raised.then(|| ErrorDetails { data, signal, causes: causes.into_iter().collect() }),
+        )?;
         self.history.push(Run { is_replay: true, ..run });
         if let Some(submitted) = requests {
             return Ok(requests::to_commands(submitted)?);
@@ -132,16 +136,13 @@ impl RelayedFunction {
     }
 }
 
-fn check_done(end: End, is_raised: bool, details: wire::ErrorDetails) -> Result<(), FunctionError> {
+fn check_done(end: End, raised: Option<ErrorDetails>) -> Result<(), FunctionError> {
     match end {
         End::Done => Ok(()),
         End::Discard { .. } | End::Handoff { .. } => {
             Err(Failure::new(kind::INVALID, "a workflow's `handle` must return `done` or a failure").into())
         }
-        end => {
-            let raised = is_raised.then_some(ErrorDetails { data: details.data, signal: details.signal });
-            Err(FunctionError { end, log_tail: None, raised })
-        }
+        end => Err(FunctionError { raised, ..end.into() }),
     }
 }
 

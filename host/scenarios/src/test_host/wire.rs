@@ -162,6 +162,9 @@ pub(super) struct Reply {
     pub value: Option<Document>,
     /// As passed to `describe-error`.
     pub error: Option<ErrorDetails>,
+    /// As passed to `report-causes`.
+    #[serde(default)]
+    pub causes: Vec<OperationId>,
     pub effects: Effects,
 }
 

@@ -41,19 +41,19 @@ Examples:
   sprag resubmit order-17 --body @fixed.json
   sprag resubmit order-17 --header tenant=acme --reason 'missing tenant'
   sprag resubmit --group 3f2a9c01d4e5b677 --digest 9c01d4 --dry-run")]
-#[command(mut_arg("group", |group| group.conflicts_with_all(["original", "to", "again"])))]
+#[command(mut_arg("group", |group| group.conflicts_with_all(["original", "to", "again", "steps"])))]
 pub(crate) struct ResubmitArgs {
     /// Event id or message id
     #[arg(required_unless_present = "group", value_parser = parse_id::<String>)]
     pub event: Option<String>,
     /// Replace the body: literal text, @FILE, or - for standard input
-    #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true, conflicts_with_all = ["group", "to"])]
+    #[arg(long, value_name = "TEXT|@FILE|-", allow_hyphen_values = true, conflicts_with_all = ["group", "to", "steps"])]
     pub body: Option<String>,
     /// Send the bytes of --body unchanged, whatever their encoding
     #[arg(long, requires = "body")]
     pub binary: bool,
     /// Add or replace an application property; can be repeated
-    #[arg(long = "header", value_name = "K=V", conflicts_with_all = ["group", "to"])]
+    #[arg(long = "header", value_name = "K=V", conflicts_with_all = ["group", "to", "steps"])]
     pub headers: Vec<String>,
     #[command(flatten)]
     pub request: EventActionRequest,

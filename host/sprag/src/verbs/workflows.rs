@@ -6,7 +6,7 @@ use clap::Subcommand;
 use serde::Serialize;
 use sprag_api::{
     view::{WorkflowActionItem, WorkflowActionResult, WorkflowCounts, WorkflowGroup, WorkflowLine},
-    workflows::{CancelWorkflows, GetWorkflow, SignalWorkflows, WorkflowFilter, WorkflowSelection},
+    workflows::{CancelWorkflows, GetWorkflow, RetryWorkflows, SignalWorkflows, WorkflowFilter},
 };
 use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
@@ -35,7 +35,7 @@ pub(crate) enum WorkflowsCommand {
     /// Cancel the matching workflows
     Cancel(WorkflowArgs<CancelWorkflows>),
     /// Resubmit the matching workflows that have failed, and try their failed steps now
-    Retry(WorkflowArgs<WorkflowSelection>),
+    Retry(WorkflowArgs<RetryWorkflows>),
 }
 
 #[derive(Debug, clap::Args)]

@@ -99,22 +99,6 @@ pub(super) fn parse<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, W
     serde_json::from_slice(value).map_err(|source| WorkflowError::Unreadable { key: key.to_owned(), source })
 }
 
-/// Whether resubmitting a failed workflow could send a call again, or reopen another operation that has ended. Nothing
-/// is known about one that the upgrade has held.
-pub async fn may_repeat_operation(config: &EndpointConfig, workflow: &Workflow) -> Result<bool, WorkflowError> {
-    if workflow.has_failed_call() || workflow.upgrade_hold().is_some() {
-        return Ok(true);
-    }
-    let Some(error) = &workflow.failure else { return Ok(false) };
-    let mut reader = JournalReader::new(WorkflowRecords(config), workflow);
-    while let Some(entries) = reader.next().await? {
-        if entries.iter().any(|(_, entry)| entry.failure_quoted_by(error).is_some()) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 /// Pairs entries with their positions from `first` on, and leaves out the retracted ones.
 pub(super) fn number_entries(workflow: &Workflow, first: u64, entries: Vec<Entry>) -> Vec<(u64, Entry)> {
     (first..).zip(entries).filter(|(position, _)| !workflow.journal.retracted.contains(position)).collect()

@@ -13,7 +13,7 @@ use sprag_core::{
     time::Timestamp,
     workflow::{
         CANCEL_TYPE, Definition, Repair, StoredWorkflow, Trigger, Workflow,
-        control::{Control, RejectedSignal, SignalRepair},
+        control::{Control, RejectedSignal, WakeRepair},
         keys, kind,
     },
 };
@@ -253,14 +253,19 @@ async fn find_carried(
     Ok(None)
 }
 
-fn trigger_of(wake: &Arrival, repair: Option<SignalRepair>, is_requested: bool) -> Trigger {
+fn trigger_of(wake: &Arrival, repair: Option<WakeRepair>, is_requested: bool) -> Trigger {
     match wake.kind {
         MessageType::Resubmission => {
+            let repair = match repair {
+                Some(WakeRepair::Steps { steps }) => return Trigger::Resubmission(Some(Repair::Steps(steps))),
+                Some(WakeRepair::Signal(repair)) => Some(repair),
+                None => None,
+            };
             let is_dropped = repair.as_ref().is_some_and(|repair| repair.is_dropped);
             let payload =
                 inputs::data_of(&wake.message).filter(|it| !is_dropped && (repair.is_some() || !it.body.0.is_empty()));
             let event_id = repair.map(|repair| repair.event_id);
-            Trigger::Resubmission((is_dropped || payload.is_some()).then_some(Repair { event_id, payload }))
+            Trigger::Resubmission((is_dropped || payload.is_some()).then_some(Repair::Signal { event_id, payload }))
         }
         MessageType::Retry if is_requested => Trigger::Resubmission(None),
         _ => Trigger::Wake,

@@ -114,7 +114,7 @@ async fn a_returned_step_is_not_repeated_when_the_function_fails(bench: Bench) {
         async move {
             context.step("pay").await?;
             if has_bug.load(Ordering::SeqCst) {
-                return Err(Raised::Failed(Failure::new("bug", "after the payment")));
+                return Err(Raised::Failed(Failure::new("bug", "after the payment").into()));
             }
             context.step("ship").await?;
             Ok(returned("shipped"))

@@ -643,6 +643,7 @@ pub(crate) fn wish_for(kind: ActionKind, event: &str, body: Option<Body>) -> Eve
         headers: Default::default(),
         original: false,
         again,
+        steps: Vec::new(),
         seen_attempts: None,
     }
 }

@@ -86,7 +86,7 @@ _workflow = _add_interface(
     "workflow",
     "_workflow_instance",
     "declare describe_error error_data get_progress report_progress get_step_progress get_task add_request "
-    "set_step_result",
+    "set_step_result report_causes",
     Document="content_type body",
     Step="name give_up_after cancellable",
     Receive="event_types timeout",

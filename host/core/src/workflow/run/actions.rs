@@ -9,7 +9,7 @@ use crate::{
     message::Message,
     outcome::{self, Failure},
     problem::Problem,
-    run::{End, TurnFailure, Version},
+    run::{Confirmation, End, TurnFailure, Version},
     seal::Seal,
     time::Timestamp,
     workflow::{
@@ -44,13 +44,17 @@ pub enum Trigger {
     Resubmission(Option<Repair>),
 }
 
-/// An operator's change to a signal.
+/// An operator's change to the journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Repair {
-    /// `None`: the workflow's suspect signal.
-    pub event_id: Option<EventId>,
-    /// `None` drops the signal.
-    pub payload: Option<Document>,
+pub enum Repair {
+    Signal {
+        /// `None`: the workflow's suspect signal.
+        event_id: Option<EventId>,
+        /// `None` drops the signal.
+        payload: Option<Document>,
+    },
+    /// The failed operations to try again, by their names or their numbers in the timeline.
+    Steps(Vec<String>),
 }
 
 /// Facts and conversions that need no I/O.
@@ -191,15 +195,27 @@ pub struct FunctionError {
     pub log_tail: Option<String>,
     /// Set if the function itself has raised the error.
     pub raised: Option<ErrorDetails>,
+    /// Set if the host has stopped the function until an operator accepts this.
+    pub confirmation: Option<Confirmation>,
 }
 
 impl From<Failure> for FunctionError {
     fn from(failure: Failure) -> Self {
-        Self { end: End::Failed { failure, retry_after: None }, log_tail: None, raised: None }
+        End::Failed { failure, retry_after: None }.into()
+    }
+}
+
+impl From<End> for FunctionError {
+    fn from(end: End) -> Self {
+        Self { end, log_tail: None, raised: None, confirmation: None }
     }
 }
 
 impl FunctionError {
+    pub(super) fn unconfirmed(confirmation: Confirmation, kind: &str, text: String) -> Self {
+        Self { confirmation: Some(confirmation), ..Failure::new(kind, text).into() }
+    }
+
     /// `None` if it is transient.
     pub fn failure(&self) -> Option<Failure> {
         match &self.end {
@@ -207,6 +223,11 @@ impl FunctionError {
             End::DeadLetter { reason, text } => Some(Failure::new(reason, text)),
             _ => None,
         }
+    }
+
+    /// Whether the function has raised this operation's failure, directly or as a cause of its error.
+    pub(super) fn is_caused_by(&self, id: OperationId) -> bool {
+        self.raised.as_ref().is_some_and(|raised| raised.causes.contains(&id))
     }
 
     pub(super) fn is_deliberate(&self) -> bool {

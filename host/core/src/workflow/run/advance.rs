@@ -43,7 +43,7 @@ impl TurnRun {
         stage: Stage,
         replayed: Replayed,
         context: &dyn TurnContext,
-    ) -> Result<Stage, Failure> {
+    ) -> Result<Stage, FunctionError> {
         self.turn.pin(replayed.version);
         self.turn.adopt(&replayed.history);
         self.history = replayed.history;
@@ -59,7 +59,7 @@ impl TurnRun {
             _ if self.turn.workflow.has_running_steps() && self.is_suspended() => Ok(self.await_steps(None, context)),
             _ if self.turn.workflow.is_held() => Ok(Stage::Close),
             _ if self.turn.workflow.is_concluding() => Ok(Stage::Agenda),
-            (_, Some(response)) => self.responded(None, response, context),
+            (_, Some(response)) => Ok(self.responded(None, response, context)?),
             (_, None) => Ok(Stage::Agenda),
         }
     }
@@ -224,7 +224,7 @@ impl TurnRun {
         &mut self,
         commands: &mut Vec<Command>,
         context: &dyn TurnContext,
-    ) -> Result<Next, Failure> {
+    ) -> Result<Next, FunctionError> {
         let mut calls = Vec::new();
         for command in commands.iter() {
             if let Command::Open(id, Operation::Call(call)) = command {
@@ -246,7 +246,7 @@ impl TurnRun {
         commands: Vec<Command>,
         destinations: BTreeMap<OperationId, Result<EntityName, String>>,
         context: &dyn TurnContext,
-    ) -> Result<Stage, Failure> {
+    ) -> Result<Stage, FunctionError> {
         self.check_repeats(&commands)?;
         if matches!(commands.last(), Some(Command::End(_))) {
             self.turn.abort_losers(&commands);

@@ -1,13 +1,14 @@
 //! Stops a workflow whose finished operations may stand for other work, until an operator restores or accepts a change.
 //!
-//! Each failure has a checksum of the new state. A resubmission accepts only the state that its failure has named.
+//! Each failure stores a digest of the new state, and a resubmission accepts only that state.
 
 use super::{
-    actions::Trigger,
+    actions::{FunctionError, Trigger},
     state::{Progress, TurnRun},
 };
 use crate::{
     outcome::Failure,
+    run::Confirmation,
     workflow::{
         protocol::{Command, OperationId, kind},
         settings::Settings,
@@ -15,12 +16,6 @@ use crate::{
 };
 
 const REMEDY: &str = "then run `sprag workflows retry`. A retry without restoring them accepts the change";
-
-const OTHER_ORDER: &str = "the build that followed the upgrade may iterate over sets in another order";
-
-fn checksum(digest: u64) -> String {
-    format!("(checksum {:06x})", digest & 0xff_ffff)
-}
 
 impl TurnRun {
     /// Precedes the first replay. Only a resubmission of the failure that has shown the hold's reason passes it.
@@ -32,8 +27,7 @@ impl TurnRun {
 
     /// Commits what an operator's resubmission confirms about a converted workflow, now that a version fits.
     fn confirm_upgrade(&mut self) {
-        let is_order_confirmed = matches!(self.trigger, Trigger::Resubmission(_))
-            && self.earlier_failure.as_ref().is_some_and(|(error, _)| error.text.contains(OTHER_ORDER));
+        let is_order_confirmed = self.is_confirmed(Confirmation::SetOrder);
         let workflow = &mut self.turn.workflow;
         let was_held = workflow.upgrade_hold.take().is_some();
         let was_reordered = workflow.reordered_until.take_if(|_| is_order_confirmed).is_some();
@@ -48,11 +42,11 @@ impl TurnRun {
     }
 
     /// Follows each replay.
-    pub(super) fn check_changes(&mut self) -> Result<(), Failure> {
+    pub(super) fn check_changes(&mut self) -> Result<(), FunctionError> {
         self.confirm_upgrade();
         self.check_arguments()?;
         self.turn.workflow.read_settings.update(&self.settings, self.history.arguments.last_new_name());
-        if self.accepts(kind::ENVIRONMENT_CHANGED, self.digest_changes()) {
+        if self.is_confirmed(self.settings_confirmation()) {
             self.turn.workflow.read_settings.accept_changes();
             self.turn.note("an operator has accepted changed values".to_owned());
             // The acceptance commits even if the function then fails on something else.
@@ -68,48 +62,51 @@ impl TurnRun {
 
     /// A value or the order of sets may have changed during the first round of a loop, whose second would then repeat
     /// the same work.
-    pub(super) fn check_repeats(&self, commands: &[Command]) -> Result<(), Failure> {
+    pub(super) fn check_repeats(&self, commands: &[Command]) -> Result<(), FunctionError> {
         if let Some(last) = self.turn.workflow.reordered_until
             && let Some(name) = self.history.arguments.find_repeat_of(commands, last)
         {
             let text = format!(
-                "`{name}` repeats after a use without `args`, and {OTHER_ORDER}. If its loop is not over a set, run \
-                 `sprag workflows retry`; otherwise first deploy a build that keeps the earlier order"
+                "`{name}` repeats after a use without `args`, and the build that followed the upgrade may iterate over \
+                 sets in another order. If its loop is not over a set, run `sprag workflows retry`; otherwise first \
+                 deploy a build that keeps the earlier order"
             );
-            return Err(Failure::new(kind::NONDETERMINISTIC, text));
+            return Err(FunctionError::unconfirmed(Confirmation::SetOrder, kind::NONDETERMINISTIC, text));
         }
         self.check_settings(self.history.arguments.repeats_in(commands))
     }
 
     /// `repeats` has names that lack arguments, each with the id of its first use.
-    fn check_settings<'a>(&self, mut repeats: impl Iterator<Item = (&'a str, OperationId)>) -> Result<(), Failure> {
+    fn check_settings<'a>(
+        &self,
+        mut repeats: impl Iterator<Item = (&'a str, OperationId)>,
+    ) -> Result<(), FunctionError> {
         let log = &self.turn.workflow.read_settings;
         let Some((name, setting)) = repeats.find_map(|(name, first)| Some((name, log.find_change_since(first)?)))
         else {
             return Ok(());
         };
         let text = format!(
-            "{setting} has changed since the function read it {}, and `{name}` repeats without `args`, so the workflow \
-             could repeat or skip work. Restore the previous values, {REMEDY}",
-            checksum(self.digest_changes())
+            "{setting} has changed since the function read it, and `{name}` repeats without `args`, so the workflow \
+             could repeat or skip work. Restore the previous values, {REMEDY}"
         );
-        Err(Failure::new(kind::ENVIRONMENT_CHANGED, text))
+        Err(FunctionError::unconfirmed(self.settings_confirmation(), kind::ENVIRONMENT_CHANGED, text))
     }
 
-    fn digest_changes(&self) -> u64 {
-        self.turn.workflow.read_settings.digest_changes(&self.turn.workflow.secret)
+    fn settings_confirmation(&self) -> Confirmation {
+        Confirmation::Settings(self.turn.workflow.read_settings.digest_changes(&self.turn.workflow.secret))
     }
 
-    fn check_arguments(&mut self) -> Result<(), Failure> {
+    fn check_arguments(&mut self) -> Result<(), FunctionError> {
         let Some(difference) = self.history.unaccepted_difference(&self.turn.workflow) else { return Ok(()) };
-        if !self.accepts(kind::NONDETERMINISTIC, difference.digest) {
+        let confirmation = Confirmation::Arguments(difference.digest);
+        if !self.is_confirmed(confirmation) {
             let text = format!(
-                "the function did not repeat its journal: {} {}. If values in `env` or `config` have changed, restore \
+                "the function did not repeat its journal: {}. If values in `env` or `config` have changed, restore \
                  them, {REMEDY}",
-                difference.first,
-                checksum(difference.digest)
+                difference.first
             );
-            return Err(Failure::new(kind::NONDETERMINISTIC, text));
+            return Err(FunctionError::unconfirmed(confirmation, kind::NONDETERMINISTIC, text));
         }
         self.turn.workflow.accepted_arguments = Some(difference.digest);
         self.progress = self.progress.max(Progress::Repeatable);
@@ -121,14 +118,9 @@ impl TurnRun {
         Ok(())
     }
 
-    fn accepts(&self, kind: &str, digest: u64) -> bool {
-        self.is_resubmission_of(kind, &checksum(digest))
-    }
-
-    /// Whether an operator has resubmitted a failure of this kind that contains this text.
-    pub(super) fn is_resubmission_of(&self, kind: &str, text: &str) -> bool {
-        let is_named = |failure: &Failure| failure.kind == kind && failure.text.contains(text);
+    /// Whether an operator has resubmitted the failure that asked for this confirmation.
+    pub(super) fn is_confirmed(&self, confirmation: Confirmation) -> bool {
         matches!(self.trigger, Trigger::Resubmission(_))
-            && self.earlier_failure.as_ref().map(|(failure, _)| failure).is_some_and(is_named)
+            && self.earlier_failure.as_ref().is_some_and(|(_, details)| details.confirmation == Some(confirmation))
     }
 }

@@ -10,6 +10,7 @@ use crate::{
     run::{End, TurnFailure},
     workflow::{
         agenda::{Due, Source},
+        history::RecordedFailure,
         protocol::{OperationId, Resolution},
     },
 };
@@ -26,7 +27,9 @@ impl TurnRun {
         context: &dyn TurnContext,
     ) -> Result<Stage, Failure> {
         self.is_spent = true;
-        let Some(failure) = error.failure() else { return Ok(self.stop(offer.as_ref(), error)) };
+        if error.failure().is_none() {
+            return Ok(self.stop(offer.as_ref(), error));
+        }
         if self.conclude_if_repeated(offer.as_ref(), &error) {
             return Ok(self.conclude(context));
         }
@@ -40,15 +43,12 @@ impl TurnRun {
         if let Some(stage) = offer.as_ref().and_then(|offer| self.retry_call(offer, context)) {
             return Ok(stage);
         }
-        // The record has no failure while the endpoint still retries the wake.
-        if self.trigger == Trigger::Resubmission(None)
-            && self.earlier_failure.is_none()
+        // A retraction replays the function, which would lose a try that has not committed.
+        if !self.has_tried()
             && offer.as_ref().is_none_or(|it| !it.due.is_step())
+            && let Some(stage) = self.continue_retraction(&error)
         {
-            self.earlier_failure = Some((failure.clone(), TurnFailure::default()));
-            if let Some(stage) = self.begin_repair() {
-                return Ok(stage);
-            }
+            return Ok(stage);
         }
         if offer.as_ref().is_some_and(|offer| self.cancel_instead(offer, &error)) {
             return Ok(Stage::Close);
@@ -56,9 +56,9 @@ impl TurnRun {
         Ok(self.stop(offer.as_ref(), error))
     }
 
-    /// Whether a join raises the failure of an operation that no cancellation may end.
-    fn quotes_protected_failure(&self, error: &Failure) -> bool {
-        self.history.failures.iter().any(|it| !it.is_cancellable && it.error.is_quoted_by(error))
+    /// The recorded failures that the function has raised, directly or as causes of its error.
+    pub(super) fn causes_of(&self, error: &FunctionError) -> impl Iterator<Item = &RecordedFailure> {
+        self.history.failures.iter().filter(|failure| error.is_caused_by(failure.id))
     }
 
     /// Turns the signal that the function has refused into a dead letter, if it is certain which one that is.
@@ -109,20 +109,22 @@ impl TurnRun {
         let named = signals.iter().rfind(|signal| Some(signal.id) == named_signal(&error));
         let signal = named.map(|it| &it.event_id).or(offered_signal).or(signals.last().map(|it| &it.event_id));
         let follows_failure = self.history.has_failed_since_cancellation
-            || self.quotes_protected_failure(&failure)
+            || self.causes_of(&error).any(|cause| !cause.is_cancellable)
             || offer.is_some_and(|offer| matches!(offer.resolution, Resolution::Failed(_)));
         let details = TurnFailure {
             has_concluded: error.is_deliberate() && !follows_failure,
             step: offer.filter(|offer| offer.due.is_step()).and_then(|offer| self.name_of(offer)),
             signal: signal.cloned(),
             raised: error.raised.as_ref().map(|raised| Problem { data: raised.data.clone(), ..failure.clone().into() }),
+            causes: self.causes_of(&error).map(|cause| cause.id).collect(),
+            confirmation: error.confirmation,
         };
         // A retry of the wake would try the step again, so the policy has to see the refusal under any wrapping error.
         if let Some(refusal) = offer.and_then(refusal_of_step).filter(|refusal| refusal.kind != failure.kind) {
             let text = format!("{}; the workflow reported: {}", refusal.text, failure.text);
             failure = Failure::new(&refusal.kind, clip(&text));
         }
-        failure.text = self.describe_origin(offer, &failure);
+        failure.text = self.describe_origin(offer, &error, &failure.text);
         match &mut error.end {
             End::Failed { failure: own, .. } => *own = failure,
             // A dead letter could not be repaired, because its workflow would have ended.
@@ -136,23 +138,28 @@ impl TurnRun {
         self.turn.workflow.operations.get(&offer.due.id).map(|operation| operation.name.clone())
     }
 
-    /// The error's text for operators, with the name of the operation whose failure it repeats.
-    fn describe_origin(&self, offer: Option<&Offer>, error: &Failure) -> String {
-        let offered =
-            offer.filter(|offer| matches!(&offer.resolution, Resolution::Failed(it) if it.is_quoted_by(error)));
+    /// The error's text for operators, with the name of the operation whose failure has caused it.
+    fn describe_origin(&self, offer: Option<&Offer>, error: &FunctionError, text: &str) -> String {
+        let offered = offer.filter(|offer| is_raised(offer, error));
         let offered = offered.and_then(|offer| Some((self.name_of(offer)?, self.has_callee_begun(offer.due.id))));
-        let recorded = self.history.failures.iter().rfind(|failure| failure.error.is_quoted_by(error));
-        let Some((name, has_begun)) = offered.or(recorded.map(|failure| (failure.name.clone(), failure.has_begun)))
-        else {
-            return error.text.clone();
+        let recorded = self.causes_of(error).last().map(|cause| (cause.name.clone(), cause.has_begun));
+        let Some((name, has_begun)) = offered.or(recorded) else {
+            let suggestion = error.raised.as_ref().and_then(|_| self.suggest_steps());
+            return suggestion.map_or_else(|| text.to_owned(), |suggestion| clip(&format!("{text}\n{suggestion}")));
         };
         let prefix = format!("{name}: ");
-        let mut text = if error.text.contains(&prefix) { error.text.clone() } else { prefix + &error.text };
+        let mut text = if text.contains(&prefix) { text.to_owned() } else { prefix + text };
         if has_begun && matches!(self.trigger, Trigger::Resubmission(_)) {
             text = format!("{text}\n{NOT_CALLED_AGAIN}");
         }
         clip(&text)
     }
+}
+
+/// Whether the error names the offered failure as a cause, or is that failure. A component need not report causes.
+fn is_raised(offer: &Offer, error: &FunctionError) -> bool {
+    let Resolution::Failed(problem) = &offer.resolution else { return false };
+    error.is_caused_by(offer.due.id) || error.failure() == Some(problem.clone().into())
 }
 
 fn refusal_of_step(offer: &Offer) -> Option<&Problem> {

@@ -1,19 +1,17 @@
-//! What a resubmission changes before the function continues.
+//! What a resubmission changes before the function continues, and how it corrects or drops a signal.
 //!
-//! An operation can fail before the function awaits it, as in a join that waits for all of its parts. The journal then
-//! has the failure, and every replay would raise it again. Likewise it can have a signal that the function reads later.
-//! Either is retracted or replaced only if the rest of the journal still fits.
+//! The journal can have a signal that the function reads later. That signal is retracted or replaced only if the rest
+//! of the journal still fits.
 
 use super::{
     actions::{Action, JournalPart, Repair, Trial, Trigger, TurnContext},
-    state::{Bisection, Next, RepeatedCall, Revision, Stage, TurnRun},
+    state::{Next, Revision, Stage, TurnRun},
 };
 use crate::{
     ids::EventId,
     outcome::{Failure, clip},
     workflow::{
         control::Control,
-        history::RecordedFailure,
         journal::Entry,
         mailbox::SignalSlot,
         protocol::{Document, Resolution, StoredMessage, kind},
@@ -25,43 +23,21 @@ impl TurnRun {
     /// `None` if the turn continues with the journal as it is.
     pub(super) fn begin_repair(&mut self) -> Option<Stage> {
         let Trigger::Resubmission(repair) = &self.trigger else { return None };
-        if let Some(repair) = repair.clone() {
-            self.is_spent = true;
-            return Some(self.repair_signal(repair));
-        }
+        let steps = match repair.clone() {
+            Some(Repair::Signal { event_id, payload }) => {
+                self.is_spent = true;
+                return Some(self.repair_signal(event_id, payload));
+            }
+            Some(Repair::Steps(steps)) => steps,
+            None => Vec::new(),
+        };
         self.turn.note_resubmission();
         self.turn.forget_unfinished_tries();
         self.turn.forget_last_tries();
-        let is_quoted = |failure: &&RecordedFailure| {
-            self.earlier_failure.as_ref().is_some_and(|(error, _)| failure.is_retractable_by(error))
-        };
-        let failures = Vec::from_iter(self.history.failures.iter().filter(is_quoted).cloned());
-        let has_changes = !failures.is_empty();
-        has_changes.then_some(Stage::Bisect(Bisection { bounds: 0..failures.len(), failures, longest: None }))
+        self.begin_retraction(&steps)
     }
 
-    /// A loop can repeat an error, and the function has then acted on the older ones. Bisection finds the others.
-    pub(super) fn bisect(&mut self, bisection: &Bisection) -> Next {
-        if !bisection.bounds.is_empty() {
-            let mut workflow = Box::new(self.turn.workflow.clone());
-            for failure in &bisection.failures[bisection.middle()..] {
-                workflow.journal.retract(failure.position);
-            }
-            return Next::Act(Action::Trial { workflow, replacement: None });
-        }
-        let mut calls = Vec::new();
-        if let Some((first, history)) = &bisection.longest {
-            for &RecordedFailure { position, id, ref first_call, .. } in &bisection.failures[*first..] {
-                let reopened = self.turn.retract(position, id, history.operation(id).cloned());
-                calls.extend(reopened.map(|call| RepeatedCall { id, call, first_call: first_call.clone() }));
-            }
-            // Whether a call is sent depends on its shield.
-            self.turn.workflow.adopt_scopes(history);
-        }
-        Next::Enter(if calls.is_empty() { Stage::Reload } else { Stage::RepeatCalls(calls) })
-    }
-
-    fn repair_signal(&self, Repair { event_id, payload }: Repair) -> Stage {
+    fn repair_signal(&self, event_id: Option<EventId>, payload: Option<Document>) -> Stage {
         let suspect = || self.earlier_failure.as_ref()?.1.signal.clone();
         let Some(event_id) = event_id.or_else(suspect) else {
             return self.refuse("a new body replaces that of a signal, and the workflow has not failed after one");
@@ -85,7 +61,7 @@ impl TurnRun {
     }
 
     /// The workflow stays failed, and its earlier error stays readable.
-    fn refuse(&self, reason: &str) -> Stage {
+    pub(super) fn refuse(&self, reason: &str) -> Stage {
         let (earlier, details) = self.earlier_failure.clone().unzip();
         let earlier = earlier.map(|it| format!("\nIt had failed as {}: {}", it.kind, it.text)).unwrap_or_default();
         let failure = Failure::new(kind::REPAIR_REFUSED, clip(&format!("{reason}{earlier}")));
@@ -173,25 +149,6 @@ impl JournalPart {
             Some(Entry::Finished { resolution: Resolution::Received(signal), .. }) => Ok(signal),
             _ => Err(Failure::new(kind::UNAVAILABLE, "the journal lacks a signal that its replay has passed")),
         }
-    }
-}
-
-impl Bisection {
-    fn middle(&self) -> usize {
-        self.bounds.start.midpoint(self.bounds.end)
-    }
-
-    pub(super) fn narrow(mut self, trial: Trial) -> Self {
-        let first = self.middle();
-        match trial {
-            Trial::Differs => self.bounds.start = first + 1,
-            Trial::Fits { unrecorded: Some(Err(_)), .. } => self.bounds.end = first,
-            Trial::Fits { history, .. } => {
-                self.bounds.end = first;
-                self.longest = Some((first, history));
-            }
-        }
-        self
     }
 }
 

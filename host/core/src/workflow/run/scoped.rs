@@ -92,9 +92,8 @@ impl TurnRun {
                 .is_some_and(|(earlier, failure)| earlier.kind == failure.kind && earlier.text == failure.text);
         let has_new_failure = self.history.has_failed_since_cancellation
             || offer.is_some_and(|offer| matches!(offer.resolution, Resolution::Failed(_)));
-        let awaits_repair = error.failure().is_some_and(|error| {
-            self.history.failures.iter().any(|failure| !failure.is_cancellable && failure.is_retractable_by(&error))
-        });
+        let mut causes = self.history.failures.iter().filter(|failure| error.is_caused_by(failure.id));
+        let awaits_repair = causes.any(|failure| !failure.is_cancellable && failure.is_retractable());
         let is_over =
             workflow.is_interrupted && is_same && !has_new_failure && !awaits_repair && !workflow.has_running_steps();
         let Some(cancellation) = workflow.cancellation.as_mut().filter(|_| is_over) else { return false };

@@ -1,6 +1,6 @@
 //! The stages of a run, and the transitions between them.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::collections::BTreeMap;
 
 use super::actions::{Action, Event, FunctionError, JournalPart, RunningSteps, Trigger, TurnContext};
 use crate::{
@@ -74,12 +74,12 @@ pub(super) struct Revision {
     pub(super) otherwise: Stage,
 }
 
-/// Looks for the longest run of recorded failures, up to the last, that the journal fits without.
+/// Recorded failures that a resubmission takes back together, if the journal fits without them.
 #[derive(Clone)]
-pub(super) struct Bisection {
+pub(super) struct Retraction {
     pub(super) failures: Vec<RecordedFailure>,
-    pub(super) bounds: Range<usize>,
-    pub(super) longest: Option<(usize, Box<History>)>,
+    /// An operator has named some of them, and so is told if they stay.
+    pub(super) is_requested: bool,
 }
 
 /// Copies of a turn and its history, with the outcomes that an error has led to.
@@ -129,7 +129,7 @@ pub(super) enum Stage {
     Unwind(Box<Unwinding>, UnwindingStep),
     Follow(Vec<Command>),
     RepeatCalls(Vec<RepeatedCall>),
-    Bisect(Bisection),
+    Retract(Retraction),
     /// Searches the mailbox for the signal that an operator changes, from this slot on.
     FindSignal(SignalSlot, EventId, Option<Document>),
     ReadSignalEntry(Box<Revision>),
@@ -155,6 +155,8 @@ impl TurnRun {
             signal: workflow.suspect_signal.clone(),
             raised: workflow.raised_error.clone(),
             has_concluded: workflow.has_concluded,
+            causes: workflow.failure_causes.clone(),
+            confirmation: workflow.confirmation,
         };
         let earlier_failure = workflow.failure.clone().map(|failure| (failure, details));
         let has_saved = workflow.is_carried_by(&event_id);
@@ -224,12 +226,12 @@ impl TurnRun {
                     return action;
                 }
                 Ok(Next::Enter(next)) => self.stage = next,
-                Err(failure) => self.stage = self.stop(None, failure.into()),
+                Err(error) => self.stage = self.stop(None, error),
             }
         }
     }
 
-    fn choose(&mut self, stage: &mut Stage, context: &dyn TurnContext) -> Result<Next, Failure> {
+    fn choose(&mut self, stage: &mut Stage, context: &dyn TurnContext) -> Result<Next, FunctionError> {
         let is_live = !self.is_spent && context.can_continue();
         Ok(match stage {
             Stage::Load | Stage::Reload => {
@@ -250,7 +252,7 @@ impl TurnRun {
             Stage::RepeatCalls(calls) => {
                 Next::Act(Action::RouteCalls(calls.iter().map(|it| (it.id, it.call.clone())).collect()))
             }
-            Stage::Bisect(bisection) => self.bisect(bisection),
+            Stage::Retract(retraction) => Next::Act(self.trial_without(retraction)),
             Stage::FindSignal(slot, event_id, payload) => {
                 self.find_signal(slot, event_id, payload.as_ref(), context)?
             }
@@ -264,10 +266,10 @@ impl TurnRun {
 
     pub fn handle(&mut self, event: Event, context: &dyn TurnContext) {
         let stage = std::mem::replace(&mut self.stage, Stage::Commit);
-        self.stage = self.transition(stage, event, context).unwrap_or_else(|failure| self.stop(None, failure.into()));
+        self.stage = self.transition(stage, event, context).unwrap_or_else(|error| self.stop(None, error));
     }
 
-    fn transition(&mut self, stage: Stage, event: Event, context: &dyn TurnContext) -> Result<Stage, Failure> {
+    fn transition(&mut self, stage: Stage, event: Event, context: &dyn TurnContext) -> Result<Stage, FunctionError> {
         Ok(match (stage, event) {
             (stage, Event::Replayed(replayed)) => self.replayed(stage, *replayed, context)?,
             (stage, Event::SignalRead(slot, signal)) => {
@@ -300,12 +302,12 @@ impl TurnRun {
             (Stage::Follow(commands), Event::InputChecked(backlog)) => self.follow_unless_queued(commands, backlog),
             (Stage::Follow(commands), Event::CallsRouted(routes)) => self.follow(commands, routes, context)?,
             (Stage::RepeatCalls(calls), Event::CallsRouted(routes)) => self.repeat_calls(&calls, routes, context),
-            (Stage::Bisect(bisection), Event::TrialEnded(trial)) => Stage::Bisect(bisection.narrow(trial)),
+            (Stage::Retract(retraction), Event::TrialEnded(trial)) => self.retract(retraction, trial),
             (Stage::ReadSignalEntry(revision), Event::JournalRead(part)) => revision.prepare(part, context)?,
             (Stage::Revise(revision, part), Event::TrialEnded(trial)) => {
                 self.revise(*revision, part, trial, context)?
             }
-            _ => return Err(Failure::new(kind::UNAVAILABLE, "the turn got a result that it had not asked for")),
+            _ => return Err(Failure::new(kind::UNAVAILABLE, "the turn got a result that it had not asked for").into()),
         })
     }
 

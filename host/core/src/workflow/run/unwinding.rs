@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     outcome::Failure,
+    run::Confirmation,
     time::Timestamp,
     workflow::{
         agenda::{Due, Source},
@@ -22,22 +23,21 @@ use crate::{
 /// A long unwinding looks for a forced cancellation after this many responses.
 const RESPONSES_PER_CHECK: u32 = 100;
 
-const IGNORES_CANCELLATION: &str = "the function does not stop at its cancellation";
-
 impl TurnRun {
     /// Fails a function that keeps opening operations which can only be cancelled. An operator who resubmits that
     /// failure confirms that the loop is finite, so only the journal's limit applies to that turn.
-    fn check_cancelled_rounds(&self, unwinding: &Unwinding, commands: &[Command]) -> Result<(), Failure> {
+    fn check_cancelled_rounds(&self, unwinding: &Unwinding, commands: &[Command]) -> Result<(), FunctionError> {
         let Some((name, limit)) = unwinding.history.cancelled_rounds.find_excess(commands) else { return Ok(()) };
-        if continues(&unwinding.turn.workflow, commands) || self.is_resubmission_of(kind::LIMIT, IGNORES_CANCELLATION) {
+        if continues(&unwinding.turn.workflow, commands) || self.is_confirmed(Confirmation::FiniteLoop) {
             return Ok(());
         }
         let text = format!(
-            "{IGNORES_CANCELLATION}: after {limit} cancelled operations in a row, it opened `{name}` in a cancelled \
-             scope. Deploy a version whose loop lets `Cancelled` pass, and run `sprag workflows retry`, or cancel the \
-             workflow with `--force`. If the loop ends by itself, a retry lets it finish"
+            "the function does not stop at its cancellation: after {limit} cancelled operations in a row, it opened \
+             `{name}` in a cancelled scope. Deploy a version whose loop lets `Cancelled` pass, and run \
+             `sprag workflows retry`, or cancel the workflow with `--force`. If the loop ends by itself, a retry lets \
+             it finish"
         );
-        Err(Failure::new(kind::LIMIT, text))
+        Err(FunctionError::unconfirmed(Confirmation::FiniteLoop, kind::LIMIT, text))
     }
 
     /// Whether the worker should look for a forced cancellation in the session's queue before the next action.

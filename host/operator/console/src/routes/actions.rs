@@ -126,9 +126,9 @@ async fn act(
     let wait = waiting(wait)?;
     let endpoint = context.access.scope_endpoint(input.endpoint)?;
     let has_body = input.body.is_some() || input.body_base64.is_some();
-    let is_other = has_body || !input.headers.is_empty() || input.original;
+    let is_other = has_body || !input.headers.is_empty() || input.original || !input.steps.is_empty();
     if kind != ActionKind::Resubmit && (is_other || input.again || input.to.is_some()) {
-        let detail = "`body`, `headers`, `original`, `again` and `to` are only valid for a resubmission";
+        let detail = "`body`, `headers`, `original`, `again`, `steps` and `to` are only valid for a resubmission";
         return Err(Problem::new(BAD_REQUEST, detail));
     }
     let EventActionRequest { body, body_base64, headers, .. } = input;
@@ -136,7 +136,7 @@ async fn act(
     let message = message.into_message().map_err(|error| Problem::new(BAD_REQUEST, error))?;
     if let Some(to) = input.to {
         if is_other || input.again {
-            let detail = "`to` cannot be combined with `body`, `headers`, `original` or `again`";
+            let detail = "`to` cannot be combined with `body`, `headers`, `original`, `again` or `steps`";
             return Err(Problem::new(BAD_REQUEST, detail));
         }
         context.access.scope_endpoint(Some(to.clone()))?;
@@ -154,6 +154,7 @@ async fn act(
         headers: message.properties.into_iter().map(|(name, value)| (name.to_string(), value)).collect(),
         original: input.original,
         again: input.again,
+        steps: input.steps,
         seen_attempts: input.seen_attempts,
     };
     let action = context.operations.actions.act(action, &context.caller).await?;

@@ -10,7 +10,7 @@ use sprag_api::{
     view::{
         FailingWorkflows, Listing, SessionDetail, WorkflowActionResult, WorkflowCounts, WorkflowDetail, WorkflowLine,
     },
-    workflows::{CancelWorkflows, GetWorkflow, SignalWorkflows, WorkflowAction, WorkflowFilter, WorkflowSelection},
+    workflows::{CancelWorkflows, GetWorkflow, RetryWorkflows, SignalWorkflows, WorkflowAction, WorkflowFilter},
 };
 use sprag_server::{
     access::Role,
@@ -26,7 +26,7 @@ use crate::context::{ConsoleRoute, Context, JsonResult, finish};
 pub(super) fn routes() -> Vec<ConsoleRoute> {
     let signal = |context, JsonBody(request): JsonBody<SignalWorkflows>| act(context, WorkflowAction::Signal(request));
     let cancel = |context, JsonBody(request): JsonBody<CancelWorkflows>| act(context, WorkflowAction::Cancel(request));
-    let retry = |context, JsonBody(request): JsonBody<WorkflowSelection>| act(context, WorkflowAction::Retry(request));
+    let retry = |context, JsonBody(request): JsonBody<RetryWorkflows>| act(context, WorkflowAction::Retry(request));
     vec![
         route(Method::GET, "/sessions/detail", Role::Reader, session)
             .doc("getSession", "Get what a session waits for, with its events, workflows, state and linked sessions"),

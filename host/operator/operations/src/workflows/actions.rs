@@ -23,7 +23,7 @@ use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking, messages::
 use sprag_worker::EndpointConfig;
 
 use super::{line, scan::WorkflowScan};
-use crate::{actions::ActionService, reason::needs_reason, sessions};
+use crate::{actions::ActionService, reason::needs_reason, sessions, step_repair};
 
 /// Of the accepted workflows, and of the refused ones.
 const MAX_ITEMS: u64 = 100;
@@ -109,6 +109,7 @@ impl<'a> ActionRunner<'a> {
                     Error::Invalid(format!("the body is not JSON: {error}; to send other text, give its content type"))
                 })?;
             }
+            WorkflowAction::Retry(request) => step_repair::check_size(&request.steps)?,
             _ => {}
         }
         Ok(())
@@ -177,6 +178,9 @@ impl<'a> ActionRunner<'a> {
             }
             (WorkflowAction::Cancel(_), _) => Ok(Effect::Cancel),
             (WorkflowAction::Retry(_), Some(event)) => Ok(Effect::OnEvent(ActionKind::Resubmit, event)),
+            (WorkflowAction::Retry(request), None) if !request.steps.is_empty() => {
+                Err("it has not failed, and --step applies only to a failed workflow".to_owned())
+            }
             (WorkflowAction::Retry(_), None) => match workflow.wake.as_ref().filter(|_| workflow.has_failed_try()) {
                 Some(wake) => Ok(Effect::RetryNow { wake: wake.id.clone() }),
                 None => Err("neither it nor one of its steps has failed".to_owned()),
@@ -188,6 +192,9 @@ impl<'a> ActionRunner<'a> {
         let text = match (effect, self.action) {
             (Effect::OnEvent(ActionKind::Skip, event), _) => {
                 return format!("its failed event {event} is skipped, which ends it without compensation");
+            }
+            (Effect::OnEvent(_, event), WorkflowAction::Retry(request)) if !request.steps.is_empty() => {
+                return format!("its failed event {event} is resubmitted, to try {} again", request.steps.join(", "));
             }
             (Effect::OnEvent(_, event), _) => return describe_resubmission(event, workflow),
             (Effect::CancelFailed(event), _) => return describe_cancellation(event, workflow),
@@ -235,7 +242,12 @@ impl<'a> ActionRunner<'a> {
         };
         let message = match (effect, self.action) {
             (Effect::OnEvent(kind, event), _) => {
-                let action = EventAction { reason, ..EventAction::new(*kind, event.as_str(), &endpoint.name) };
+                let steps = if let WorkflowAction::Retry(request) = self.action { &request.steps[..] } else { &[] };
+                let action = EventAction {
+                    reason,
+                    steps: steps.to_vec(),
+                    ..EventAction::new(*kind, event.as_str(), &endpoint.name)
+                };
                 return Ok(Some(self.actions.act(action, self.caller).await?.id));
             }
             (Effect::RetryNow { wake }, _) => {

@@ -1,7 +1,7 @@
 //! The commands that resolve a failed workflow.
 
 use sprag_api::view::Remedy;
-use sprag_core::{ids::EndpointName, workflow::Workflow};
+use sprag_core::{ids::EndpointName, shell::quote, workflow::Workflow};
 
 pub(super) fn list(endpoint: &EndpointName, workflow: &Workflow) -> Vec<Remedy> {
     let mut remedies = Vec::new();
@@ -26,12 +26,4 @@ pub(super) fn list(endpoint: &EndpointName, workflow: &Workflow) -> Vec<Remedy> 
         add("End without compensation", format!("workflows cancel {selection} --force --reason TEXT"));
     }
     remedies
-}
-
-/// Senders choose ids, and operators paste these commands into a shell.
-fn quote(argument: &str) -> String {
-    if argument.chars().all(|character| character.is_ascii_alphanumeric() || "-_./:@".contains(character)) {
-        return argument.to_owned();
-    }
-    format!("'{}'", argument.replace('\'', r"'\''"))
 }

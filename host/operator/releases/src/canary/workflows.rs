@@ -6,7 +6,7 @@ use sprag_store::query::EventRow;
 use sprag_worker::{
     EndpointConfig,
     handlers::Handlers,
-    workflows::{Fit, WorkflowError, WorkflowRecords, check_fit, may_repeat_operation, serving_version},
+    workflows::{Fit, WorkflowError, WorkflowRecords, check_fit, serving_version},
 };
 
 /// Removes the wakes that are left to an operator.
@@ -50,7 +50,7 @@ async fn is_repaired_by_withdrawal(
     workflow: &Workflow,
 ) -> std::result::Result<bool, WorkflowError> {
     let awaits_acceptance = workflow.failure.as_ref().is_some_and(|failure| failure.kind == kind::ENVIRONMENT_CHANGED);
-    if awaits_acceptance || may_repeat_operation(config, workflow).await? {
+    if awaits_acceptance || workflow.may_repeat_operation() {
         return Ok(false);
     }
     let Some((handler, _)) = serving_version(handlers, &config.name, workflow) else { return Ok(false) };

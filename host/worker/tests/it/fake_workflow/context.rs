@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::poll_fn,
+    ops::Deref,
     pin::Pin,
     sync::Arc,
     task::{self, Poll},
@@ -25,12 +26,33 @@ use crate::world::SOURCE;
 /// What an operation raises, or a function fails with.
 #[derive(Debug)]
 pub(crate) enum Raised {
-    Failed(Failure),
+    Failed(Thrown),
     Cancelled,
     /// The function refuses a signal without naming it.
     DeadLetter(String),
     /// The function refuses the signal that this receive has taken.
     InvalidSignal(OperationId),
+}
+
+/// A failure, with the operations that have caused it.
+#[derive(Debug)]
+pub(crate) struct Thrown {
+    pub(crate) failure: Failure,
+    pub(crate) causes: BTreeSet<OperationId>,
+}
+
+impl From<Failure> for Thrown {
+    fn from(failure: Failure) -> Self {
+        Self { failure, causes: BTreeSet::new() }
+    }
+}
+
+impl Deref for Thrown {
+    type Target = Failure;
+
+    fn deref(&self) -> &Failure {
+        &self.failure
+    }
 }
 
 /// `None` after a sleep, a timeout, or a call without a reply.
@@ -245,7 +267,9 @@ impl Future for Pending {
             Resolution::Returned(value) => Ok(value.as_ref().map(text_of)),
             Resolution::Received(body) => Ok(Some(body)),
             Resolution::Elapsed => Ok(None),
-            Resolution::Failed(problem) => Err(Raised::Failed(problem.into())),
+            Resolution::Failed(problem) => {
+                Err(Raised::Failed(Thrown { failure: problem.into(), causes: [self.id].into() }))
+            }
             Resolution::Cancelled(_) => Err(Raised::Cancelled),
         })
     }

@@ -19,7 +19,7 @@ use sprag_runtime::{
     workflow::{FunctionCheckpoint, FunctionError, Moment, Response, Signal, StepResult, WorkflowFunction},
 };
 
-use super::{Context, Program, Raised, Seen, StepTry, body_of};
+use super::{Context, Program, Raised, Seen, StepTry, Thrown, body_of};
 
 pub(super) struct FakeFunction {
     program: Arc<dyn Program>,
@@ -68,15 +68,20 @@ impl FakeFunction {
         let mut commands = take(&mut self.context.exchange.lock().commands);
         let Poll::Ready(result) = polled else { return Ok(commands) };
         self.future = None;
-        let failed =
-            |end, signal| FunctionError { end, log_tail: None, raised: Some(ErrorDetails { data: None, signal }) };
+        let failed = |end: End, details| FunctionError { raised: Some(details), ..end.into() };
         let refusal = |text| End::DeadLetter { reason: "refused".into(), text };
         let ending = match result {
             Ok(ending) => ending,
             Err(Raised::Cancelled) => Ending::Cancelled,
-            Err(Raised::Failed(failure)) => return Err(failed(End::Failed { failure, retry_after: None }, None)),
-            Err(Raised::DeadLetter(text)) => return Err(failed(refusal(text), None)),
-            Err(Raised::InvalidSignal(id)) => return Err(failed(refusal("it is not JSON".to_owned()), Some(id))),
+            Err(Raised::Failed(Thrown { failure, causes })) => {
+                let details = ErrorDetails { causes, ..ErrorDetails::default() };
+                return Err(failed(End::Failed { failure, retry_after: None }, details));
+            }
+            Err(Raised::DeadLetter(text)) => return Err(failed(refusal(text), ErrorDetails::default())),
+            Err(Raised::InvalidSignal(id)) => {
+                let details = ErrorDetails { signal: Some(id), ..ErrorDetails::default() };
+                return Err(failed(refusal("it is not JSON".to_owned()), details));
+            }
         };
         commands.push(Command::End(ending));
         Ok(commands)

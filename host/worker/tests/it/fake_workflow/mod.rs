@@ -17,7 +17,7 @@ use sprag_macros::async_trait;
 use sprag_runtime::{RunInput, workflow::StepResult};
 
 pub(crate) use self::{
-    context::{Context, Raised, race},
+    context::{Context, Raised, Thrown, race},
     handlers::{FakeHandlers, definition},
     moves::share_moves,
 };

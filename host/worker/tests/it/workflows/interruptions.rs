@@ -30,7 +30,7 @@ simulated! {
 }
 
 pub(super) fn fail(kind: &str) -> Result<Ending, Raised> {
-    Err(Raised::Failed(Failure::new(kind, "on purpose")))
+    Err(Raised::Failed(Failure::new(kind, "on purpose").into()))
 }
 
 pub(super) async fn cancel_after_failure(fixture: &Fixture) {

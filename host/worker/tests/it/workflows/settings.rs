@@ -189,7 +189,7 @@ async fn an_acceptance_outlasts_a_failure_of_the_function() {
     let fixture = Fixture::start(Bench::Embedded, |context| async move {
         context.step_with("quote", &format!("{:?}", context.setting)).await?;
         context.receive(None).await?;
-        Err(Raised::Failed(Failure::new("declined", "the quote is too high")))
+        Err(Raised::Failed(Failure::new("declined", "the quote is too high").into()))
     })
     .await;
     fixture.set_setting(1);

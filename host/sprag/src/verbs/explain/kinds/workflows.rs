@@ -100,9 +100,10 @@ pub(super) const WORKFLOWS: Group = Group {
         },
         Kind {
             name: "repair-refused",
-            meaning: "A repair or cancellation would change or repeat work that the workflow has already done.",
-            advice: "For a corrected signal, deploy a version that handles the original one, or cancel the workflow. \
-                     For a step that a cancellation would repeat, a resubmission confirms it.",
+            meaning: "An operator has changed a signal or named a failed step that the workflow does not have, or has \
+                      already acted on.",
+            advice: "Check the signal or the step with `sprag workflows show`. If the workflow has acted on it, deploy \
+                     a version that handles it, or cancel the workflow.",
         },
         Kind {
             name: "call-refused",

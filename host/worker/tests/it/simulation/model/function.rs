@@ -100,7 +100,7 @@ pub(super) async fn run(scenario: &Model, context: &Context) -> Result<Ending, R
         (Err(Error::Cancelled), _) => Err(Raised::Cancelled),
         (Err(error), _) => {
             session.record.lock().edits_at_failure.insert(input.program, observations.lock().edits.clone());
-            Err(Raised::Failed(Failure::new(error.kind(), "the function has not caught it")))
+            Err(Raised::Failed(Failure::new(error.kind(), "the function has not caught it").into()))
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprag_api::workflows::{CancelWorkflows, WorkflowAction, WorkflowFilter, WorkflowSelection};
+use sprag_api::workflows::{CancelWorkflows, RetryWorkflows, WorkflowAction, WorkflowFilter, WorkflowSelection};
 use sprag_core::{
     action::ActionKind,
     effect::OutcomeWrite,
@@ -100,7 +100,7 @@ async fn act(
         (CANCELLATION, WorkflowAction::Cancel(CancelWorkflows { force: false, selection }))
     } else {
         session.record.lock().provider.is_repaired = true;
-        (RETRY, WorkflowAction::Retry(selection))
+        (RETRY, WorkflowAction::Retry(RetryWorkflows { steps: Vec::new(), selection }))
     };
     let result = host.operations.workflows.act_on_workflows(action, &operator()).await?;
     Ok((result.count > 0).then_some(name))

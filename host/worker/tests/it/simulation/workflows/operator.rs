@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use sprag_api::{
     SkipSession,
-    workflows::{CancelWorkflows, WorkflowAction, WorkflowFilter, WorkflowSelection},
+    workflows::{CancelWorkflows, RetryWorkflows, WorkflowAction, WorkflowFilter, WorkflowSelection},
 };
 use sprag_core::{action::ActionKind, effect::OutcomeWrite, ids::SessionId, outcome::Outcome};
 use tokio::time::sleep;
@@ -67,7 +67,7 @@ async fn act_on_workflows(scenario: &Workflows, cluster: &Cluster) {
         selection.filter.event_type = Some(SHIPMENT.into());
         (GROUP_CANCELLATION, WorkflowAction::Cancel(CancelWorkflows { force: false, selection }))
     } else {
-        (GROUP_RETRY, WorkflowAction::Retry(selection))
+        (GROUP_RETRY, WorkflowAction::Retry(RetryWorkflows { steps: Vec::new(), selection }))
     };
     let host = cluster.any_host().await;
     if let Ok(Ok(result)) = host.process.run(host.operations.workflows.act_on_workflows(action, &operator())).await
