@@ -10,8 +10,8 @@ use sprag_core::{
     identity::stored_correlation_id,
     ids::{EndpointName, EventType, SessionId},
     outcome::{Failure, Outcome},
+    reason::ReasonKind,
     time::Timestamp,
-    workflow::notes_failed_try,
 };
 use sprag_macros::async_trait;
 use sprag_store::query;
@@ -122,9 +122,8 @@ impl From<query::EventRow> for Event {
     fn from(query::EventRow { endpoint, outcome, .. }: query::EventRow) -> Self {
         // After a host crash only the event's id is known, so the time of that record stands in.
         let enqueued_at = if outcome.enqueued_at == Timestamp::default() { outcome.at } else { outcome.enqueued_at };
-        let is_completed = outcome.outcome == Outcome::Completed;
         Self {
-            failed_try: is_completed && outcome.reason.as_deref().is_some_and(notes_failed_try),
+            failed_try: outcome.reason_kind == Some(ReasonKind::FailedTry),
             event_id: outcome.event_id,
             message_id: outcome.message_id,
             endpoint,
@@ -133,6 +132,7 @@ impl From<query::EventRow> for Event {
             correlation_id: outcome.correlation_id,
             outcome: outcome.outcome,
             reason: outcome.reason,
+            reason_kind: outcome.reason_kind,
             error_summary: outcome.error.as_ref().map(Failure::summary),
             error: outcome.error,
             attempts: outcome.attempts,

@@ -37,6 +37,7 @@ use sprag_core::{
     ids::{ActionId, EndpointName, EntityName, EventId, EventType, HandlerName, MessageId, SequenceNumber, SessionId},
     message::{Body, Message, Value},
     outcome::{Failure, Outcome},
+    reason::ReasonKind,
     time::Timestamp,
 };
 
@@ -66,6 +67,9 @@ pub struct Event {
     pub correlation_id: Option<String>,
     pub outcome: Outcome,
     pub reason: Option<String>,
+    /// Decides how masks apply to `reason`.
+    #[serde(skip)]
+    pub reason_kind: Option<ReasonKind>,
     pub error: Option<Failure>,
     /// The error's text in one line.
     pub error_summary: Option<String>,
@@ -128,6 +132,9 @@ pub struct History {
     pub handler: Option<HandlerName>,
     pub digest: Option<String>,
     pub reason: Option<String>,
+    /// Decides how masks apply to `reason`.
+    #[serde(skip)]
+    pub reason_kind: Option<ReasonKind>,
     pub error: Option<Failure>,
     pub by: Option<String>,
     /// How long the delivery had waited when its run began.
@@ -209,6 +216,7 @@ impl From<HistoryLine> for History {
             handler: line.handler,
             digest: line.digest.map(|digest| digest.to_string()),
             reason: line.reason,
+            reason_kind: line.reason_kind,
             error: line.error,
             by: line.by,
             queued_ms: line.queued.map(millis),
@@ -613,6 +621,9 @@ pub struct LiveEvent {
     pub error_summary: Option<String>,
     /// Depending on `kind`: the reason, the type of block, the handler version or the number of missed notifications.
     pub text: Option<String>,
+    /// Decides how masks apply to `text`.
+    #[serde(skip)]
+    pub reason_kind: Option<ReasonKind>,
     pub retry_in_ms: Option<u64>,
 }
 

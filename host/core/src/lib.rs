@@ -23,6 +23,7 @@ mod named_enum;
 pub mod outcome;
 mod problem;
 pub mod reserved_ids;
+pub mod reason;
 pub mod retry;
 pub mod run;
 pub mod seal;

@@ -8,6 +8,7 @@ use crate::{
     ids::{EntityName, MessageId},
     message::Message,
     outcome::Failure,
+    reason::ReasonKind,
     sql::TransactionId,
     time::Timestamp,
 };
@@ -74,12 +75,23 @@ pub struct UnitOfWork {
 pub struct TurnReport {
     /// What has happened, for the event's history.
     pub notes: Vec<String>,
+    /// The notes say that a step has failed and will be tried again, and quote its error.
+    pub has_failed_try: bool,
+    /// The notes quote the error or the reason with which the workflow has ended.
+    pub quotes_ending: bool,
     /// Scheduled messages that no longer count.
     pub superseded_wakes: Vec<MessageId>,
     /// A step's try has failed. The event completes, but keeps its message and recording as a failed one does.
     pub keeps_recording: bool,
     /// Set only by a turn that has failed, and so commits nothing.
     pub failure: Option<TurnFailure>,
+}
+
+impl TurnReport {
+    /// Of the reason that the notes become.
+    pub fn reason_kind(&self) -> Option<ReasonKind> {
+        if self.has_failed_try { Some(ReasonKind::FailedTry) } else { (!self.quotes_ending).then_some(ReasonKind::Plain) }
+    }
 }
 
 /// The causes of a turn's failure, as far as they are known.

@@ -51,7 +51,7 @@ pub use self::{
     ledger::{Ledger, TaskEnd},
     mailbox::{KeptSignal, SignalSlot},
     messages::Start,
-    operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS, notes_failed_try, quotes_error},
+    operations::{MAX_JOURNAL_BYTES, MAX_OPEN, MAX_OPERATIONS},
     position::JournalPosition,
     protocol::{
         Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, ErrorDetails, Membership, Operation,

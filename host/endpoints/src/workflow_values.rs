@@ -118,7 +118,7 @@ impl<'a> MaskedValues<'a> {
     /// Adds the parts of a record other than its journal.
     pub(crate) fn add_record(&mut self, workflow: &Workflow) {
         // The end of a workflow forgets the calls that were still open.
-        self.hides_errors |= matches!(&workflow.phase, Phase::Failed(failure) if failure.text.contains("call "));
+        self.hides_errors |= matches!(workflow.phase, Phase::Failed(_)) && !workflow.ended_without_failed_call;
         for operation in workflow.operations.values() {
             self.hides_errors |= matches!(&operation.wait, Wait::Call(call) if call.failure.is_some());
         }

@@ -265,7 +265,7 @@ pub async fn note(
         config.outbox.send_replace(());
         let attempt = answer.outcome.map_or(0, |stored| stored.attempts);
         let outcome = Outcome::DeadLettered;
-        let kind = SignalKind::Outcome { outcome, reason: Some(reason), error: Some(failure), retry_in: None };
+        let kind = SignalKind::Outcome { outcome, reason: Some(reason), reason_kind: None, error: Some(failure), retry_in: None };
         signals.send(|| Signal { attempt, ..Signal::about(kind, &config.name, &arrival) });
         return Ok(());
     }

@@ -196,12 +196,14 @@ impl<'a> DeliveryObserver<'a> {
                 (Some(_), Some((failure, delay))) => Some(SignalKind::Outcome {
                     outcome: Outcome::Failed,
                     reason: None,
+                    reason_kind: None,
                     error: Some(failure.clone()),
                     retry_in: Some(*delay),
                 }),
                 (Some(it), None) => Some(SignalKind::Outcome {
                     outcome: it.outcome,
                     reason: it.reason.clone(),
+                    reason_kind: it.reason_kind,
                     error: error(),
                     retry_in,
                 }),

@@ -20,6 +20,7 @@ use sprag_core::{
     machine::Arrival,
     message::property,
     outcome::{Failure, Outcome},
+    reason::ReasonKind,
     session_state::BlockKind,
     time::Timestamp,
     workflow::{FAILING_TRIES, kind::STEP_FAILING},
@@ -150,6 +151,7 @@ pub enum SignalKind {
     Outcome {
         outcome: Outcome,
         reason: Option<String>,
+        reason_kind: Option<ReasonKind>,
         error: Option<Failure>,
         retry_in: Option<Duration>,
     },

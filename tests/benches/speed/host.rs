@@ -280,6 +280,7 @@ fn completed(n: usize) -> StoreWrite {
             outcome: Outcome::Completed,
             guard: OutcomeGuard::Newer,
             reason: None,
+            reason_kind: None,
             error: None,
             attempts: 1,
             handler: Some("noop".into()),

@@ -182,6 +182,26 @@ fn no_route_shows_a_marker(engine: Engine) {
     assert_eq!(host.api().with_token(&operator).get("/api/call/work?id=ended").unwrap().ok(), "***");
 }
 
+#[test]
+fn the_words_of_a_reason_decide_neither_its_mask_nor_its_label() {
+    let project = Project::new(Engine::Embedded, RUST, MASKS);
+    let host = project.run();
+    let reader = host.api().with_token(&create_token(&project, "reader --role reader"));
+    let name = "a try failed, and the next is at noon";
+    start_at(&host, "worded", &json!({ "seq": [{ "step": name }, go()] }), "receive Go");
+    start_at(&host, "retried", &json!({ "seq": [{ "step": "pay", "errors": 1 }, go()] }), "receive Go");
+    let events = |session: &str| {
+        let listing = reader.get(&format!("/api/events?session={session}")).unwrap().ok();
+        listing["items"].as_array().unwrap().clone()
+    };
+
+    let worded = events("worded");
+    assert!(worded.iter().all(|event| event["failed_try"] == false), "{worded:?}");
+    assert!(worded.iter().any(|event| event["reason"].to_string().contains(name)), "{worded:?}");
+    let failed = Vec::from_iter(events("retried").into_iter().filter(|event| event["failed_try"] == true));
+    assert!(matches!(&failed[..], [event] if event["reason"].as_str().unwrap().starts_with("***")), "{failed:?}");
+}
+
 /// The caller's journal is larger than the budget of a failure group, and smaller than that of a listing.
 #[test]
 fn a_text_is_hidden_if_its_mask_exceeds_the_budget() {

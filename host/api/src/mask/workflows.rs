@@ -2,10 +2,10 @@
 
 use sprag_core::{
     ids::{EventId, EventType},
-    workflow::{keys, quotes_error},
+    workflow::keys,
 };
 
-use super::{HIDDEN, errors::ErrorMask};
+use super::HIDDEN;
 
 /// Only a step's name is free text. The names of other operations consist of types and entities, which are not masked.
 pub const STEP_PREFIX: &str = "step ";
@@ -17,17 +17,9 @@ pub fn is_answer(event_id: &EventId, event_type: &EventType) -> bool {
     keys::slot_in(event_id.as_str()).is_some() && event_type.as_str().ends_with(".answer")
 }
 
-/// Whether the reason of a completed event contains text from a workflow's function.
-pub fn has_function_text(notes: &str) -> bool {
-    notes.contains(STEP_PREFIX) || quotes_error(notes)
-}
-
 /// Replaces each step's name with the result of `mask_name`. Events outlive journals, so `mask_name` may not know a
 /// name. Its masked values and its length are then unknown too, and the rest of the notes is hidden.
 pub fn mask_notes(notes: &mut String, mask_name: impl Fn(&str) -> Option<String>) {
-    if quotes_error(notes) {
-        return ErrorMask(None).apply(notes);
-    }
     let mut masked = String::new();
     let mut rest = notes.as_str();
     while let Some(start) = rest.find(STEP_PREFIX) {

@@ -16,6 +16,7 @@ use crate::{
     ids::MessageId,
     message::{Message, MessageType, Origin, Value, property},
     outcome::{Failure, Outcome, clip, kind},
+    reason::ReasonKind,
     run::UnitOfWork,
     session_state::{Block, BlockKind, SessionState},
     time::Timestamp,
@@ -166,6 +167,7 @@ pub(super) fn history(
         attempt,
         // Of a resubmission: why, and what of the message the operator had changed.
         reason: action.filter(|_| arrival.kind == MessageType::Resubmission).and_then(|it| it.reason.clone()),
+        reason_kind: Some(ReasonKind::Plain),
         by: action.map(|action| action.by.clone()),
         cause: cause(arrival),
         ..HistoryLine::new(arrival.event_id.clone(), kind, known.now)
@@ -174,11 +176,12 @@ pub(super) fn history(
 
 /// The reason that an end has of its own, before the operator's for the resubmission that came to it.
 pub(super) fn with_reason(own: Option<String>, line: HistoryLine) -> HistoryLine {
+    let reason_kind = line.reason_kind.filter(|_| own.is_none());
     let reason = match (own, line.reason) {
         (Some(own), Some(operators)) => Some(clip(&format!("{own}; resubmitted: {operators}"))),
         (own, operators) => own.or(operators),
     };
-    HistoryLine { reason, ..line }
+    HistoryLine { reason, reason_kind, ..line }
 }
 
 /// What leaves with a run that succeeded.
@@ -370,6 +373,7 @@ pub(super) fn park(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Commi
     let write = StoreWrite {
         outcome: Some(OutcomeWrite {
             reason: Some(format!("waits for {blocker}")),
+            reason_kind: Some(ReasonKind::Plain),
             ..outcome(arrival, known, Outcome::Deferred, attempts)
         }),
         history: Some(HistoryLine {
@@ -500,6 +504,7 @@ pub(super) fn duplicate(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> 
         outcome: Some(OutcomeWrite {
             guard: if leaves_row || ends_retries { OutcomeGuard::Newer } else { OutcomeGuard::IfAbsent },
             reason: Some(DUPLICATE.into()),
+            reason_kind: Some(ReasonKind::Plain),
             // Later copies must be compared with the first message, and not with this one.
             payload_digest: None,
             ..outcome(arrival, known, Outcome::Skipped, attempts)

@@ -12,6 +12,7 @@ use crate::{
     format,
     message::{Origin, property},
     outcome::{Failure, Outcome, clip, kind},
+    reason::ReasonKind,
     session_state::{Block, SkipParked},
 };
 
@@ -72,6 +73,7 @@ fn copy_of_blocker(rules: &Rules, arrival: &Arrival, known: &Known<'_>, block: &
     let outcome = has_no_message.then(|| OutcomeWrite {
         guard: if stored.is_some() { OutcomeGuard::Newer } else { OutcomeGuard::IfAbsent },
         reason: reason.clone(),
+        reason_kind: Some(ReasonKind::Plain),
         error: arrival.on_nimbus_topology.then(Failure::left_by_nimbus),
         keep: build::kept(arrival),
         ..build::outcome(arrival, known, Outcome::Failed, block.attempt)
@@ -92,6 +94,7 @@ fn skipped_with_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>, ski
         finals: build::finals(arrival, known),
         outcome: Some(OutcomeWrite {
             reason: Some(skip.reason.clone()),
+            reason_kind: Some(ReasonKind::Plain),
             keep: build::kept(arrival),
             ..build::outcome(arrival, known, Outcome::Skipped, attempts)
         }),
@@ -111,6 +114,7 @@ fn unsupported(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
     let write = StoreWrite {
         outcome: Some(OutcomeWrite {
             reason: Some(no_handler(arrival)),
+            reason_kind: Some(ReasonKind::Plain),
             keep: build::kept(arrival),
             ..build::outcome(arrival, known, Outcome::Unsupported, attempts)
         }),

@@ -11,6 +11,7 @@ use crate::{
     identity,
     message::{MessageType, Origin},
     outcome::{Failure, Outcome, kind},
+    reason::ReasonKind,
     session_state::{BlockKind, SessionState, SkipParked},
 };
 
@@ -120,6 +121,7 @@ fn resubmission(rules: &Rules, arrival: &Arrival, known: &Known<'_>) -> Next {
         let write = StoreWrite {
             outcome: Some(OutcomeWrite {
                 reason: Some(event::no_handler(arrival)),
+                reason_kind: Some(ReasonKind::Plain),
                 ..build::outcome(arrival, known, Outcome::Unsupported, attempt)
             }),
             history: Some(build::history(arrival, known, HistoryKind::Decided, Some(Outcome::Unsupported), attempt)),
@@ -210,6 +212,7 @@ fn resolve(
         finals: if outcome.is_final() { build::finals(arrival, known) } else { vec![] },
         outcome: Some(OutcomeWrite {
             reason: reason.clone(),
+            reason_kind: Some(ReasonKind::Plain),
             // The control message's ids are not the event's.
             message_id: None,
             source_id: None,
@@ -280,6 +283,7 @@ fn skip_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Ac
         write.outcome = Some(OutcomeWrite {
             reason: Some(reason.clone()),
             message_id: None,
+            reason_kind: Some(ReasonKind::Plain),
             source_id: block.source_id.clone(),
             event_type: "".into(),
             guard: OutcomeGuard::Newer,

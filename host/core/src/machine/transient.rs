@@ -12,6 +12,7 @@ use crate::{
     identity,
     message::{MessageType, Origin, Value, property},
     outcome::{Failure, Outcome, clip, kind},
+    reason::ReasonKind,
     session_state::{Backoff, SessionState},
     time::Timestamp,
 };
@@ -79,10 +80,13 @@ pub(super) fn conclude(
     };
     // Without a session, the event stays pending during a delay of any length.
     let long_wait = (!rules.sessions && delay > MAX_BACKOFF).then(|| clip(&next_attempt()));
+    // The text of an outage is the host's own.
+    let reason_kind = ended.is_outage.then_some(ReasonKind::Plain);
     let note = StoreWrite {
         outcome: Some(OutcomeWrite {
             attempts: ended.attempt,
             reason: ended.is_outage.then(|| clip(text)).or(long_wait),
+            reason_kind,
             ..arrival.undecided(known.now)
         }),
         history: Some(line),
@@ -91,7 +95,7 @@ pub(super) fn conclude(
     let postpone = if is_blocker {
         Some(reschedule(rules, arrival, known, backoff))
     } else if parks {
-        Some(wait_parked(rules, arrival, known, backoff, &next_attempt()))
+        Some(wait_parked(rules, arrival, known, backoff, &next_attempt(), reason_kind))
     } else {
         None
     };
@@ -113,9 +117,17 @@ fn reschedule(rules: &Rules, arrival: &Arrival, known: &Known<'_>, backoff: Back
 
 /// The message waits as the first parked one. The trigger is scheduled before the state is written, so that no crash
 /// leaves a session waiting for a trigger that was never sent.
-fn wait_parked(rules: &Rules, arrival: &Arrival, known: &Known<'_>, backoff: Backoff, reason: &str) -> Commit {
+fn wait_parked(
+    rules: &Rules,
+    arrival: &Arrival,
+    known: &Known<'_>,
+    backoff: Backoff,
+    reason: &str,
+    reason_kind: Option<ReasonKind>,
+) -> Commit {
     let outcome = OutcomeWrite {
         reason: Some(clip(reason)),
+        reason_kind,
         ..build::outcome(arrival, known, Outcome::Deferred, build::attempts(arrival, known))
     };
     let mut effects = vec![

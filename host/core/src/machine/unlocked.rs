@@ -11,6 +11,7 @@ use crate::{
     effect::{ExpectedEvent, HistoryKind, HistoryLine, OutcomeGuard, OutcomeWrite, StoreWrite},
     message::{Message, MessageType},
     outcome::{Failure, Outcome},
+    reason::ReasonKind,
     time::Timestamp,
 };
 
@@ -51,6 +52,7 @@ pub fn record_dead_letter(
             outcome: Outcome::DeadLettered,
             guard: OutcomeGuard::Newer,
             reason: Some(failure.kind.clone()),
+            reason_kind: Some(ReasonKind::Plain),
             error: Some(failure.clone()),
             attempts,
             enqueued_at: arrival.enqueued_at,
@@ -128,6 +130,7 @@ pub fn skip_lost_event(event: &OutcomeWrite, line: HistoryLine) -> StoreWrite {
             outcome: Outcome::Skipped,
             guard: OutcomeGuard::Newer,
             reason: line.reason.clone(),
+            reason_kind: Some(ReasonKind::Plain),
             error: None,
             at: line.at,
             keep: None,

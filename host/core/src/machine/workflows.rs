@@ -101,11 +101,14 @@ pub(super) fn record_decision(commit: &mut Commit, rules: &Rules, arrival: &Arri
     let details = write.unit.workflow.take_if(|turn| turn.failure.is_some()).and_then(|turn| turn.failure);
     if let Some(report) = write.unit.workflow.take() {
         let reason = Some(clip(&report.notes.join("; "))).filter(|reason| !reason.is_empty());
-        if let Some(line) = &mut write.history {
-            line.reason = line.reason.take().or_else(|| reason.clone());
+        let reason_kind = report.reason_kind();
+        if let Some(line) = write.history.as_mut().filter(|line| line.reason.is_none()) {
+            line.reason.clone_from(&reason);
+            line.reason_kind = reason_kind;
         }
         if let Some(event) = &mut write.outcome {
             event.reason = reason;
+            event.reason_kind = reason_kind;
         }
         superseded = report.superseded_wakes;
     } else if let Some(stored) = known.workflow {

@@ -33,19 +33,6 @@ const MAX_DELAY: Duration = Duration::from_secs(3_650 * 86_400);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
-const FAILED_TRY: &str = " failed, and the next is at ";
-const ENDED_AS: &str = "the workflow has ended as ";
-
-/// Whether the reason of a turn's event quotes a text from the function, to which masks apply.
-pub fn quotes_error(reason: &str) -> bool {
-    notes_failed_try(reason) || reason.contains(ENDED_AS)
-}
-
-/// Whether the reason of a turn's event says that a step has failed and will be tried again.
-pub fn notes_failed_try(reason: &str) -> bool {
-    reason.contains(FAILED_TRY)
-}
-
 fn invalid(text: impl Into<String>) -> Failure {
     Failure::new(kind::INVALID, text)
 }
@@ -304,9 +291,10 @@ impl Turn {
         let next_try_at = now.after(backoff.max(retry_after.unwrap_or_default()));
         let next_try_at = deadline.map_or(next_try_at, |deadline| deadline.min(next_try_at));
         let error = excerpt(&error, 1_000).into_owned();
-        let note = format!("{name}: try {tries}{FAILED_TRY}{next_try_at}: {error}");
+        let note = format!("{name}: try {tries} failed, and the next is at {next_try_at}: {error}");
         step.retry = Some(StepRetry { tries, first_try_at, next_try_at, error });
         self.note(note);
+        self.has_failed_try = true;
         Ok(())
     }
 
@@ -340,17 +328,22 @@ impl Turn {
     /// Ends a workflow that has compensated for the error that its caller has caught.
     pub(super) fn end_as_dismissed(&mut self, error: Problem) {
         let failure = Failure::from(error.clone());
-        self.note(format!("{ENDED_AS}{}: {}", failure.kind, failure.text));
+        self.note_ending(&failure);
         self.end(Phase::Failed(failure.clone()));
         self.update_call_record(Progress::Failed { failure, outcome: Outcome::Skipped }, None);
         self.answer_with_error(error, None);
     }
 
     fn end_without_result(&mut self, phase: Phase, failure: Failure) {
-        self.note(format!("{ENDED_AS}{}: {}", failure.kind, failure.text));
+        self.note_ending(&failure);
         self.end(phase);
         let cause = self.new_cause();
         self.tell_caller(Progress::Failed { failure, outcome: Outcome::Skipped }, None, &cause);
+    }
+
+    fn note_ending(&mut self, failure: &Failure) {
+        self.note(format!("the workflow has ended as {}: {}", failure.kind, failure.text));
+        self.quotes_ending = true;
     }
 
     /// Begins a new journal. The caller, the status, kept signals and a cancellation that is still pending stay.

@@ -425,6 +425,10 @@ pub struct Workflow {
     /// What a resubmission accepts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) confirmation: Option<Confirmation>,
+    /// It has ended as failed while no failed call was open, so its error quotes no callee that the journal lacks.
+    /// False if that is unknown.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ended_without_failed_call: bool,
     pub caller: Option<Caller>,
     /// Of the start message. Steps add none.
     pub hops: i64,
@@ -479,6 +483,7 @@ impl Workflow {
             has_concluded: false,
             failure_causes: Vec::new(),
             confirmation: None,
+            ended_without_failed_call: false,
             caller: None,
             hops: 0,
             correlation_id: None,

@@ -14,7 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     control::{CallFailure, Control, FailedEvent, ReturnAddress},
     keys,
-    record::{Carrier, Phase, StoredWorkflow, Wake, Workflow, WorkflowStatus},
+    record::{Carrier, OpenOperation, Phase, StoredWorkflow, Wait, Wake, Workflow, WorkflowStatus},
 };
 use crate::{
     call::{CallStatus, Progress, Record, Reply},
@@ -41,6 +41,9 @@ pub struct Turn {
     superseded: Vec<MessageId>,
     /// What has happened, for the event's history.
     notes: Vec<String>,
+    /// As in [`crate::run::TurnReport`].
+    pub(super) has_failed_try: bool,
+    pub(super) quotes_ending: bool,
     pub(super) is_expired: bool,
     stored_status: WorkflowStatus,
     pub(super) keeps_recording: bool,
@@ -65,6 +68,8 @@ impl Turn {
         Self {
             stored_status: workflow.overall_status(),
             keeps_recording: false,
+            has_failed_try: false,
+            quotes_ending: false,
             not_before: now,
             unshielded: BTreeSet::new(),
             stored,
@@ -174,6 +179,8 @@ impl Turn {
         }
         let report = unit.workflow.get_or_insert_default();
         report.notes.append(&mut self.notes);
+        report.has_failed_try |= std::mem::take(&mut self.has_failed_try);
+        report.quotes_ending |= std::mem::take(&mut self.quotes_ending);
         report.superseded_wakes.append(&mut self.superseded);
         report.keeps_recording |= self.keeps_recording;
     }
@@ -206,6 +213,9 @@ impl Turn {
 
     pub(super) fn end(&mut self, phase: Phase) {
         let is_completed = matches!(phase, Phase::Completed(_));
+        let has_failed = |it: &OpenOperation| matches!(&it.wait, Wait::Call(call) if call.failure.is_some());
+        self.workflow.ended_without_failed_call =
+            matches!(phase, Phase::Failed(_)) && !self.workflow.operations.values().any(has_failed);
         self.close_operations(!is_completed);
         self.close_mailbox();
         self.clear_failure();

@@ -12,6 +12,7 @@ use sprag_core::{
     action::FAILED_AGAIN,
     ids::{EventId, EventType},
     outcome::Outcome,
+    reason::ReasonKind,
 };
 use sprag_server::{access::Role, problem::Problem};
 
@@ -119,15 +120,17 @@ where
 
 pub(crate) async fn mask_live_event(masks: &(dyn ErrorMasks + Send + Sync), event: &mut LiveEvent) {
     let Some((endpoint, id)) = event.endpoint.as_ref().zip(event.event_id.as_ref()) else { return };
-    if let Some(notes) = event.text.as_mut().filter(|_| event.kind == Outcome::Completed.name()) {
+    let is_completed = event.kind == Outcome::Completed.name();
+    let may_quote = ReasonKind::may_quote(event.reason_kind);
+    match event.text.as_mut().filter(|_| is_completed) {
+        Some(notes) if may_quote => ErrorMask(None).apply(notes),
         // Reading a journal for every turn would make the stream fall behind.
-        mask_notes(notes, |_| None);
+        Some(notes) => mask_notes(notes, |_| None),
+        None => {}
     }
-    // The text of the other kinds is the host's own.
     let outcomes = [Outcome::Failed, Outcome::Skipped, Outcome::DeadLettered, Outcome::Handoff];
-    let is_of_run =
-        event.kind == "put_back" || outcomes.iter().any(|outcome| outcome.name().replace('-', "_") == event.kind);
-    let text = event.text.as_mut().filter(|text| is_of_run || text.starts_with("transient failure"));
+    let is_of_run = outcomes.iter().any(|outcome| outcome.name().replace('-', "_") == event.kind);
+    let text = event.text.as_mut().filter(|_| !is_completed && (is_of_run || may_quote));
     if text.is_some() || event.error.is_some() {
         let mask = or_hide_all(masks.event_mask(endpoint, id).await);
         let error = event.error.as_mut().map(|error| &mut error.text);

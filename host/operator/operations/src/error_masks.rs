@@ -6,13 +6,14 @@ use sprag_api::{
     Result,
     mask::{
         errors::{ErrorMask, ErrorMasks},
-        workflows::has_function_text,
+        workflows::STEP_PREFIX,
     },
     view::{Event, EventDetail, Group},
 };
 use sprag_core::{
     ids::{EndpointName, EventId, SessionId},
     outcome::Outcome,
+    reason::ReasonKind,
     seal::Seal,
 };
 use sprag_endpoints::{DataMask, EndpointDirectory, MaskBudget, MessageMasking, events::newest_events};
@@ -46,7 +47,7 @@ impl ErrorMasks for ErrorMaskService {
                 let mask = self.masking.stored_mask(&event.endpoint, &event.event_id, budget).await?;
                 apply_to_event(&mask.unwrap_or(ErrorMask(None)), event);
             }
-            if let Some(notes) = turn_notes(Some(event.outcome), &mut event.reason) {
+            if let Some(notes) = turn_notes(Some(event.outcome), event.reason_kind, &mut event.reason) {
                 turns.entry((event.endpoint.clone(), event.session.clone())).or_default().push(notes);
             }
         }
@@ -83,13 +84,14 @@ impl ErrorMasks for ErrorMaskService {
                 mask.apply(&mut error.text);
             }
             let is_run = entry.started_at.is_some() && entry.outcome != Some(Outcome::Completed);
-            if let Some(reason) = entry.reason.as_mut().filter(|reason| is_run || quotes_transient_error(reason)) {
+            if let Some(reason) = entry.reason.as_mut().filter(|_| is_run) {
                 mask.apply(reason);
             }
         }
-        let mut notes =
-            Vec::from_iter(history.iter_mut().filter_map(|entry| turn_notes(entry.outcome, &mut entry.reason)));
-        notes.extend(turn_notes(Some(event.outcome), &mut event.reason));
+        let mut notes = Vec::from_iter(
+            history.iter_mut().filter_map(|entry| turn_notes(entry.outcome, entry.reason_kind, &mut entry.reason)),
+        );
+        notes.extend(turn_notes(Some(event.outcome), event.reason_kind, &mut event.reason));
         self.mask_notes(&event.endpoint, event.session.as_ref(), notes, budget).await
     }
 
@@ -130,9 +132,15 @@ impl ErrorMaskService {
     }
 }
 
-/// The reason of a completed event, if it has notes of a workflow's turn that need masking.
-fn turn_notes(outcome: Option<Outcome>, reason: &mut Option<String>) -> Option<&mut String> {
-    reason.as_mut().filter(|reason| outcome == Some(Outcome::Completed) && has_function_text(reason))
+/// Hides the reason of a completed event if it may quote an error, whose values can come from any earlier message of a
+/// workflow. Otherwise returns it if it names steps, which need masking.
+fn turn_notes(outcome: Option<Outcome>, kind: Option<ReasonKind>, reason: &mut Option<String>) -> Option<&mut String> {
+    let reason = reason.as_mut().filter(|_| outcome == Some(Outcome::Completed))?;
+    if ReasonKind::may_quote(kind) {
+        ErrorMask(None).apply(reason);
+        return None;
+    }
+    reason.contains(STEP_PREFIX).then_some(reason)
 }
 
 fn apply_to_event(mask: &ErrorMask, event: &mut Event) {
@@ -149,13 +157,44 @@ fn apply_to_event(mask: &ErrorMask, event: &mut Event) {
     }
 }
 
-/// A handler gives the reason when it discards, hands off or dead-letters a message.
+/// A handler gives the reason when it discards, hands off or dead-letters a message. The reason for a backoff quotes its
+/// transient result.
 fn has_handler_reason(event: &Event) -> bool {
-    let is_of_run = event.handler.is_some() && event.outcome != Outcome::Completed;
-    event.reason.as_deref().is_some_and(|reason| is_of_run || quotes_transient_error(reason))
+    let may_quote = event.handler.is_some() || ReasonKind::may_quote(event.reason_kind);
+    event.reason.is_some() && event.outcome != Outcome::Completed && may_quote
 }
 
-/// The reason of a message that waits out its backoff delay among the parked ones.
-fn quotes_transient_error(reason: &str) -> bool {
-    reason.starts_with("transient failure")
+#[cfg(test)]
+mod tests {
+    use sprag_api::mask::HIDDEN;
+    use sprag_core::{effect::OutcomeWrite, time::Timestamp};
+    use sprag_store::query::EventRow;
+
+    use super::*;
+
+    /// No text of the host has these words.
+    const REASON: &str = "card 4242 was declined";
+
+    fn is_shown(outcome: Outcome, reason_kind: Option<ReasonKind>) -> bool {
+        let reason = Some(REASON.to_owned());
+        let outcome = OutcomeWrite { outcome, reason, reason_kind, ..OutcomeWrite::pending("e".into(), Timestamp(0)) };
+        let endpoint = "work".into();
+        let row = EventRow { endpoint, outcome, duplicates: 0, has_message: false, open_action: None, ordinal: 0 };
+        let mut event = Event::from(row);
+        assert_eq!(event.failed_try, reason_kind == Some(ReasonKind::FailedTry));
+        apply_to_event(&ErrorMask(None), &mut event);
+        assert!(turn_notes(Some(event.outcome), event.reason_kind, &mut event.reason).is_none());
+        let reason = event.reason.unwrap();
+        assert!(reason == REASON || reason.starts_with(HIDDEN), "{reason}");
+        reason == REASON
+    }
+
+    #[test]
+    fn a_reason_is_shown_only_if_it_is_stored_as_plain() {
+        for outcome in [Outcome::Completed, Outcome::Deferred, Outcome::Pending] {
+            assert!(is_shown(outcome, Some(ReasonKind::Plain)), "{outcome:?}");
+            assert!(!is_shown(outcome, None), "{outcome:?}");
+        }
+        assert!(!is_shown(Outcome::Completed, Some(ReasonKind::FailedTry)));
+    }
 }

@@ -1,7 +1,7 @@
 //! What happens, for those who watch: signals of the loops in the shape that operators see.
 
 use sprag_api::{Live, view::LiveEvent};
-use sprag_core::time::Timestamp;
+use sprag_core::{reason::ReasonKind, time::Timestamp};
 use sprag_macros::async_trait;
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 
@@ -44,8 +44,13 @@ pub fn missed(count: u64, at: Timestamp) -> LiveEvent {
 /// A signal as whoever watches sees it, and whoever is told by a hook.
 pub fn event(signal: Signal, at: Timestamp) -> LiveEvent {
     let millis = |time: std::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let reason_kind = match &signal.kind {
+        SignalKind::Outcome { reason_kind, .. } => *reason_kind,
+        SignalKind::PutBack { .. } => None,
+        _ => Some(ReasonKind::Plain),
+    };
     let (kind, text, error, retry_in) = match signal.kind {
-        SignalKind::Outcome { outcome, reason, error, retry_in } => (outcome.name(), reason, error, retry_in),
+        SignalKind::Outcome { outcome, reason, error, retry_in, .. } => (outcome.name(), reason, error, retry_in),
         SignalKind::Received => ("received", None, None, None),
         SignalKind::SessionBlocked { by, error, retry_in } => {
             ("session_blocked", Some(by.name().to_owned()), error, retry_in)
@@ -74,6 +79,7 @@ pub fn event(signal: Signal, at: Timestamp) -> LiveEvent {
         error_summary: error.as_ref().map(sprag_core::outcome::Failure::summary),
         error,
         text,
+        reason_kind,
         retry_in_ms: retry_in.map(millis),
     }
 }

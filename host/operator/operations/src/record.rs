@@ -15,6 +15,7 @@ use sprag_core::{
     machine::{self, Arrival},
     message::{Message, MessageType, property},
     outcome::{Outcome, clip},
+    reason::ReasonKind,
     seal::Seal,
     time::Timestamp,
 };
@@ -84,6 +85,7 @@ impl Records for RecordService {
         let event = view::Event {
             outcome: Outcome::Skipped,
             reason: recorded_reason,
+            reason_kind: Some(ReasonKind::Plain),
             error: None,
             error_summary: None,
             updated_at: at.into(),

@@ -82,7 +82,13 @@ fn full_snapshot() -> Snapshot {
     let _clock = VirtualClock::stopped(NOW, 0).inject();
     let telemetry = Telemetry::start(sources());
     let took = Duration::from_millis(1);
-    let completed = SignalKind::Outcome { outcome: Outcome::Completed, reason: None, error: None, retry_in: None };
+    let completed = SignalKind::Outcome {
+        outcome: Outcome::Completed,
+        reason: None,
+        reason_kind: None,
+        error: None,
+        retry_in: None,
+    };
     telemetry.meters.signal(&Signal { took: Some(took), ..Signal::aside(completed) }, Some(NOW));
     // Only a failed operation has the label `error`.
     telemetry.meters.operation(&ENDPOINT.into(), "complete", took, Some("lock-lost"));

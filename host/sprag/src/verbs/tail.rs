@@ -118,6 +118,7 @@ mod tests {
             error_summary: None,
             text: Some("failure".to_owned()),
             retry_in_ms: None,
+            reason_kind: None,
         };
         let text = anstream::adapter::strip_str(&line(&event)).to_string();
         assert_eq!(text, r#"1970-01-01T00:00:00.000Z session_blocked    billing '"a\u001b[31m"' failure"#);

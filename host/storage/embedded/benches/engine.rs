@@ -154,6 +154,7 @@ fn completed(delivery: &Delivery) -> Commit {
             outcome: Outcome::Completed,
             guard: OutcomeGuard::Newer,
             reason: None,
+            reason_kind: None,
             error: None,
             attempts: 1,
             handler: handler.clone(),

@@ -8,6 +8,7 @@ use sprag_core::{
     ids::{ActionId, Digest, EndpointName, EventId, SessionId},
     message::Message,
     outcome::Outcome,
+    reason::ReasonKind,
     time::Timestamp,
 };
 use sprag_store::query::*;
@@ -143,11 +144,11 @@ pub(crate) fn each_event(
     let rows = statement.query_map(values, |row| {
         Ok(EventRow {
             outcome: read_outcome(row)?,
-            ordinal: row.get(17)?,
-            endpoint: row.get::<_, String>(18)?.into(),
-            duplicates: row.get(19)?,
-            has_message: row.get(20)?,
-            open_action: row.get::<_, Option<i64>>(21)?.map(ActionId),
+            ordinal: row.get(18)?,
+            endpoint: row.get::<_, String>(19)?.into(),
+            duplicates: row.get(20)?,
+            has_message: row.get(21)?,
+            open_action: row.get::<_, Option<i64>>(22)?.map(ActionId),
         })
     })?;
     let matching = rows.filter(|row| row.as_ref().map_or(true, |row| filter.takes(row)));
@@ -235,7 +236,8 @@ pub(crate) fn history(connection: &Connection, endpoint: &EndpointName, event_id
     let Some(event) = event_row_id(connection, endpoint, event_id)? else { return Ok(Vec::new()) };
     let mut statement = connection.prepare_cached(
         "SELECT h.kind, h.at, h.message_id, h.outcome, h.attempt, h.started_at, h.took, v.handler, v.digest, h.reason, h.error_kind, \
-         h.error_text, h.by_whom, h.queued, h.cause, h.published, h.retry_at FROM history h LEFT JOIN version v ON v.id = h.version WHERE h.event = ?1 ORDER BY h.n",
+         h.error_text, h.by_whom, h.queued, h.cause, h.published, h.retry_at, h.reason_kind \
+         FROM history h LEFT JOIN version v ON v.id = h.version WHERE h.event = ?1 ORDER BY h.n",
     )?;
     let lines = statement.query_map([event], |row| {
         Ok(HistoryLine {
@@ -256,6 +258,7 @@ pub(crate) fn history(connection: &Connection, endpoint: &EndpointName, event_id
             cause: optional_text(row, 14)?,
             published: row.get::<_, Option<String>>(15)?.as_deref().and_then(Published::from_text),
             retry_at: row.get::<_, Option<i64>>(16)?.map(Timestamp),
+            reason_kind: row.get::<_, Option<i64>>(17)?.and_then(ReasonKind::from_code),
         })
     })?;
     Ok(lines.collect::<Result<_, _>>()?)

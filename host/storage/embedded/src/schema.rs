@@ -351,6 +351,10 @@ const V12: &str = "
 -- Tells a duplicate from a different message under the same id.
 ALTER TABLE event ADD COLUMN payload_digest INTEGER;
 
+-- What the reason contains. A reason without it is masked.
+ALTER TABLE event ADD COLUMN reason_kind INTEGER;
+ALTER TABLE history ADD COLUMN reason_kind INTEGER;
+
 -- The highest number that each serial column of handlers' tables has given out. The upgrade fills it.
 CREATE TABLE sprag_serial (
   table_name TEXT NOT NULL, column_name TEXT NOT NULL, value INTEGER NOT NULL, PRIMARY KEY (table_name, column_name)

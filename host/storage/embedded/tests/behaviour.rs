@@ -457,6 +457,7 @@ fn outcome(event: &str, outcome: Outcome) -> OutcomeWrite {
         outcome,
         guard: OutcomeGuard::Newer,
         reason: None,
+        reason_kind: None,
         error: None,
         attempts: 1,
         handler: None,

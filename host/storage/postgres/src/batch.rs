@@ -66,7 +66,7 @@ const ADD_FINALS: &str = concat!(
 
 /// What the new outcome leaves unsaid stays.
 ///
-/// `$24` lists the events that are claimed. COMMIT is pipelined behind this statement, so a lost claim has to abort the
+/// `$25` lists the events that are claimed. COMMIT is pipelined behind this statement, so a lost claim has to abort the
 /// transaction on the server. Plain SQL cannot raise an error, hence the division by zero. `$guard` says whether a
 /// stored outcome is replaced.
 macro_rules! put_events {
@@ -74,13 +74,13 @@ macro_rules! put_events {
         concat!(
             "INSERT INTO sprag_event AS e (hash, endpoint, event_id, message_id, source_id, session, event_type, outcome, reason, error_kind, \
              error_text, attempts, handler, digest, enqueued_at, at, kept_session, kept_header, kept_body, recording, \
-             correlation_id, payload_digest, correlation_key) \
+             correlation_id, payload_digest, reason_kind, correlation_key) \
              SELECT unnest($1::bytea[]), unnest($2::text[]), unnest($3::text[]), unnest($4::text[]), unnest($5::text[]), \
              unnest($6::text[]), unnest($7::text[]), unnest($8::text[]), unnest($9::text[]), unnest($10::text[]), \
              unnest($11::text[]), unnest($12::bigint[]), unnest($13::text[]), unnest($14::bytea[]), \
              unnest($15::bigint[]), unnest($16::bigint[]), unnest($17::text[]), unnest($18::bytea[]), \
              unnest($19::bytea[]), unnest($20::bytea[]), unnest($21::text[]), unnest($22::bigint[]), \
-             unnest($23::bigint[]) \
+             unnest($23::bigint[]), unnest($24::bigint[]) \
              ON CONFLICT (hash) DO UPDATE SET message_id = coalesce(EXCLUDED.message_id, e.message_id), \
              source_id = coalesce(EXCLUDED.source_id, e.source_id), session = coalesce(EXCLUDED.session, e.session), \
              event_type = CASE WHEN EXCLUDED.event_type = '' THEN e.event_type ELSE EXCLUDED.event_type END, \
@@ -91,9 +91,9 @@ macro_rules! put_events {
              kept_header = coalesce(EXCLUDED.kept_header, e.kept_header), kept_body = coalesce(EXCLUDED.kept_body, e.kept_body), \
              recording = coalesce(EXCLUDED.recording, e.recording), \
              correlation_id = coalesce(EXCLUDED.correlation_id, e.correlation_id), \
-             payload_digest = coalesce(EXCLUDED.payload_digest, e.payload_digest), \
+             payload_digest = coalesce(EXCLUDED.payload_digest, e.payload_digest), reason_kind = EXCLUDED.reason_kind, \
              correlation_key = coalesce(EXCLUDED.correlation_key, e.correlation_key) \
-             WHERE CASE WHEN e.hash = ANY($24::bytea[]) AND e.source_id IS NOT NULL \
+             WHERE CASE WHEN e.hash = ANY($25::bytea[]) AND e.source_id IS NOT NULL \
              AND ((e.source_id, e.session) IS DISTINCT FROM (EXCLUDED.source_id, EXCLUDED.session) \
              OR e.payload_digest <> EXCLUDED.payload_digest) \
              THEN e.attempts / 0 = 0 WHEN e.outcome IS NULL THEN true ELSE ",
@@ -122,11 +122,11 @@ const PUT_STUBS: &str = "INSERT INTO sprag_event AS e (hash, endpoint, event_id,
      ORDER BY s.hash ON CONFLICT (hash) DO UPDATE SET at = greatest(e.at, EXCLUDED.at) WHERE e.outcome IS NULL";
 
 const ADD_LINES: &str = "INSERT INTO sprag_history (event, kind, at, message_id, outcome, attempt, started_at, took, handler, digest, reason, \
-     error_kind, error_text, by_whom, queued, cause, published, retry_at) \
+     error_kind, error_text, by_whom, queued, cause, published, retry_at, reason_kind) \
      SELECT unnest($1::bytea[]), unnest($2::text[]), unnest($3::bigint[]), unnest($4::text[]), unnest($5::text[]), \
      unnest($6::bigint[]), unnest($7::bigint[]), unnest($8::bigint[]), unnest($9::text[]), unnest($10::bytea[]), \
      unnest($11::text[]), unnest($12::text[]), unnest($13::text[]), unnest($14::text[]), unnest($15::bigint[]), \
-     unnest($16::text[]), unnest($17::text[]), unnest($18::bigint[])";
+     unnest($16::text[]), unnest($17::text[]), unnest($18::bigint[]), unnest($19::bigint[])";
 
 /// The transaction gets its id before the rows get theirs, as the [floor](crate::outbox_floor) requires.
 const SEND: &str = concat!(
@@ -335,12 +335,31 @@ fn event_columns<'a>(events: &[&'a Event]) -> Vec<Value<'a>> {
         recording,
         correlation_id,
         payload_digest,
+        reason_kind,
     )
 }
 
 fn line_columns<'a>(lines: &[&'a Line]) -> Vec<Value<'a>> {
     columns!(
-        lines, event, kind, at, message_id, outcome, attempt, started_at, took, handler, digest, reason, error_kind,
-        error_text, by, queued, cause, published, retry_at,
+        lines,
+        event,
+        kind,
+        at,
+        message_id,
+        outcome,
+        attempt,
+        started_at,
+        took,
+        handler,
+        digest,
+        reason,
+        error_kind,
+        error_text,
+        by,
+        queued,
+        cause,
+        published,
+        retry_at,
+        reason_kind,
     )
 }

@@ -64,7 +64,7 @@ macro_rules! columns {
          e.attempts, e.handler, e.digest, e.enqueued_at, e.at, e.kept_header IS NOT NULL, \
          (SELECT count(*) FROM sprag_history h WHERE h.event = e.hash AND h.kind = 'duplicate'), \
          (SELECT a.id FROM sprag_action a WHERE a.target = e.hash AND a.state = 'open'), \
-         (SELECT min(h.n) FROM sprag_history h WHERE h.event = e.hash), e.correlation_id, e.payload_digest"
+         (SELECT min(h.n) FROM sprag_history h WHERE h.event = e.hash), e.correlation_id, e.payload_digest, e.reason_kind"
     };
 }
 pub(crate) const EVENT_COLUMNS: &str = columns!();
@@ -240,7 +240,7 @@ pub(crate) async fn find_events(connection: Connection<'_>, id: &str) -> Result<
 }
 
 pub(crate) const HISTORY: &str = "SELECT kind, at, message_id, outcome, attempt, started_at, took, handler, digest, reason, error_kind, error_text, by_whom, queued, cause, \
-     published, retry_at FROM sprag_history WHERE event = $1 ORDER BY n";
+     published, retry_at, reason_kind FROM sprag_history WHERE event = $1 ORDER BY n";
 
 pub(crate) const KEPT: &str =
     "SELECT kept_session, kept_header, kept_body FROM sprag_event WHERE hash = $1 AND kept_header IS NOT NULL";

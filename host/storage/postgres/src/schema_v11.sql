@@ -8,6 +8,10 @@ CREATE TABLE sprag_upgrade (
 -- Tells a duplicate from a different message under the same id.
 ALTER TABLE sprag_event ADD COLUMN payload_digest bigint;
 
+-- What the reason contains. A reason without it is masked.
+ALTER TABLE sprag_event ADD COLUMN reason_kind bigint;
+ALTER TABLE sprag_history ADD COLUMN reason_kind bigint;
+
 -- Every write of a workflow's record also writes its index rows, so no record is marked as stale.
 DROP TRIGGER workflow_written ON sprag_state;
 DROP FUNCTION sprag_mark_workflow;

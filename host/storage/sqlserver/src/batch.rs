@@ -50,7 +50,7 @@ macro_rules! text {
 /// The columns of `event`, and as many places.
 const EVENT_COLUMNS: &str = "hash, endpoint, event_id, message_id, source_id, session_id, event_type, outcome, reason, error_kind, error_text, attempts, \
      handler, digest, enqueued_at, noted_at, kept_session, kept_header, kept_body, recording, id_key, message_key, source_key, session_key, \
-     correlation_id, correlation_key, payload_digest";
+     correlation_id, correlation_key, payload_digest, reason_kind";
 /// Texts that meet the row's own in one expression are compared as those are, so that no two comparisons contend for it.
 const EVENT_ROW: &str = concat!(
     "(CAST(? AS binary(32)), ?, ?, ",
@@ -67,7 +67,7 @@ const EVENT_ROW: &str = concat!(
     text!(),
     ", ?, ?, ?, ?, ?, ?, ?, ",
     text!(),
-    ", ?, CAST(? AS bigint))"
+    ", ?, CAST(? AS bigint), CAST(? AS bigint))"
 );
 
 /// What the new outcome leaves unsaid stays.
@@ -81,7 +81,7 @@ const EVENT_CHANGES: &str = "message_id = COALESCE(v.message_id, e.message_id), 
      kept_header = COALESCE(v.kept_header, e.kept_header), kept_body = COALESCE(v.kept_body, e.kept_body), \
      recording = COALESCE(v.recording, e.recording), correlation_id = COALESCE(v.correlation_id, e.correlation_id), \
      correlation_key = COALESCE(v.correlation_key, e.correlation_key), \
-     payload_digest = COALESCE(v.payload_digest, e.payload_digest)";
+     payload_digest = COALESCE(v.payload_digest, e.payload_digest), reason_kind = v.reason_kind";
 
 const KEEP_SESSION: &str =
     "session_id = COALESCE(v.session_id, e.session_id), session_key = COALESCE(v.session_key, e.session_key)";
@@ -112,8 +112,8 @@ const IS_DECIDED_BY_ANOTHER: &str =
     concat!("e.noted_at <> v.noted_at OR e.attempts <> v.attempts OR e.outcome <> v.outcome ", binary!());
 
 const LINE_COLUMNS: &str = "event, kind, noted_at, message_id, outcome, attempt, started_at, took, handler, digest, reason, error_kind, error_text, by_whom, \
-     queued, cause, published, retry_at";
-const LINE_ROW: &str = "(?, CAST(? AS binary(32)), ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
+     queued, cause, published, retry_at, reason_kind";
+const LINE_ROW: &str = "(?, CAST(? AS binary(32)), ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
 
 const OUTGOING_COLUMNS: &str = "endpoint_key, endpoint, entity, session_id, lane, message_id, event_id, header, body";
 const OUTGOING_ROW: &str = "(?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
@@ -267,6 +267,7 @@ fn event_row(row: &Event) -> Vec<Value<'_>> {
         (&row.correlation_id).into(),
         row.correlation_id.as_ref().map(|id| digest_key(&id.0)).into(),
         row.payload_digest.into(),
+        row.reason_kind.into(),
     ]
 }
 
@@ -291,6 +292,7 @@ fn line_row(ordinal: i64, line: &Line) -> Vec<Value<'_>> {
         (&line.cause).into(),
         (&line.published).into(),
         line.retry_at.into(),
+        line.reason_kind.into(),
     ]
 }
 

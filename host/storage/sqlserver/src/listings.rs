@@ -54,14 +54,14 @@ fn check_prefix(name: &str, prefix: Option<&String>) -> Result<(), Error> {
 
 /// The columns that [`EVENT`] is made of. They are named wherever rows are put together: engines differ in what they make of `*` there.
 const EVENT_COLUMNS: &str = "hash, endpoint, event_id, message_id, source_id, session_id, event_type, outcome, reason, error_kind, error_text, attempts, \
-     handler, digest, enqueued_at, noted_at, kept_header, correlation_id, payload_digest";
+     handler, digest, enqueued_at, noted_at, kept_header, correlation_id, payload_digest, reason_kind";
 
 /// An event's columns.
 pub(crate) const EVENT: &str = "e.hash, e.endpoint, e.event_id, e.message_id, e.source_id, e.session_id, e.event_type, e.outcome, e.reason, e.error_kind, \
      e.error_text, e.attempts, e.handler, e.digest, e.enqueued_at, e.noted_at, CASE WHEN e.kept_header IS NULL THEN 0 ELSE 1 END, \
      (SELECT COUNT(*) FROM #history AS h WHERE h.event = e.hash AND h.kind = 'duplicate'), \
      (SELECT o.action_id FROM #open_action AS o WHERE o.target = e.hash), \
-     (SELECT MIN(h.n) FROM #history AS h WHERE h.event = e.hash), e.correlation_id, e.payload_digest";
+     (SELECT MIN(h.n) FROM #history AS h WHERE h.event = e.hash), e.correlation_id, e.payload_digest, e.reason_kind";
 
 /// `= 'failed'`, for the column of the outcome.
 fn is_it(outcome: Outcome) -> String {
@@ -153,7 +153,7 @@ pub(crate) async fn find_events(connection: &mut Connection, id: &str) -> Result
 }
 
 pub(crate) const HISTORY: &str = "SELECT kind, noted_at, message_id, outcome, attempt, started_at, took, handler, digest, reason, error_kind, error_text, \
-     by_whom, queued, cause, published, retry_at FROM #history WHERE event = CAST(? AS binary(32)) ORDER BY n";
+     by_whom, queued, cause, published, retry_at, reason_kind FROM #history WHERE event = CAST(? AS binary(32)) ORDER BY n";
 
 pub(crate) const KEPT: &str = "SELECT kept_session, kept_header, kept_body FROM #event WHERE hash = CAST(? AS binary(32)) AND kept_header IS NOT NULL";
 

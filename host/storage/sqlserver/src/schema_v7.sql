@@ -2,3 +2,7 @@
 -- values changes too.
 
 ALTER TABLE #event ADD payload_digest bigint NULL;
+
+-- What the reason contains. A reason without it is masked.
+ALTER TABLE #event ADD reason_kind bigint NULL;
+ALTER TABLE #history ADD reason_kind bigint NULL;

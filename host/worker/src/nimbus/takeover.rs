@@ -12,6 +12,7 @@ use sprag_core::{
     ids::{EventId, SequenceNumber, SessionId},
     message::MessageType,
     outcome::{Failure, Outcome},
+    reason::ReasonKind,
     session_state::{Block, SessionState},
     time::Timestamp,
 };
@@ -169,6 +170,7 @@ pub(super) async fn adopt_parked(endpoint: &Endpoint, session: &SessionId) -> Re
                 outcome: Outcome::Deferred,
                 guard: OutcomeGuard::IfAbsent,
                 reason: Some("parked by NimBus".to_owned()),
+                reason_kind: Some(ReasonKind::Plain),
                 ..arrival.undecided(endpoint.now())
             });
             let write = StoreWrite { outcome, ..StoreWrite::default() };

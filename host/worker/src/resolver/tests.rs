@@ -35,6 +35,7 @@ fn write(outcome: Outcome, error: Option<Failure>) -> OutcomeWrite {
         outcome,
         guard: OutcomeGuard::Newer,
         reason: None,
+        reason_kind: None,
         error,
         attempts: 2,
         handler: None,

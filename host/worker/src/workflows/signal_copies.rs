@@ -9,6 +9,8 @@ use sprag_core::{
     effect::{Commit, Effect, StoreWrite},
     ids::{EventId, EventType},
     outcome::clip,
+    reason::ReasonKind,
+    run::TurnReport,
     run::UnitOfWork,
     time::Timestamp,
     workflow::{KeptSignal, Phase, SignalSlot, StoredWorkflow, Turn, Workflow, control::RejectedSignal},
@@ -55,7 +57,7 @@ pub(crate) async fn drop_received_copies(
         }
     }
     if let Some(report) = write.unit.workflow.take() {
-        add_notes(write, &report.notes.join("; "));
+        add_notes(write, &report);
         commit.effects.splice(1..1, report.superseded_wakes.into_iter().map(Effect::CancelScheduled));
     }
     Ok(())
@@ -128,11 +130,15 @@ async fn visit_signals(
     Ok(())
 }
 
-fn add_notes(write: &mut StoreWrite, notes: &str) {
-    let outcome = write.outcome.as_mut().map(|outcome| &mut outcome.reason);
-    let history = write.history.as_mut().map(|line| &mut line.reason);
-    for reason in outcome.into_iter().chain(history) {
-        let text = reason.as_ref().map_or_else(|| notes.to_owned(), |earlier| format!("{earlier}; {notes}"));
+fn add_notes(write: &mut StoreWrite, report: &TurnReport) {
+    let notes = report.notes.join("; ");
+    let outcome = write.outcome.as_mut().map(|outcome| (&mut outcome.reason, &mut outcome.reason_kind));
+    let history = write.history.as_mut().map(|line| (&mut line.reason, &mut line.reason_kind));
+    for (reason, kind) in outcome.into_iter().chain(history) {
+        if reason.is_none() || !ReasonKind::may_quote(*kind) {
+            *kind = report.reason_kind();
+        }
+        let text = reason.as_ref().map_or_else(|| notes.clone(), |earlier| format!("{earlier}; {notes}"));
         *reason = Some(clip(&text));
     }
 }

@@ -42,6 +42,7 @@ async fn lost(world: &World, id: &str, ago: Duration) {
         outcome: Outcome::Deferred,
         guard: OutcomeGuard::Newer,
         reason: Some("waits for E1".into()),
+        reason_kind: None,
         error: None,
         attempts: 0,
         handler: None,

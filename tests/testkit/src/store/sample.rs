@@ -155,6 +155,7 @@ pub fn outcome(event: &str, outcome: Outcome) -> OutcomeWrite {
         outcome,
         guard: OutcomeGuard::Newer,
         reason: None,
+        reason_kind: None,
         error: None,
         attempts: 1,
         handler: Some("orders".into()),

@@ -7,6 +7,7 @@ use sprag_core::{
     ids::{Digest, EventId, MessageId},
     message::{Message, Value},
     outcome::{Failure, Outcome},
+    reason::ReasonKind,
     session_state::{Block, BlockKind, SessionState},
     time::Timestamp,
 };
@@ -299,9 +300,11 @@ pub async fn what_an_outcome_does_not_say_stays(store: &Subject) {
         message_id: Some("own".into()),
         source_id: Some("source".into()),
         reason: Some("why".into()),
+        reason_kind: Some(ReasonKind::Plain),
         ..sample::failed("event", "trap", "boom")
     };
     write(store, only(first.clone())).await;
+    assert_eq!(store.find_events("event").await.expect("events are found")[0].outcome, first);
     let short = OutcomeWrite {
         event_id: "event".into(),
         message_id: None,
@@ -313,6 +316,7 @@ pub async fn what_an_outcome_does_not_say_stays(store: &Subject) {
         outcome: Outcome::Skipped,
         guard: OutcomeGuard::Newer,
         reason: None,
+        reason_kind: None,
         error: None,
         attempts: 2,
         handler: None,
@@ -323,8 +327,15 @@ pub async fn what_an_outcome_does_not_say_stays(store: &Subject) {
     };
     write(store, only(short)).await;
     let row = store.find_events("event").await.expect("events are found").remove(0);
-    let expected =
-        OutcomeWrite { outcome: Outcome::Skipped, reason: None, error: None, attempts: 2, at: at(50), ..first };
+    let expected = OutcomeWrite {
+        outcome: Outcome::Skipped,
+        reason: None,
+        reason_kind: None,
+        error: None,
+        attempts: 2,
+        at: at(50),
+        ..first
+    };
     assert_eq!(row.outcome, expected);
 }
 
@@ -369,6 +380,7 @@ pub async fn history_keeps_every_line_in_order(store: &Subject) {
             cause: Some("the cause".into()),
             published: Published::of([(&"payments".into(), &sample::full_message("paid"))].into_iter()),
             retry_at: Some(at(70)),
+            reason_kind: Some(ReasonKind::FailedTry),
         });
     }
     lines.push(line("event", HistoryKind::Run));

@@ -377,11 +377,16 @@ impl Situation {
         let parts = [
             records.first().map(|it| format!("  call {}", describe_record(it))),
             write.outcome.as_mut().and_then(|it| it.keep.take()).map(|it| format!("  keep {}", self.message(*it))),
+            write.outcome.take().map(|it| {
+                format!(
+                    "  row {}",
+                    changes(&OutcomeWrite { payload_digest: None, reason_kind: None, ..it }, &usual_outcome)
+                )
+            }),
             write
-                .outcome
+                .history
                 .take()
-                .map(|it| format!("  row {}", changes(&OutcomeWrite { payload_digest: None, ..it }, &usual_outcome))),
-            write.history.take().map(|it| format!("  history {}", changes(&it, &usual_line))),
+                .map(|it| format!("  history {}", changes(&HistoryLine { reason_kind: None, ..it }, &usual_line))),
             (outgoing.len() + writes.len() > 0).then(|| format!("  publish {} write {}", outgoing.len(), writes.len())),
         ];
         let verb =

@@ -7,6 +7,7 @@ use sprag_core::{
     ids::EndpointName,
     message::Message,
     outcome::{Failure, Outcome},
+    reason::ReasonKind,
     run::Outgoing,
     time::Timestamp,
     workflow::{CALL_REMOVED, control::Control},
@@ -53,6 +54,7 @@ pub(super) async fn close_call(
         write.outcome = Some(OutcomeWrite {
             outcome: Outcome::Skipped,
             guard: OutcomeGuard::Resubmitted,
+            reason_kind: Some(ReasonKind::Plain),
             reason: Some(reason.to_owned()),
             error: None,
             at: now,

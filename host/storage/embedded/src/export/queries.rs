@@ -152,8 +152,8 @@ impl Queries {
             "SELECT p.name AS endpoint, t.event_id, iif(t.flags & 1, t.event_id, t.message_id) AS message_id, \
              iif(t.flags & 2, t.event_id, t.source_id) AS source_id, t.session, t.event_type, {} AS outcome, t.reason, \
              t.error_kind, t.error_text, t.attempts, v.handler, v.digest, t.enqueued_at, t.at, t.correlation_id, \
-             t.payload_digest, k.session AS kept_session, k.header AS kept_header, {} AS kept_body, k.original_session, \
-             k.original_header, {} AS original_body, {} AS recording \
+             t.payload_digest, t.reason_kind, k.session AS kept_session, k.header AS kept_header, {} AS kept_body, \
+             k.original_session, k.original_header, {} AS original_body, {} AS recording \
              FROM {} LEFT JOIN version v ON v.id = t.version LEFT JOIN kept k ON k.event = t.id",
             outcome(),
             blob("k", "body"),
@@ -167,7 +167,7 @@ impl Queries {
         format!(
             "SELECT p.name AS endpoint, e.event_id, {} AS kind, t.at, t.message_id, {} AS outcome, t.attempt, \
              t.started_at, t.took, v.handler, v.digest, t.reason, t.error_kind, t.error_text, t.by_whom, t.queued, \
-             t.cause, t.published, t.retry_at FROM history t CROSS JOIN event e ON e.id = t.event \
+             t.cause, t.published, t.retry_at, t.reason_kind FROM history t CROSS JOIN event e ON e.id = t.event \
              CROSS JOIN endpoint p ON p.id = e.endpoint AND p.id NOT IN ({}) \
              LEFT JOIN version v ON v.id = t.version ORDER BY t.event, t.n",
             named("t.kind", HistoryKind::ALL.map(|it| (codes::history(it), it.name()))),

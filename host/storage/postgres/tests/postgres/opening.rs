@@ -177,6 +177,7 @@ async fn migrates_with_its_data(version: i32, downgrade: &str) {
         let downgrade = format!(
             "ALTER TABLE sprag_outbox DROP claimed_by; ALTER TABLE sprag_state DROP call_owner CASCADE; \
              ALTER TABLE sprag_event DROP correlation_id, DROP correlation_key, DROP payload_digest; \
+             ALTER TABLE sprag_event DROP reason_kind; ALTER TABLE sprag_history DROP reason_kind; \
              {TO_VERSION_5}; {downgrade}; UPDATE sprag_schema SET version = {version}"
         );
         database.client().await.batch_execute(&downgrade).await.expect("the schema is downgraded");

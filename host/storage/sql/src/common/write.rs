@@ -18,6 +18,7 @@ use sprag_core::{
     },
     message::Message,
     outcome::Outcome,
+    reason::ReasonKind,
     run::{Outgoing, StateRead, StateWrite},
 };
 use sprag_store::{Error, NewAction, codec, decision, rules};
@@ -149,6 +150,7 @@ pub struct Event {
     /// None: it is pending.
     pub outcome: Option<&'static str>,
     pub reason: Option<Text<String>>,
+    pub reason_kind: Option<i64>,
     pub error_kind: Option<Text<String>>,
     pub error_text: Option<Text<String>>,
     pub attempts: i64,
@@ -180,6 +182,7 @@ pub struct Line {
     pub handler: Option<Text<HandlerName>>,
     pub digest: Option<Vec<u8>>,
     pub reason: Option<Text<String>>,
+    pub reason_kind: Option<i64>,
     pub error_kind: Option<Text<String>>,
     pub error_text: Option<Text<String>>,
     pub by: Option<Text<String>>,
@@ -250,6 +253,7 @@ impl Event {
             payload_digest: outcome.payload_digest,
             outcome: Some(outcome.outcome).filter(|it| *it != Outcome::Pending).map(Outcome::name),
             reason: outcome.reason.map(Text),
+            reason_kind: outcome.reason_kind.map(ReasonKind::code),
             error_kind,
             error_text,
             attempts: outcome.attempts.into(),
@@ -284,6 +288,7 @@ impl Line {
             handler: line.handler.map(Text),
             digest: line.digest.map(|digest| digest.0.to_vec()),
             reason: line.reason.map(Text),
+            reason_kind: line.reason_kind.map(ReasonKind::code),
             error_kind,
             error_text,
             by: line.by.map(Text),

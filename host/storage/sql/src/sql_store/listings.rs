@@ -6,6 +6,7 @@ use sprag_core::{
     ids::{ActionId, Digest, EndpointName, EventId},
     message::Message,
     outcome::{Failure, Outcome},
+    reason::ReasonKind,
     time::Timestamp,
 };
 use sprag_store::{
@@ -61,6 +62,7 @@ pub(super) fn read_event(row: &Row) -> Result<EventRow, Fault> {
         outcome: optional_outcome(row, 7)?.unwrap_or(Outcome::Pending),
         guard: OutcomeGuard::default(),
         reason: optional_text(row, 8)?,
+        reason_kind: optional_number(row, 22)?.and_then(ReasonKind::from_code),
         error: failure(row, 9)?,
         attempts: count(row, 11)?,
         handler: optional_text(row, 12)?.map(Into::into),
@@ -135,6 +137,7 @@ pub(super) async fn history(
             handler: optional_text(row, 7)?.map(Into::into),
             digest: digest(row, 8)?,
             reason: optional_text(row, 9)?,
+            reason_kind: optional_number(row, 17)?.and_then(ReasonKind::from_code),
             error: failure(row, 10)?,
             by: optional_text(row, 12)?,
             queued: optional_number(row, 13)?.map(decision::from_nanos),

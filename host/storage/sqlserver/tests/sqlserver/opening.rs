@@ -139,6 +139,7 @@ async fn a_key_is_known_without_its_index() {
 
 const TO_VERSION_4: &str = "DROP TABLE sprag.fence; ALTER TABLE sprag.state DROP expires_at; \
     ALTER TABLE sprag.event DROP recording, DROP correlation_id, DROP correlation_key, DROP payload_digest; \
+    ALTER TABLE sprag.event DROP reason_kind; ALTER TABLE sprag.history DROP reason_kind; \
     UPDATE sprag.schema_version SET version = 4";
 
 /// Takes the store's own steps of `sprag upgrade`. Hosts are refused until the last one.

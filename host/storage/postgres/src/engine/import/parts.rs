@@ -79,9 +79,9 @@ impl Mapping {
 const STATE: &str = "endpoint key version value expires_at";
 const EVENT: &str = "endpoint event_id message_id source_id session event_type outcome reason error_kind error_text \
     attempts handler digest enqueued_at at correlation_id kept_session kept_header kept_body original_session \
-    original_header original_body recording payload_digest";
+    original_header original_body recording payload_digest reason_kind";
 const HISTORY: &str = "kind at message_id outcome attempt started_at took handler digest reason error_kind error_text \
-    by_whom queued cause published retry_at";
+    by_whom queued cause published retry_at reason_kind";
 const OUTBOX: &str = "endpoint entity session message_id event_id created_at tries error again_at header body";
 const ACTION: &str = "kind endpoint event_id session reason by_whom at state text ended_at";
 
