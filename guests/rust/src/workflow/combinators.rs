@@ -1,19 +1,15 @@
 //! Deterministic joins and races. They start their futures in order, and then poll only the woken ones.
 #![allow(clippy::disallowed_types, reason = "a waker must be `Sync`, and the SDK does not depend on parking_lot")]
 
-use std::any::type_name;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::mem::discriminant;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-use super::Error;
 use super::executor::current_scheduler;
-use super::scheduler::{Join, Scheduler};
+use super::scheduler::{ErrorRank, Join, Scheduler};
 
 /// Runs the futures concurrently until all have ended, and returns their outputs in the futures' order.
 ///
@@ -35,7 +31,7 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
 }
 
 /// Like [`join_all`], but the first error cancels the other futures: their open and later operations return
-/// [`Error::Cancelled`], except under `cancellable(false)`. The join drops none of them, so
+/// [`Cancelled`](super::Error::Cancelled), except under `cancellable(false)`. The join drops none of them, so
 /// each can compensate, and it returns the error when all have ended.
 ///
 /// ```
@@ -54,9 +50,9 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
 /// # }
 /// ```
 ///
-/// It returns `Cancelled` only if there is no other error. Among the others, that of a future in which an operation
-/// with `cancellable(false)` has failed comes first, and then the earliest. An error of another type than [`Error`]
-/// counts as `Cancelled` if an operation of its future was cancelled, and no such compensation has failed since.
+/// If several futures return errors, the last error that each has got from an operation decides which one the join
+/// returns: first the failure of an operation with `cancellable(false)`, then any other failure or none, and last a
+/// cancellation. Among equals, it returns the earliest. The returned errors' types and values do not matter.
 ///
 /// Outside a workflow there is nothing to cancel, so the join returns at its first error and drops the other futures.
 pub async fn try_join_all<F, T, E>(futures: impl IntoIterator<Item = F>) -> Result<Vec<T>, E>
@@ -85,55 +81,36 @@ where
     let mut values = Vec::new();
     let mut errors = Vec::new();
     while values.len() + errors.len() < group.members.len() {
-        for (index, (result, history)) in group.next_outputs().await {
+        for (index, (result, last_error)) in group.next_outputs().await {
             match result {
                 Ok(value) => values.push((index, value)),
                 Err(error) => {
                     scheduler.cancel_join(&join);
-                    let is_cancelled = inspect_cancelled(&error).unwrap_or(history.ends_with_cancellation);
-                    errors.push((error, (is_cancelled, !history.has_shielded_failure)));
+                    errors.push((error, last_error.unwrap_or(ErrorRank::Failure)));
                 }
             }
         }
     }
     match errors.into_iter().min_by_key(|(_, rank)| *rank) {
-        Some((error, _)) => Err(error),
+        Some((error, rank)) => {
+            scheduler.replace_last_error(Some(rank));
+            Err(error)
+        }
         None => Ok(in_order(values)),
     }
 }
 
-/// Whether the error is [`Error::Cancelled`], or `None` if it has another type. `Any` would need `E: 'static`, which
-/// the signature of [`try_join_all`] does not require.
-fn inspect_cancelled<E>(error: &E) -> Option<bool> {
-    let hasher = BuildHasherDefault::<DefaultHasher>::default();
-    let cancelled = discriminant(&Error::Cancelled(String::new()));
-    (type_name::<E>() == type_name::<Error>())
-        .then(|| hasher.hash_one(discriminant(error)) == hasher.hash_one(cancelled))
-}
-
-/// The errors that a branch has got from its operations.
-#[derive(Default)]
-struct BranchHistory {
-    /// No shielded operation has failed since its last cancellation.
-    ends_with_cancellation: bool,
-    has_shielded_failure: bool,
-}
-
-async fn run_branch<F: Future>(scheduler: &Scheduler, join: &Rc<Join>, future: F) -> (F::Output, BranchHistory) {
+/// Also returns the rank of the last error that the branch has got from its operations.
+async fn run_branch<F: Future>(scheduler: &Scheduler, join: &Rc<Join>, future: F) -> (F::Output, Option<ErrorRank>) {
     let mut future = pin!(future);
-    let mut history = BranchHistory::default();
+    let mut last_error = None;
     let polling = poll_fn(|context| {
-        let before = scheduler.error_counts();
+        let outer = scheduler.replace_last_error(last_error);
         let poll = scheduler.poll_in(Some(Rc::clone(join)), || future.as_mut().poll(context));
-        let after = scheduler.error_counts();
-        history.ends_with_cancellation |= after.cancellations > before.cancellations;
-        if after.shielded_failures > before.shielded_failures {
-            history.has_shielded_failure = true;
-            history.ends_with_cancellation = false;
-        }
+        last_error = scheduler.replace_last_error(outer);
         poll
     });
-    (polling.await, history)
+    (polling.await, last_error)
 }
 
 /// Runs the futures concurrently, returns the output of the first that ends, and drops the others.

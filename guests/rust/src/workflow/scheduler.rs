@@ -64,15 +64,17 @@ struct State {
     dropped_shielded: BTreeMap<u32, u32>,
     /// The innermost join whose branch is being polled.
     join: Option<Rc<Join>>,
-    error_counts: ErrorCounts,
+    /// The last error that the branch which is being polled has got.
+    last_error: Option<ErrorRank>,
 }
 
-/// How many errors the function has got from its operations and scopes.
-#[derive(Clone, Copy, Default)]
-pub(super) struct ErrorCounts {
-    pub cancellations: u64,
-    /// Of those with `cancellable(false)`.
-    pub shielded_failures: u64,
+/// A join returns the error of the branch with the lowest rank.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ErrorRank {
+    /// Of an operation or a scope with `cancellable(false)`.
+    ShieldedFailure,
+    Failure,
+    Cancellation,
 }
 
 struct OpenOperation {
@@ -195,9 +197,10 @@ impl Scheduler {
         let state = &mut *self.state.borrow_mut();
         if let Some(outcome) = id.and_then(|id| state.take_outcome(id)) {
             match outcome {
-                Err(Error::Cancelled(_)) => state.error_counts.cancellations += 1,
-                Err(Error::Failure(_)) if !description.is_cancellable => state.error_counts.shielded_failures += 1,
-                _ => {}
+                Err(Error::Cancelled(_)) => state.last_error = Some(ErrorRank::Cancellation),
+                Err(_) if description.is_cancellable => state.last_error = Some(ErrorRank::Failure),
+                Err(_) => state.last_error = Some(ErrorRank::ShieldedFailure),
+                Ok(_) => {}
             }
             return Poll::Ready(outcome);
         }
@@ -266,7 +269,8 @@ impl Scheduler {
     /// Reports the failure with which a scope has ended to the scope and the join around it.
     pub(super) fn record_scope_failure(&self, member: Membership, error: &Error) {
         let mut state = self.state.borrow_mut();
-        state.error_counts.shielded_failures += u64::from(!member.cancellable);
+        let rank = if member.cancellable { ErrorRank::Failure } else { ErrorRank::ShieldedFailure };
+        state.last_error = Some(state.last_error.map_or(rank, |last| last.min(rank)));
         state.record_late_failure(member.scope, error);
     }
 
@@ -310,8 +314,8 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn error_counts(&self) -> ErrorCounts {
-        self.state.borrow().error_counts
+    pub(super) fn replace_last_error(&self, rank: Option<ErrorRank>) -> Option<ErrorRank> {
+        std::mem::replace(&mut self.state.borrow_mut().last_error, rank)
     }
 }
 

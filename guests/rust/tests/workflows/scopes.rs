@@ -75,69 +75,62 @@ fn a_cancellation_does_not_hide_a_failed_compensation() {
     assert_eq!(failure(host.cancel("changed my mind")).kind(), "refund!");
 }
 
-/// Ignores a failed compensation, and returns the cancellation.
-async fn reserve(w: &Context) -> Result<(), Error> {
-    let result = w.receive("Go").await.map(drop);
-    assert!(shielded(w, "release!").await.is_err());
-    result
-}
-
-#[test]
-fn a_join_prefers_a_failure_to_a_cancellation() {
-    let joins = [
-        host!(async |w, _| {
-            let first: Branch<'_, ()> = Box::pin(reserve(&w));
-            Ok(kind(try_join_all([first, Box::pin(step(&w, "pay!"))]).await))
-        }),
-        host!(async |w, _| {
-            let first: Branch<'_, ()> = Box::pin(async {
-                assert!(shielded(&w, "audit!").await.is_err());
-                w.receive("Go").await.map(drop)
-            });
-            Ok(kind(try_join_all([first, Box::pin(step(&w, "pay!"))]).await))
-        }),
-        host!(async |w, _| {
-            let first = Box::pin(async {
-                assert!(shielded(&w, "audit!").await.is_err());
-                w.receive("Go").await.map(drop)
-            });
-            let branches: [Branch<'_, ()>; 2] = [first, Box::pin(step(&w, "pay!"))];
-            let wrapped = branches.map(async |branch| branch.await.map_err(|error| (&w, error)));
-            Ok(kind(try_join_all(wrapped).await.map_err(|(_, error)| error)))
-        }),
-    ];
-    for host in joins.map(started) {
-        assert_eq!(output(&host), json!("pay!"));
+/// Joins two of these branches, and returns the kind of the error. With `is_wrapped`, the errors have another type.
+async fn join_branches(w: &Context, names: [String; 2], is_wrapped: bool) -> String {
+    let branches = names.map(async |name| match name.as_str() {
+        "waits" => w.receive("Stop").await.map(drop),
+        "fails" => step(w, "pay!").await,
+        "compensates" => charge(w, "refund!").await,
+        "tolerates" => {
+            assert!(shielded(w, "audit!").await.is_err());
+            w.receive("Go").await.map(drop)
+        }
+        "ignores" => {
+            let result = w.receive("Go").await.map(drop);
+            assert!(shielded(w, "release!").await.is_err());
+            result
+        }
+        "replaces" => w.receive("Go").await.map(drop).or_else(|_| Ok(act("own!")?)),
+        "nests" => {
+            let slow = async {
+                let result = w.receive("Go").await.map(drop);
+                w.sleep(seconds(1)).cancellable(false).await?;
+                w.receive("Go").await.and(result)
+            };
+            let inner: [Branch<'_, ()>; 2] = [Box::pin(charge(w, "refund!")), Box::pin(slow)];
+            try_join_all(inner).await.map(drop)
+        }
+        other => panic!("there is no branch {other}"),
+    });
+    if !is_wrapped {
+        return kind(try_join_all(branches).await);
     }
+    let wrapped = branches.map(async |branch| branch.await.map_err(|error| (w, error)));
+    kind(try_join_all(wrapped).await.map_err(|(_, error)| error))
 }
 
 #[test]
-fn a_cancelled_join_returns_a_failure_of_any_branch() {
-    let mut host = started(host!(async |w, _| {
-        let first: Branch<'_, ()> = Box::pin(reserve(&w));
-        let second = Box::pin(async { w.receive("Stop").await.map(drop).or_else(|_| Ok(act("own!")?)) });
-        try_join_all([first, second]).await
-    }));
-    assert_eq!(failure(host.cancel("changed my mind")).kind(), "own!");
-}
-
-#[test]
-fn a_failed_compensation_precedes_the_failure_that_caused_it() {
-    let host = started(host!(async |w, _| {
-        let first: Branch<'_, ()> = Box::pin(step(&w, "pay!"));
-        Ok(kind(try_join_all([first, Box::pin(charge(&w, "refund!"))]).await))
-    }));
-    assert_eq!(output(&host), json!("refund!"));
-}
-
-#[test]
-fn a_failed_compensation_comes_first_with_another_error_type() {
-    let host = started(host!(async |w, _| {
-        let branches: [Branch<'_, ()>; 2] = [Box::pin(step(&w, "pay!")), Box::pin(charge(&w, "refund!"))];
-        let wrapped = branches.map(async |branch| branch.await.map_err(|error| (&w, error)));
-        Ok(kind(try_join_all(wrapped).await.map_err(|(_, error)| error)))
-    }));
-    assert_eq!(output(&host), json!("refund!"));
+fn a_join_ranks_its_branches_by_their_last_error_whatever_its_type() {
+    let cases = [
+        (["waits", "fails"], "pay!"),
+        (["tolerates", "fails"], "pay!"),
+        (["replaces", "fails"], "pay!"),
+        (["fails", "compensates"], "refund!"),
+        (["fails", "nests"], "refund!"),
+        // The branch with the failed compensation comes first, and has chosen to return its cancellation.
+        (["ignores", "fails"], "cancelled"),
+    ];
+    for (names, expected) in cases {
+        for is_wrapped in [false, true] {
+            let mut host = host!(async |w, message: Message| {
+                let (names, is_wrapped) = message.json()?;
+                Ok(join_branches(&w, names, is_wrapped).await)
+            });
+            host.deliver(Message::new("Flow", json!([names, is_wrapped]).to_string()));
+            host.advance(seconds(1));
+            assert_eq!(output(&host), json!(expected), "{names:?}, wrapped: {is_wrapped}");
+        }
+    }
 }
 
 #[test]
