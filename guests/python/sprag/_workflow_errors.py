@@ -1,4 +1,4 @@
-"""Carries an error's attributes, and the signal or operations that caused it, between a workflow's code and the host."""
+"""Carries an error's attributes and its causes between a workflow's code and the host."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -133,7 +133,7 @@ pub struct CancelWorkflows {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct RetryWorkflows {
-    /// Failed steps to try again although the workflow's error does not name them, by name or by number in the timeline.
+    /// Failed steps to try again although the error does not name them, by name or by number in the timeline.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[arg(long = "step", value_name = "STEP")]
     #[arg(help = "Also try this failed step again, by its name or number; can be repeated")]

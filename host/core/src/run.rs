@@ -90,7 +90,10 @@ pub struct TurnReport {
 impl TurnReport {
     /// Of the reason that the notes become.
     pub fn reason_kind(&self) -> Option<ReasonKind> {
-        if self.has_failed_try { Some(ReasonKind::FailedTry) } else { (!self.quotes_ending).then_some(ReasonKind::Plain) }
+        if self.has_failed_try {
+            return Some(ReasonKind::FailedTry);
+        }
+        (!self.quotes_ending).then_some(ReasonKind::Plain)
     }
 }
 

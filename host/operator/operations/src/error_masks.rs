@@ -157,8 +157,8 @@ fn apply_to_event(mask: &ErrorMask, event: &mut Event) {
     }
 }
 
-/// A handler gives the reason when it discards, hands off or dead-letters a message. The reason for a backoff quotes its
-/// transient result.
+/// A handler gives the reason when it discards, hands off or dead-letters a message. The reason for a backoff quotes
+/// its transient result.
 fn has_handler_reason(event: &Event) -> bool {
     let may_quote = event.handler.is_some() || ReasonKind::may_quote(event.reason_kind);
     event.reason.is_some() && event.outcome != Outcome::Completed && may_quote

@@ -40,7 +40,7 @@ impl TurnRun {
         }
         let failures = self.history.failures.iter().filter(|it| ids.contains(&it.id) && it.is_retractable());
         let failures = Vec::from_iter(failures.cloned());
-        // The record has no failure while the endpoint still retries the wake. The function then names the causes again.
+        // The record has no failure while the endpoint still retries the wake. The function then names the causes.
         if !failures.is_empty() || self.earlier_failure.is_none() {
             let journal = &mut self.turn.workflow.journal;
             journal.resubmitted_entries = Some(journal.entries);
