@@ -37,6 +37,7 @@ class Instance:
         self.undo: wit.UndoTry | None = None
         self.error_data: str | None = None
         self.error_details: wit.ErrorDetails | None = None
+        self.causes: list[int] = []
         self.requests: list[Any] = []
         self.step_result: wit.Document | None = None
         self.progress: list[Any] = []
@@ -45,6 +46,7 @@ class Instance:
         self.task = task
         self.requests = []
         self.error_details = None
+        self.causes = []
         # `move_to` would change TZ in the environment, which a run replaces.
         self._clock.shift(timedelta(milliseconds=at - self._millis))
         self._millis = at
@@ -112,6 +114,10 @@ def set_step_result(value: wit.Document | None) -> None:
 
 def describe_error(details: wit.ErrorDetails) -> None:
     current().instance.error_details = details
+
+
+def report_causes(operations: list[int]) -> None:
+    current().instance.causes = operations
 
 
 def error_data() -> str | None:

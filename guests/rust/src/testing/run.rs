@@ -49,6 +49,7 @@ pub(super) struct TaskCall {
     pub requests: Vec<serde_json::Value>,
     pub step_result: Option<Document>,
     pub error: Option<ErrorDetails>,
+    pub causes: Vec<u32>,
     pub progress: Vec<Document>,
     /// Fails the run, whatever the function returns.
     violation: Option<Failure>,
@@ -64,6 +65,7 @@ impl TaskCall {
             requests: Vec::new(),
             step_result: None,
             error: None,
+            causes: Vec::new(),
             progress: Vec::new(),
             violation: None,
         }

@@ -42,6 +42,7 @@ fn failed(endpoint: &str, event: &str) -> Signal {
         kind: SignalKind::Outcome {
             outcome: Outcome::Failed,
             reason: None,
+            reason_kind: None,
             error: Some(Failure::new("refused", "card 4711 is refused")),
             retry_in: None,
         },
