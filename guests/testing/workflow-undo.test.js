@@ -101,6 +101,40 @@ test("a shielded step that is refused after the cancellation leads to the undos"
   assert.deepEqual(state(), ["cancelled", "debit", "undo debit"]);
 });
 
+test("so does one that was opened before the function has received the cancellation", async () => {
+  let isUp = false;
+  const { host, cancel, state } = await start(async (w) => {
+    await w.step("debit", () => assert.ok(isUp), UNDONE);
+    await w.step("transfer", refuse, SHIELDED);
+  });
+  await cancel();
+  isUp = true;
+  await host.advance(1_000);
+  assert.deepEqual(state(), ["cancelled", "debit", "undo debit"]);
+});
+
+test("an unreadable signal undoes only if the function does more than refuse it", async () => {
+  const read = async (w) => {
+    await w.step("reserve", nothing, UNDONE);
+    return (await w.receive("Go")).json();
+  };
+  const readLate = async (w) => {
+    const signal = await w.receive("Go");
+    await w.step("reserve", nothing, UNDONE);
+    return signal.json();
+  };
+  for (const [run, expected, deadLetters] of [
+    [(w) => w.scope((w) => w.scope(read)), ["running", "reserve"], 1],
+    [(w) => w.scope(read).catch(() => null), ["completed", "reserve", "undo reserve"], 0],
+    [(w) => w.scope(read).catch(() => Promise.reject(refuse())), ["failed", "reserve", "undo reserve"], 0],
+    [(w) => w.scope(readLate), ["failed", "reserve", "undo reserve"], 0],
+  ]) {
+    const { host, flow, state } = await start(run);
+    await host.deliver("Go", { sessionId: "s", body: "{" });
+    assert.deepEqual([state(), flow().deadLetters.length], [expected, deadLetters], String(run));
+  }
+});
+
 test("a hand-written compensation that fails holds the undos back", async () => {
   const { cancel, state } = await start(async (w) => {
     await w.step("debit", nothing, UNDONE);

@@ -209,6 +209,8 @@ export class Execution {
   /** @type {(id: number, member: Member) => void} */
   #deliver(id, { owner, decode, scope, promise, resolve, reject }) {
     const { outcome } = host.getTask().val;
+    // A replay can get here if the host tries the journal without one of its outcomes.
+    if (scope && !scope.body) this.#raise(new Error(`the host has ended scope ${id}, whose body is still running`));
     const completion = scope ? conclude(scope, outcome) : decodeOutcome(decode, outcome, id);
     if ("value" in completion) {
       if (outcome.tag === "received") {
@@ -326,8 +328,7 @@ function close(scope, body) {
  */
 function conclude(scope, outcome) {
   scope.hasEnded = true;
-  const completion = scope.lateFailure ?? scope.body;
-  if (!completion) throw new Error(`the host has ended scope ${scope.id}, whose body is still running`);
+  const completion = /** @type {Completion} */ (scope.lateFailure ?? scope.body);
   if (outcome.tag !== "elapsed" || "value" in completion || hasFailed(completion)) return completion;
   return { error: new TimedOut(`the scope timed out after ${scope.timeout} ms`) };
 }

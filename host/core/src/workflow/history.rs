@@ -38,11 +38,13 @@ pub struct History {
     /// The function has got a signal, and has not acted since.
     pub(super) holds_signal: bool,
     has_cancellation: bool,
+    /// An operation has been cancelled since then, so the function may be compensating.
+    has_received_cancellation: bool,
     /// How many outcomes the function has got.
     outcomes: u64,
     /// An operation that may be part of its compensation has failed.
     pub(super) has_failed_since_cancellation: bool,
-    /// An operation that the function has opened after its cancellation has failed.
+    /// An operation that the function has opened after receiving its cancellation has failed.
     pub(super) has_failed_compensation: bool,
     /// The function has declared an undo.
     pub(super) has_undos: bool,
@@ -147,7 +149,8 @@ impl History {
                     has_consequences: false,
                 });
             }
-            Resolution::Cancelled(_) | Resolution::Returned(_) | Resolution::Elapsed => {}
+            Resolution::Cancelled(_) => self.has_received_cancellation |= self.has_cancellation,
+            Resolution::Returned(_) | Resolution::Elapsed => {}
         }
     }
 
@@ -205,11 +208,11 @@ impl History {
     }
 
     fn note_opening(&mut self, id: OperationId, operation: Operation) {
-        let (after_outcomes, follows_cancellation) = (self.outcomes, self.has_cancellation);
+        let (after_outcomes, follows_cancellation) = (self.outcomes, self.has_received_cancellation);
         self.open.insert(id, Opened { operation, standing: Standing::default(), after_outcomes, follows_cancellation });
     }
 
-    /// Whether the function has opened this operation after the workflow's cancellation had taken effect.
+    /// Whether the function has opened this operation after receiving the workflow's cancellation.
     pub(super) fn follows_cancellation(&self, id: OperationId) -> bool {
         self.open.get(&id).is_some_and(|opened| opened.follows_cancellation)
     }

@@ -11,7 +11,8 @@ use crate::{
     workflow::{
         agenda::{Due, Source},
         history::RecordedFailure,
-        protocol::{OperationId, Resolution},
+        mailbox::SignalSlot,
+        protocol::{OperationId, Resolution, StoredMessage},
     },
 };
 
@@ -61,6 +62,21 @@ impl TurnRun {
         self.history.failures.iter().filter(|failure| error.is_caused_by(failure.id))
     }
 
+    /// The offered signal, if the error makes it a dead letter.
+    pub(super) fn find_refused_offer<'a>(
+        &self,
+        offer: Option<&'a Offer>,
+        error: &FunctionError,
+    ) -> Option<(&'a SignalSlot, &'a StoredMessage)> {
+        let Offer { due: Due { id, source: Source::Signal(slot), .. }, resolution: Resolution::Received(signal) } =
+            offer?
+        else {
+            return None;
+        };
+        let is_meant = named_signal(error).map_or(!self.history.holds_signal, |named| named == *id);
+        (is_meant && matches!(error.end, End::DeadLetter { .. })).then_some((slot, signal))
+    }
+
     /// Turns the signal that the function has refused into a dead letter, if it is certain which one that is.
     fn reject_cause(
         &mut self,
@@ -71,12 +87,7 @@ impl TurnRun {
         let End::DeadLetter { reason, text } = &error.end else { return Ok(None) };
         let failure = Failure::new(reason, text);
         let named = named_signal(error);
-        if let Some(Offer {
-            due: Due { id, source: Source::Signal(slot), .. },
-            resolution: Resolution::Received(signal),
-        }) = offer
-            && named.map_or(!self.history.holds_signal, |named| named == *id)
-        {
+        if let Some((slot, signal)) = self.find_refused_offer(offer, error) {
             self.turn.reject_signal(signal, context.decode(signal)?, failure);
             self.turn.remove_signal(slot, signal);
             return Ok(Some(Stage::Close));

@@ -112,7 +112,7 @@ impl TurnRun {
     }
 
     /// The same for a function that has declared undos. It shields the work that cannot be undone, so the failure of a
-    /// shielded operation is what calls for them. Only one that it has opened after its cancellation needs a repair.
+    /// shielded operation is what calls for them. Only one that follows a `Cancelled` needs a repair.
     fn leaves_only_undos(&self, offer: Option<&Offer>, error: &FunctionError, is_repeated: bool) -> bool {
         let workflow = &self.turn.workflow;
         let is_final = match offer.filter(|offer| matches!(offer.resolution, Resolution::Failed(_))) {

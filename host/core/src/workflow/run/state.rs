@@ -95,6 +95,16 @@ pub(super) struct Unwinding {
     pub(super) has_function_failed: bool,
     /// How many responses it has followed.
     pub(super) responses: u32,
+    /// Set once it has assumed the success of an undo.
+    pub(super) before_undos: Option<Box<Fork>>,
+}
+
+/// An unwinding, with the response that it has yet to follow.
+#[derive(Clone)]
+pub(super) struct Fork {
+    pub(super) unwinding: Unwinding,
+    pub(super) offer: Option<Offer>,
+    pub(super) commands: Vec<Command>,
 }
 
 #[derive(Clone)]

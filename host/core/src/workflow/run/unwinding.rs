@@ -3,10 +3,13 @@
 //! If the error leaves the function and nothing has begun on its way, the workflow fails as it was before the
 //! error, so a repair can continue it with all of its branches. Otherwise the outcomes count. Those of calls that have
 //! not ended were only assumed, so the callees are ended first, and a later turn delivers their true outcomes.
+//!
+//! An error that follows a signal may turn out to refuse that signal, which leaves the workflow as it was. So the undos
+//! on its way are assumed too. With any other end, the turn goes back to the first of them.
 
 use super::{
     actions::{Action, FunctionError, TurnContext},
-    state::{Offer, Progress, Stage, TurnRun, Unwinding, UnwindingStep},
+    state::{Fork, Offer, Progress, Stage, TurnRun, Unwinding, UnwindingStep},
 };
 use crate::{
     outcome::Failure,
@@ -15,8 +18,9 @@ use crate::{
     workflow::{
         agenda::{Due, Source},
         calls::CallRoutes,
-        protocol::{Command, Document, Resolution, WORKFLOW_SCOPE, kind},
+        protocol::{Command, Document, OperationId, Resolution, WORKFLOW_SCOPE, kind},
         record::Workflow,
+        undo::undone_id,
     },
 };
 
@@ -74,13 +78,14 @@ impl TurnRun {
             assumed: Vec::new(),
             has_function_failed: false,
             responses: 0,
+            before_undos: None,
         };
         self.unwind(Box::new(unwinding), cause, commands, context)
     }
 
     pub(super) fn unwinding_responded(
         &mut self,
-        unwinding: Box<Unwinding>,
+        mut unwinding: Box<Unwinding>,
         offer: Offer,
         response: Result<Vec<Command>, FunctionError>,
         context: &dyn TurnContext,
@@ -94,6 +99,10 @@ impl TurnRun {
         match checked {
             Ok(commands) => Ok(self.unwind(unwinding, Some(offer), commands, context)),
             Err(error) => {
+                let is_refusal = self.find_refused_offer(unwinding.cause.as_ref(), &error).is_some();
+                if let Some(fork) = unwinding.before_undos.take().filter(|_| !is_refusal) {
+                    return Ok(self.go_back(*fork, context));
+                }
                 let stage = self.function_failed(unwinding.cause, error, context)?;
                 // The function never runs again, so no later turn would find what it has opened on the way.
                 if self.turn.workflow.is_concluding() || self.turn.workflow.has_function_ended_by(u64::MAX) {
@@ -115,26 +124,51 @@ impl TurnRun {
         let is_assumed = |due: &&Due| due.source == Source::Callee || unwinding.turn.is_repairable(due.id);
         let assumed = offer.as_ref().map(|offer| &offer.due).filter(is_assumed).cloned();
         unwinding.assumed.extend(assumed);
-        if continues(&unwinding.turn.workflow, &commands) {
-            if !unwinding.assumed.is_empty() {
-                return self.end_callees(&unwinding, context);
+        if let Some(id) = unwinding.find_undo_to_assume(&commands) {
+            if unwinding.before_undos.is_none() {
+                let fork = Fork { unwinding: (*unwinding).clone(), offer: offer.clone(), commands: commands.clone() };
+                unwinding.before_undos = Some(Box::new(fork));
             }
-            self.keep_unwinding(*unwinding);
-            return self.accept(offer, commands);
+            unwinding.follow(offer, commands, context);
+            let operation = &unwinding.turn.workflow.operations[&id];
+            let due = Due::new(id, operation, operation.opened_at, Source::FirstTry);
+            return unwinding.offer_answer(due, None);
+        }
+        if continues(&unwinding.turn.workflow, &commands) {
+            return match unwinding.before_undos.take() {
+                Some(fork) => self.go_back(*fork, context),
+                None => self.continue_function(Fork { unwinding: *unwinding, offer, commands }, context),
+            };
         }
         unwinding.follow(offer, commands, context);
         if unwinding.has_function_failed && unwinding.turn.workflow.has_running_steps() {
             self.turn.workflow.is_unwinding = true;
             return self.drain();
         }
-        match unwinding.next_step(self.horizon) {
-            Some(step) => Stage::Unwind(unwinding, step),
+        if let Some(step) = unwinding.next_step(self.horizon) {
+            return Stage::Unwind(unwinding, step);
+        }
+        match unwinding.before_undos.take() {
+            Some(fork) => self.go_back(*fork, context),
             None if !unwinding.assumed.is_empty() => self.end_callees(&unwinding, context),
             None => {
                 self.keep_unwinding(*unwinding);
                 Stage::Agenda
             }
         }
+    }
+
+    fn continue_function(&mut self, Fork { unwinding, offer, commands }: Fork, context: &dyn TurnContext) -> Stage {
+        if !unwinding.assumed.is_empty() {
+            return self.end_callees(&unwinding, context);
+        }
+        self.keep_unwinding(unwinding);
+        self.accept(offer, commands)
+    }
+
+    fn go_back(&mut self, fork: Fork, context: &dyn TurnContext) -> Stage {
+        self.is_spent = true;
+        self.continue_function(fork, context)
     }
 
     fn keep_unwinding(&mut self, unwinding: Unwinding) {
@@ -166,6 +200,13 @@ impl TurnRun {
 }
 
 impl Unwinding {
+    /// The undo that the host has opened with these commands, if the error may yet refuse a signal.
+    fn find_undo_to_assume(&self, commands: &[Command]) -> Option<OperationId> {
+        let [Command::Open(id, _), Command::Join(..)] = commands else { return None };
+        let follows_signal = self.cause.as_ref().is_some_and(|it| matches!(it.resolution, Resolution::Received(_)));
+        (follows_signal && undone_id(*id).is_some()).then_some(*id)
+    }
+
     fn follow(&mut self, offer: Option<Offer>, commands: Vec<Command>, context: &dyn TurnContext) {
         if let Some(offer) = offer {
             self.turn.record(&offer.due, offer.resolution);
