@@ -119,7 +119,7 @@ export interface WorkflowContext<Signal extends string = string> {
    *
    * The code sees the variables as they were when the function next waited, so values that change belong in `args`.
    */
-  step<T>(name: string, code: (key: string) => T, options?: StepOptions & UndoOption<Recorded<Awaited<T>>, []>): Promise<Recorded<Awaited<T>>>;
+  step<T>(name: string, code: (key: string) => T, options?: StepOptions & { args?: undefined } & UndoOption<Recorded<Awaited<T>>, []>): Promise<Recorded<Awaited<T>>>;
   /**
    * Runs a step whose code gets `args` after its key. A replay with other arguments fails as `nondeterministic`, so a
    * recorded result cannot go to the wrong item of a loop.
