@@ -165,6 +165,7 @@ async fn a_key_is_its_senders(bench: Bench) {
         headers: BTreeMap::new(),
         original: false,
         again: false,
+        steps: Vec::new(),
         seen_attempts: None,
     };
     let by = |name: &str| Caller { name: name.into(), idempotency_key: Some("k".into()), ..Caller::default() };

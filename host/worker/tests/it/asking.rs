@@ -201,6 +201,7 @@ async fn a_part_of_a_group_is_acted_on(bench: Bench) {
             body: None,
             headers: Default::default(),
             again: false,
+            steps: Vec::new(),
             seen_attempts: None,
             original: false,
         };

@@ -200,6 +200,7 @@ async fn a_resubmission_is_the_same_event(bench: Bench) {
         headers: [("tenant".to_owned(), Value::string("acme"))].into(),
         original: false,
         again: false,
+        steps: Vec::new(),
         seen_attempts: None,
     };
     for name in ["InboxMessageId", "EventId", "MessageType"] {

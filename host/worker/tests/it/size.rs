@@ -74,6 +74,7 @@ async fn what_cannot_be_parked_is_given_up_and_said_so() {
         headers: Default::default(),
         original: false,
         again: false,
+        steps: Vec::new(),
         seen_attempts: None,
     };
     world.operations.actions.act(wish, &operator()).await.expect("it is accepted");

@@ -100,6 +100,7 @@ async fn what_an_edit_replaced_runs_again(bench: Bench) {
         headers: Default::default(),
         original: false,
         again: false,
+        steps: Vec::new(),
         seen_attempts: None,
     };
     let act = async |wish: EventAction| {

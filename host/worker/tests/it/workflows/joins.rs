@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::future::{join, join_all};
-use sprag_api::{Actions as _, EventAction};
+use sprag_api::EventAction;
 use sprag_core::{
     action::ActionKind,
     effect::OutcomeWrite,
@@ -212,7 +212,6 @@ async fn a_join_that_handles_two_failures_dismisses_both(bench: Bench) {
 async fn resubmit_steps(fixture: &Fixture, wake: &OutcomeWrite, steps: &[&str]) {
     let steps = steps.iter().map(|step| (*step).to_owned()).collect();
     let request = EventAction { steps, ..wish_for(ActionKind::Resubmit, wake.event_id.as_str(), None) };
-    fixture.world.come_to_rest().await;
     let action = fixture.world.operations.actions.act(request, &operator()).await.expect("it is accepted");
     fixture.world.answered(action.id).await;
 }
