@@ -522,12 +522,14 @@ test("a resubmission tries a step again whose failure the function has wrapped i
 
 test("a resubmission leaves a tolerated failure alone that has the same text", async () => {
   let payment = failed("declined", "no funds");
-  const { flow } = await start(async (w) => {
-    const steps = [w.step("tip", () => payment), w.step("pay", () => payment), w.step("pack", () => "packed")];
-    const [tipped, paid] = await Promise.allSettled(steps);
+  const { host, flow } = await start(async (w) => {
+    // The sleep ends last, so the journal has both failures.
+    const parts = [w.step("tip", () => payment), w.step("pay", () => payment), w.sleep(1000)];
+    const [tipped, paid] = await Promise.allSettled(parts);
     if (paid.reason) throw paid.reason;
     return [tipped.status, paid.value];
   });
+  await host.advance(1000);
   payment = "paid";
   await flow().resubmit();
   assert.deepEqual(flow().output, ["rejected", "paid"]);

@@ -47,13 +47,17 @@ fn details_survive_added_context() {
 fn a_resubmission_repeats_only_the_cause_of_a_reworded_error() {
     let mut host = host!(async |w: Context, _| {
         let pay = |_: &str| sprag_handler::state::get("card")?.map_or_else(|| decline(None), |_| Ok(()));
-        let results = join_all([w.step("tip", pay), w.step("pay", pay), w.step("fee", pay)]).await;
+        // The sleep ends last, so the journal has both failures.
+        let parts: [Branch<'_, ()>; 3] =
+            [Box::pin(w.step("tip", pay)), Box::pin(w.step("pay", pay)), Box::pin(w.sleep(seconds(1)))];
+        let results = join_all(parts).await;
         if let Err(cause) = &results[1] {
             return Err(Failure::failed("incomplete", "not paid").with_cause(cause).into());
         }
         Ok(results[0].is_ok())
     });
     start(&mut host);
+    host.advance(seconds(1));
     assert_eq!(host.workflow("Flow").phase, Phase::Failed);
     host.state.set_json("card", &1);
     host.resubmit();
