@@ -16,7 +16,8 @@ const parcels = [
   { id: "o1/north", items: ["book"] },
   { id: "o1/south", items: ["lamp"] },
 ];
-const UNDONE = ["reserve stock", "charge card", "cancel booking", "cancel booking", "refund charge", "release stock"];
+const PAID = ["reserve stock", "charge card", "prepare parcel", "prepare parcel"];
+const UNDONE = [...PAID, "undo prepare parcel", "undo prepare parcel", "undo charge card", "undo reserve stock"];
 
 /** Places the order, with a crash in every step. */
 async function placeOrder(missing: string[], call?: HostOptions["call"]) {
@@ -42,14 +43,14 @@ test("charges only after the customer has accepted a partial order", async () =>
   await host.deliver("CustomerDecided", { sessionId: "o1", json: { accept: true } });
   const tracking = ["track-o1/north", "track-o1/south"];
   assert.deepEqual(host.workflow("PlaceOrder", "o1").output, { outcome: "shipped", tracking });
-  assert.deepEqual(finishedSteps(host), ["reserve stock", "charge card"]);
+  assert.deepEqual(finishedSteps(host), PAID);
 });
 
 test("compensates for a failed shipment only when the other one has ended", async () => {
   const host = await placeOrder([]);
   const [north, south] = host.workflow("PlaceOrder", "o1").calls;
   await north.respond(failed("discarded", "the carrier refused"));
-  assert.deepEqual(finishedSteps(host), ["reserve stock", "charge card"]);
+  assert.deepEqual(finishedSteps(host), PAID);
 
   await south.respond({ json: "track-1" });
   assert.equal(host.workflow("PlaceOrder", "o1").output.outcome, "abandoned");
@@ -60,7 +61,7 @@ test("releases the stock of an order that is cancelled before its payment", asyn
   const host = await placeOrder(["piano"]);
   await host.deliver(CANCEL_WORKFLOW, { sessionId: "o1" });
   assert.equal(host.workflow("PlaceOrder", "o1").phase, "cancelled");
-  assert.deepEqual(finishedSteps(host), ["reserve stock", "release stock"]);
+  assert.deepEqual(finishedSteps(host), ["reserve stock", "undo reserve stock"]);
 });
 
 test("does not charge an order that is cancelled while its reservation is retried", async () => {
@@ -72,7 +73,46 @@ test("does not charge an order that is cancelled while its reservation is retrie
   status = 200;
   await host.advance(60_000);
   assert.equal(host.workflow("PlaceOrder", "o1").phase, "cancelled");
-  assert.deepEqual(finishedSteps(host), ["reserve stock", "release stock"]);
+  assert.deepEqual(finishedSteps(host), ["reserve stock", "undo reserve stock"]);
+});
+
+test("cancels a booking whose responses were lost, whether the shipment gives up or is cancelled", async () => {
+  for (const isCancelled of [false, true]) {
+    const booked = new Set<string>();
+    const http: HostOptions["http"] = (request) => {
+      if (request.url.endsWith("/cancellations")) booked.delete(request.json().parcel);
+      if (!request.url.endsWith("/bookings")) return { json: { id: "id-1", cents: 4700, parcels, missing: [] } };
+      booked.add(request.json().parcel);
+      return new Error("the connection was reset");
+    };
+    const host = new TestHost(handler, { config, http, endpoint: "orders" });
+    await host.deliver("PlaceOrder", { sessionId: "o1", json: order });
+    assert.deepEqual([...booked].sort(), ["o1/north", "o1/south"]);
+
+    if (isCancelled) await host.deliver(CANCEL_WORKFLOW, { sessionId: "o1" });
+    await host.advance(3_700_000);
+    assert.equal(host.workflow("PlaceOrder", "o1").phase, isCancelled ? "cancelled" : "completed");
+    assert.deepEqual([...booked], []);
+    assert.deepEqual(finishedSteps(host), UNDONE);
+  }
+});
+
+test("shows that it compensates until the last undo has finished", async () => {
+  const host = await placeOrder(["piano"]);
+  host.http = () => ({ status: 503 });
+  await host.deliver("CustomerDecided", { sessionId: "o1", json: { accept: false } });
+  assert.deepEqual(host.workflow("PlaceOrder", "o1").status, { stage: "compensating" });
+
+  host.http = () => ({ json: {} });
+  await host.advance(60_000);
+  assert.deepEqual(host.workflow("PlaceOrder", "o1").status, { stage: "abandoned" });
+});
+
+test("undoes the order and fails after a bug", async () => {
+  const host = await placeOrder(["piano"]);
+  await host.deliver("CustomerDecided", { sessionId: "o1", json: null });
+  assert.equal(host.workflow("PlaceOrder", "o1").phase, "failed");
+  assert.deepEqual(finishedSteps(host), ["reserve stock", "undo reserve stock"]);
 });
 
 test("retries a booking until the carrier's response has a tracking number", async () => {

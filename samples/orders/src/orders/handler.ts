@@ -2,16 +2,11 @@
 
 import { carrier, inventory, payment, type Order, type Shipment } from "./providers.js";
 import { Failure, discard, failed, handler, reply, type Message } from "./sprag/index.js";
-import { Cancelled, workflow, workflowProgress, type WorkflowContext } from "./sprag/workflow.js";
+import { workflow, workflowProgress, type WorkflowContext } from "./sprag/workflow.js";
 
 const HOUR = 3_600_000;
 
-// These steps run even in a cancelled order, and are retried until the provider answers. Compensation needs that. So
-// does a request whose response was lost: it may have taken effect, and the order must know what to undo.
-const UNTIL_ANSWERED = { cancellable: false };
-
 type OrderContext = WorkflowContext<"CustomerDecided">;
-type Compensation = { name: string; run: (key: string) => void };
 
 export const { describe, handle } = handler({
   PlaceOrder: workflow({ receives: ["CustomerDecided"] }, placeOrder),
@@ -22,27 +17,31 @@ export const { describe, handle } = handler({
 });
 
 async function placeOrder(w: OrderContext, message: Message) {
-  const compensations: Compensation[] = [];
+  const order = message.json<Order>();
   try {
-    const tracking = await fulfil(w, message.json<Order>(), compensations);
+    // After any error, including a bug, the scope runs the undos of its steps before it throws.
+    const tracking = await w.scope((w) =>
+      fulfil(w, order).catch((error) => {
+        w.setStatus({ stage: "compensating" });
+        throw error;
+      }),
+    );
     w.setStatus({ stage: "shipped" });
     return { outcome: "shipped", tracking };
   } catch (error) {
-    // A bug fails the workflow, which continues after a fix and a resubmission. Nothing is undone for it.
-    if (!(error instanceof Cancelled || isFailure(error))) throw error;
-    w.setStatus({ stage: "compensating" });
-    for (const { name, run } of compensations.reverse()) await w.step(name, run, UNTIL_ANSWERED);
     w.setStatus({ stage: "abandoned" });
-    if (error instanceof Cancelled) throw error;
+    // A cancellation ends the workflow as cancelled. A bug fails it, so that an operator sees it.
+    if (!isFailure(error)) throw error;
     return { outcome: "abandoned", kind: error.kind, reason: error.message };
   }
 }
 
-/** Returns the tracking numbers. For each effect, it adds the step that undoes it to `compensations`. */
-async function fulfil(w: OrderContext, order: Order, compensations: Compensation[]): Promise<string[]> {
+/** Returns the tracking numbers. */
+async function fulfil(w: OrderContext, order: Order): Promise<string[]> {
   w.setStatus({ stage: "reserving" });
-  const reservation = await w.step("reserve stock", (key) => inventory.reserve(order, key), UNTIL_ANSWERED);
-  compensations.push({ name: "release stock", run: (key) => inventory.release(reservation.id, key) });
+  const reservation = await w.step("reserve stock", (key) => inventory.reserve(order, key), {
+    undo: (key, { id }) => inventory.release(id, key),
+  });
   if (reservation.parcels.length === 0) throw failed("sold-out", "nothing is in stock");
 
   if (reservation.missing.length > 0) {
@@ -52,20 +51,23 @@ async function fulfil(w: OrderContext, order: Order, compensations: Compensation
     if (!decision.json<{ accept: boolean }>().accept) throw failed("declined", "the customer declined");
   }
 
-  // The charge is shielded, so this stops an order that was cancelled during its reservation.
-  await w.sleep(0);
   w.setStatus({ stage: "paying" });
-  const charge = await w.step("charge card", (key) => payment.charge(order, reservation.cents, key), UNTIL_ANSWERED);
-  compensations.push({ name: "refund charge", run: (key) => payment.refund(charge.id, key) });
+  await w.step("charge card", (key) => payment.charge(order, reservation.cents, key), {
+    undo: (key, { id }) => payment.refund(id, key),
+  });
+
+  // Only a successful call is undone, but a shipment that gives up or is cancelled may have been booked too. So an
+  // empty step declares each undo in advance. The carrier ignores the cancellation of an unknown parcel.
+  for (const { id } of reservation.parcels) {
+    await w.step("prepare parcel", () => {}, { args: [id], undo: (key) => carrier.cancel(id, key) });
+  }
 
   w.setStatus({ stage: "shipping" });
   const shipments = reservation.parcels.map((parcel) => {
-    // A shipment that fails may still have been booked. The carrier ignores the cancellation of an unknown parcel.
-    compensations.push({ name: "cancel booking", run: (key) => carrier.cancel(parcel.id, key) });
     const shipment: Shipment = { parcel, country: order.country };
     return w.call<string>("orders", { type: "ShipParcel", session: parcel.id, json: shipment });
   });
-  // Promise.all alone would start to compensate while other parcels are still being booked.
+  // With Promise.all alone, the first failure would cancel the other shipments.
   await Promise.allSettled(shipments);
   return Promise.all(shipments);
 }
