@@ -13,7 +13,8 @@ CREATE TABLE IF NOT EXISTS invoices (
     number integer PRIMARY KEY,
     customer text NOT NULL,
     cents integer NOT NULL,
-    paid integer NOT NULL DEFAULT 0
+    paid integer NOT NULL DEFAULT 0,
+    is_void boolean NOT NULL DEFAULT false
 )
 """
 
@@ -25,6 +26,11 @@ service = Service(databases=[lambda: Sqlite(sqlite3.connect(DATABASE))])
 class Order:
     customer: str
     cents: int
+
+
+@dataclass
+class Invoice:
+    invoice: int
 
 
 @dataclass
@@ -44,13 +50,20 @@ def create_invoice(order: Order, delivery: Delivery) -> None:
         delivery.once(Sqlite(db), insert)
 
 
+@service.on("VoidInvoice", payload=Invoice)
+def void_invoice(invoice: Invoice, _delivery: Delivery) -> None:
+    # Repeating this statement changes nothing, so it needs no `once`.
+    with closing(sqlite3.connect(DATABASE)) as db, db:
+        db.execute("UPDATE invoices SET is_void = true WHERE number = :invoice", vars(invoice))
+
+
 @service.on("PaymentReceived", payload=Payment)
 def record_payment(payment: Payment, delivery: Delivery) -> None:
     def update() -> None:
-        statement = "UPDATE invoices SET paid = paid + :cents WHERE number = :invoice RETURNING customer, cents, paid"
-        row = db.execute(statement, vars(payment)).fetchone()
+        statement = "UPDATE invoices SET paid = paid + :cents WHERE number = :invoice AND NOT is_void"
+        row = db.execute(f"{statement} RETURNING customer, cents, paid", vars(payment)).fetchone()
         if row is None:
-            raise failed("no-invoice", f"invoice {payment.invoice} does not exist")
+            raise failed("no-invoice", f"invoice {payment.invoice} does not exist or is void")
         customer, cents, paid = row
         if paid - payment.cents < cents <= paid:
             delivery.publish("subscriptions", "InvoicePaid", session=customer, json={"invoice": payment.invoice})
