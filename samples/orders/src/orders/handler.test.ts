@@ -108,6 +108,13 @@ test("shows that it compensates until the last undo has finished", async () => {
   assert.deepEqual(host.workflow("PlaceOrder", "o1").status, { stage: "abandoned" });
 });
 
+test("keeps waiting after a decision that is not JSON", async () => {
+  const host = await placeOrder(["piano"]);
+  await host.deliver("CustomerDecided", { sessionId: "o1", body: "{" });
+  assert.deepEqual(host.workflow("PlaceOrder", "o1").waitingFor, ["receive CustomerDecided"]);
+  assert.deepEqual(finishedSteps(host), ["reserve stock"]);
+});
+
 test("undoes the order and fails after a bug", async () => {
   const host = await placeOrder(["piano"]);
   await host.deliver("CustomerDecided", { sessionId: "o1", json: null });
