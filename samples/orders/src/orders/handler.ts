@@ -56,10 +56,10 @@ async function fulfil(w: OrderContext, order: Order): Promise<string[]> {
     undo: (key, { id }) => payment.refund(id, key),
   });
 
-  // Only a successful call is undone, but a shipment that gives up or is cancelled may have been booked too. So an
-  // empty step declares each undo in advance. The carrier ignores the cancellation of an unknown parcel.
+  // Only a successful call is undone, but a shipment that gives up or is cancelled may have been booked too. So a step
+  // without an effect declares each undo in advance. The carrier ignores the cancellation of an unknown parcel.
   for (const { id } of reservation.parcels) {
-    await w.step("prepare parcel", () => {}, { args: [id], undo: (key) => carrier.cancel(id, key) });
+    await w.step("prepare parcel", (_key, id) => id, { args: [id], undo: (key, id) => carrier.cancel(id, key) });
   }
 
   w.setStatus({ stage: "shipping" });
