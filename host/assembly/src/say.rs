@@ -59,7 +59,7 @@ fn line(signal: &Signal) -> Option<String> {
     let handler = signal.handler.as_ref().map_or_else(String::new, |handler| format!(" {FAINT}by{FAINT:#} {handler}"));
     let run = if signal.attempt > 1 { format!(" run {}", signal.attempt) } else { String::new() };
     let (word, style, rest) = match &signal.kind {
-        SignalKind::Outcome { outcome, reason, error, retry_in } => {
+        SignalKind::Outcome { outcome, reason, error, retry_in, .. } => {
             let why = match (error, reason) {
                 // Not shortened: the cause of a panic comes after its location.
                 (Some(error), _) => {

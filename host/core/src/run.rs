@@ -8,6 +8,7 @@ use crate::{
     ids::{EntityName, MessageId},
     message::Message,
     outcome::Failure,
+    reason::ReasonKind,
     sql::TransactionId,
     time::Timestamp,
 };
@@ -74,12 +75,26 @@ pub struct UnitOfWork {
 pub struct TurnReport {
     /// What has happened, for the event's history.
     pub notes: Vec<String>,
+    /// The notes say that a step has failed and will be tried again, and quote its error.
+    pub has_failed_try: bool,
+    /// The notes quote the error or the reason with which the workflow has ended.
+    pub quotes_ending: bool,
     /// Scheduled messages that no longer count.
     pub superseded_wakes: Vec<MessageId>,
     /// A step's try has failed. The event completes, but keeps its message and recording as a failed one does.
     pub keeps_recording: bool,
     /// Set only by a turn that has failed, and so commits nothing.
     pub failure: Option<TurnFailure>,
+}
+
+impl TurnReport {
+    /// Of the reason that the notes become.
+    pub fn reason_kind(&self) -> Option<ReasonKind> {
+        if self.has_failed_try {
+            return Some(ReasonKind::FailedTry);
+        }
+        (!self.quotes_ending).then_some(ReasonKind::Plain)
+    }
 }
 
 /// The causes of a turn's failure, as far as they are known.
@@ -93,6 +108,23 @@ pub struct TurnFailure {
     pub raised: Option<crate::problem::Problem>,
     /// It has raised that error on purpose, and no operation of a compensation has failed.
     pub has_concluded: bool,
+    /// The operations whose recorded failures the function has raised, directly or as causes of its error.
+    pub causes: Vec<u32>,
+    pub confirmation: Option<Confirmation>,
+}
+
+/// What an operator accepts by resubmitting a failed workflow. This is a stored format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Confirmation {
+    /// The arguments that differ from the journal's, by their digest.
+    Arguments(u64),
+    /// The changed values of `env` and `config`, by their digest.
+    Settings(u64),
+    /// A loop that began before the upgrade does not depend on the order of a set.
+    SetOrder,
+    /// A loop that ignores its cancellation ends by itself.
+    FiniteLoop,
 }
 
 impl UnitOfWork {

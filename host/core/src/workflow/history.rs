@@ -12,8 +12,6 @@ use super::{
 use crate::{
     identity::derived,
     ids::{EventId, MessageId},
-    outcome::Failure,
-    problem::Problem,
     time::Timestamp,
 };
 
@@ -31,6 +29,8 @@ pub struct History {
     deadlines: BTreeMap<OperationId, Timestamp>,
     /// Of the steps and calls that have not finished: the name, and which of its occurrences this is.
     identities: BTreeMap<OperationId, String>,
+    /// The ids of the operations that have been opened, in the order of the timeline.
+    pub(super) opening_order: Vec<OperationId>,
     pub(super) failures: Vec<RecordedFailure>,
     pub(super) signals: Vec<ReceivedSignal>,
     /// The operation that finished last.
@@ -38,11 +38,13 @@ pub struct History {
     /// The function has got a signal, and has not acted since.
     pub(super) holds_signal: bool,
     has_cancellation: bool,
+    /// An operation has been cancelled since then, so the function may be compensating.
+    has_received_cancellation: bool,
     /// How many outcomes the function has got.
     outcomes: u64,
     /// An operation that may be part of its compensation has failed.
     pub(super) has_failed_since_cancellation: bool,
-    /// An operation that the function has opened after its cancellation has failed.
+    /// An operation that the function has opened after receiving its cancellation has failed.
     pub(super) has_failed_compensation: bool,
     /// The function has declared an undo.
     pub(super) has_undos: bool,
@@ -76,7 +78,6 @@ pub(super) struct RecordedFailure {
     pub(super) position: u64,
     pub(super) id: OperationId,
     pub(super) name: String,
-    pub(super) error: Problem,
     /// It is the failure of a called workflow.
     pub(super) has_begun: bool,
     /// For a call, the one whose key its repeat keeps.
@@ -87,9 +88,9 @@ pub(super) struct RecordedFailure {
 }
 
 impl RecordedFailure {
-    /// Whether the resubmission of a workflow that has failed with this error tries to reopen the operation.
-    pub(super) fn is_retractable_by(&self, error: &Failure) -> bool {
-        !self.has_begun && !self.has_consequences && self.error.is_quoted_by(error)
+    /// Whether a resubmission may reopen the operation, provided that the journal fits without this failure.
+    pub(super) fn is_retractable(&self) -> bool {
+        !self.has_begun && !self.has_consequences
     }
 }
 
@@ -142,14 +143,14 @@ impl History {
                     position,
                     id,
                     name,
-                    error: error.beginning(),
                     has_begun: call.is_some_and(|call| call.has_begun),
                     first_call: call.and_then(|call| call.first_call_after(&error.kind)),
                     is_cancellable,
                     has_consequences: false,
                 });
             }
-            Resolution::Cancelled(_) | Resolution::Returned(_) | Resolution::Elapsed => {}
+            Resolution::Cancelled(_) => self.has_received_cancellation |= self.has_cancellation,
+            Resolution::Returned(_) | Resolution::Elapsed => {}
         }
     }
 
@@ -176,6 +177,7 @@ impl History {
             self.holds_signal &= !command.is_action();
             match command {
                 Command::Open(id, operation) => {
+                    self.opening_order.push(*id);
                     self.identify(*id, operation);
                     self.arguments.note_opened(*id, operation);
                     if let Some(timeout) = operation.timeout() {
@@ -206,11 +208,11 @@ impl History {
     }
 
     fn note_opening(&mut self, id: OperationId, operation: Operation) {
-        let (after_outcomes, follows_cancellation) = (self.outcomes, self.has_cancellation);
+        let (after_outcomes, follows_cancellation) = (self.outcomes, self.has_received_cancellation);
         self.open.insert(id, Opened { operation, standing: Standing::default(), after_outcomes, follows_cancellation });
     }
 
-    /// Whether the function has opened this operation after the workflow's cancellation had taken effect.
+    /// Whether the function has opened this operation after receiving the workflow's cancellation.
     pub(super) fn follows_cancellation(&self, id: OperationId) -> bool {
         self.open.get(&id).is_some_and(|opened| opened.follows_cancellation)
     }
