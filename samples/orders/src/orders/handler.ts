@@ -59,7 +59,8 @@ async function fulfil(w: OrderContext, order: Order): Promise<string[]> {
   // Only a successful call is undone, but a shipment that gives up or is cancelled may have been booked too. So a step
   // without an effect declares each undo in advance. The carrier ignores the cancellation of an unknown parcel.
   for (const { id } of reservation.parcels) {
-    await w.step("prepare parcel", (_key, id) => id, { args: [id], undo: (key, id) => carrier.cancel(id, key) });
+    const undo = (key: string) => carrier.cancel(id, key);
+    await w.step("prepare parcel", (_key: string, id: string) => id, { args: [id], undo });
   }
 
   w.setStatus({ stage: "shipping" });
