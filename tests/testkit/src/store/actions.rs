@@ -10,6 +10,7 @@ use sprag_core::{
     machine,
     message::{Value, property},
     outcome::Outcome,
+    reason::ReasonKind,
 };
 
 use super::{
@@ -242,7 +243,8 @@ pub async fn a_record_is_skipped_as_it_was_seen(store: &Subject) {
     };
     assert!(skip(deferred("e1")).await);
     let row = store.find_events("e1").await.expect("events are found").remove(0);
-    let expected = OutcomeWrite { at: at(2_000), reason: Some("gone".into()), ..outcome("e1", Outcome::Skipped) };
+    let (reason, reason_kind) = (Some("gone".into()), Some(ReasonKind::Plain));
+    let expected = OutcomeWrite { at: at(2_000), reason, reason_kind, ..outcome("e1", Outcome::Skipped) };
     assert_eq!(row.outcome, expected);
     let history = store.history(&endpoint(), &"e1".into()).await.expect("history");
     assert_eq!(history, [sample::line("e1", HistoryKind::Parked), line("e1")]);
