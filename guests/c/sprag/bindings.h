@@ -990,6 +990,32 @@ typedef struct sprag_handler_workflow_task_summary_t {
   bindings_string_t   text;
 } sprag_handler_workflow_task_summary_t;
 
+typedef uint8_t sprag_handler_workflow_note_t;
+
+// The step or call that the previous request has opened has an undo.
+#define SPRAG_HANDLER_WORKFLOW_NOTE_HAS_UNDO 0
+// The scope ends with an error, which can be a cancellation. The host runs its undos before it gives the scope
+// its outcome. The ending `cancelled` does the same for scope 0.
+#define SPRAG_HANDLER_WORKFLOW_NOTE_SCOPE_FAILED 1
+// The operations that have succeeded in the scope so far are never undone.
+#define SPRAG_HANDLER_WORKFLOW_NOTE_DROP_UNDOS 2
+// The scope's body has opened an operation, in any scope. The function then fails if the scope has a timeout or a
+// shield, and ends or times out without ever having had a member.
+#define SPRAG_HANDLER_WORKFLOW_NOTE_BODY_HAS_OPENED 3
+// A wait for the first of several results has ended. The id is ignored. Without this or an error as its outcome, a
+// task fails if a scope or the function returns before a step or a call that the task has opened in it can begin.
+#define SPRAG_HANDLER_WORKFLOW_NOTE_WAIT_ENDED 4
+
+typedef struct sprag_handler_workflow_undo_try_t {
+  // The result of the operation.
+  sprag_handler_workflow_option_document_t   value;
+} sprag_handler_workflow_undo_try_t;
+
+typedef struct {
+  uint32_t *ptr;
+  size_t len;
+} bindings_list_u32_t;
+
 typedef struct {
   bool is_some;
   sprag_handler_workflow_progress_t val;
@@ -1004,6 +1030,11 @@ typedef struct {
   sprag_handler_workflow_request_t *ptr;
   size_t len;
 } sprag_handler_workflow_list_request_t;
+
+typedef struct {
+  bool is_some;
+  sprag_handler_workflow_undo_try_t val;
+} sprag_handler_workflow_option_undo_try_t;
 
 typedef sprag_handler_types_handler_info_t bindings_handler_info_t;
 
@@ -1128,6 +1159,9 @@ extern void sprag_handler_outgoing_release(uint32_t mark);
 extern void sprag_handler_workflow_declare(bindings_string_t *event_type, bindings_list_string_t *receives);
 // Adds to the failure that this call of `handle` returns.
 extern void sprag_handler_workflow_describe_error(sprag_handler_workflow_error_details_t *details);
+// Names the operations whose `failed` outcomes have caused the failure that the function returns from this call of
+// `handle`. A resubmission tries them again.
+extern void sprag_handler_workflow_report_causes(bindings_list_u32_t *operations);
 // The `data` of the `failed` outcome that the function has just got.
 extern bool sprag_handler_workflow_error_data(bindings_string_t *ret);
 // The workflow of this type in the session of the message or query. None if it has not started, or has expired.
@@ -1150,6 +1184,11 @@ extern void sprag_handler_workflow_add_request(sprag_handler_workflow_request_t 
 // Passes all requests of this task at once, in place of `add-request`. The component then keeps track of what is
 // open itself, and calls this in every task that is not a step. Scope 0 gets an outcome only after it has been closed.
 extern void sprag_handler_workflow_submit(sprag_handler_workflow_list_request_t *requests);
+// Says more about an operation or a scope, between the calls of `add-request`.
+extern void sprag_handler_workflow_add_note(uint32_t id, sprag_handler_workflow_note_t note);
+// Set if the task `run-step` asks for the undo of the operation with its id, which can also be a call. Memory is then
+// as it was after the task that opened that operation.
+extern bool sprag_handler_workflow_get_undo(sprag_handler_workflow_undo_try_t *ret);
 // Sets the result of a step's try. The function gets it only from a later `resume`.
 extern void sprag_handler_workflow_set_step_result(sprag_handler_workflow_document_t *maybe_value);
 // The usual tasks in a form that an interpreter reads faster. It can precede `get-task`.
