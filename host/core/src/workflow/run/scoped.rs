@@ -93,9 +93,8 @@ impl TurnRun {
                 .is_some_and(|(earlier, failure)| earlier.kind == failure.kind && earlier.text == failure.text);
         let has_new_failure = self.history.has_failed_since_cancellation
             || offer.is_some_and(|offer| matches!(offer.resolution, Resolution::Failed(_)));
-        let awaits_repair = error.failure().is_some_and(|error| {
-            self.history.failures.iter().any(|failure| !failure.is_cancellable && failure.is_retractable_by(&error))
-        });
+        let mut causes = self.history.failures.iter().filter(|failure| error.is_caused_by(failure.id));
+        let awaits_repair = causes.any(|failure| !failure.is_cancellable && failure.is_retractable());
         let is_repeated = workflow.is_interrupted && is_same;
         let is_over = if workflow.has_undos {
             self.leaves_only_undos(offer, error, is_repeated)
@@ -113,7 +112,7 @@ impl TurnRun {
     }
 
     /// The same for a function that has declared undos. It shields the work that cannot be undone, so the failure of a
-    /// shielded operation is what calls for them. Only one that it has opened after its cancellation needs a repair.
+    /// shielded operation is what calls for them. Only one that follows a `Cancelled` needs a repair.
     fn leaves_only_undos(&self, offer: Option<&Offer>, error: &FunctionError, is_repeated: bool) -> bool {
         let workflow = &self.turn.workflow;
         let is_final = match offer.filter(|offer| matches!(offer.resolution, Resolution::Failed(_))) {
