@@ -58,7 +58,7 @@ pub use self::{
     position::JournalPosition,
     protocol::{
         Blob, CANCEL_TYPE, Call, Command, Definition, Document, Ending, ErrorDetails, Membership, Operation,
-        OperationId, Resolution, RunningStep, StepLimits, StoredMessage, WORKFLOW_SCOPE, kind,
+        OperationId, Resolution, RunningStep, StepLimits, StoredMessage, WORKFLOW_SCOPE, kind, undo_id, undone_id,
     },
     record::{
         Caller, OpenOperation, Phase, PinnedVersion, ScopeWait, StoredWorkflow, UnshieldedOperations, Wait, Workflow,
@@ -72,6 +72,6 @@ pub use self::{
     settings::{Setting, Settings},
     tries::FAILING_TRIES,
     turn::Turn,
-    undo::{Recipient, Undos, undo_id, undone_id},
+    undo::{Recipient, Undos},
 };
 pub use crate::problem::Problem;

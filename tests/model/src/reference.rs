@@ -425,7 +425,8 @@ impl<'a> World<'a> {
         let mut has_cancellation = false;
         for (index, member) in workflow.members.iter().enumerate() {
             let is_suspended = member.phase == Phase::Suspended;
-            if is_suspended && member.is_step() && (self.facts.is_repaired || member.is_undo) {
+            let must_finish = member.must_finish() && workflow.is_cancelled();
+            if is_suspended && member.is_step() && (self.facts.is_repaired || member.is_undo || must_finish) {
                 events.push(Event::Retry(index));
             }
             // A failed workflow takes its cancellation first. A callee that gets it too has no failure to show here.
@@ -618,12 +619,21 @@ impl<'a> World<'a> {
     /// The function does not get the failure. A caller that survives it ends its callee.
     fn suspend(&mut self, execution: &mut Execution<'a>, index: usize, kind: &str) {
         let is_retried = kind == BROKEN && self.case.remedy == Remedy::Retry;
-        let is_cancelled =
-            !execution.workflow.is_shielded(&execution.workflow.members[index]) && self.can_be_cancelled(execution);
-        if !is_retried && !is_cancelled || execution.is_callee && self.choices.either() {
+        let workflow = &execution.workflow;
+        let is_shielded = workflow.is_shielded(&workflow.members[index]);
+        let can_be_cancelled = self.can_be_cancelled(execution);
+        let is_cancelled = !is_shielded && can_be_cancelled;
+        // In a workflow with undos, a cancellation also passes a shielded failure, possibly before the operator's retry.
+        let may_be_passed = is_shielded && can_be_cancelled && workflow.declares_undos;
+        // A failed wake stores nothing, so the host may know only that the step has been tried.
+        let may_be_in_doubt =
+            workflow.members[index].operation.undo().is_some() && !workflow.is_cancelled() && !self.timing.is_instant;
+        if !is_retried && !is_cancelled || (execution.is_callee || may_be_passed) && self.choices.either() {
             execution.final_failure = Some(Error::Failed(kind.to_owned()));
         }
-        execution.workflow.members[index].phase = Phase::Suspended;
+        let member = &mut execution.workflow.members[index];
+        member.is_in_doubt = may_be_in_doubt && member.is_step() && self.choices.either();
+        member.phase = Phase::Suspended;
     }
 
     fn finish(&mut self, execution: &mut Execution<'a>, index: usize, reply: Reply) -> Result<(), DeadEnd> {

@@ -19,6 +19,8 @@ pub(super) struct Workflow {
     pub(super) history: Vec<(Id, Reply)>,
     /// The undos of the successful operations in the order of their outcomes, each with its operation's scope.
     undos: Vec<(Id, Step)>,
+    /// The function has opened an operation with an undo.
+    pub(super) declares_undos: bool,
     /// How many of the observed commits are known to have happened.
     pub(super) known_commits: usize,
 }
@@ -90,7 +92,7 @@ impl Member {
     }
 
     /// A step with an undo reaches its outcome once it has been tried.
-    fn must_finish(&self) -> bool {
+    pub(super) fn must_finish(&self) -> bool {
         self.is_in_doubt && self.operation.undo().is_some()
     }
 
@@ -113,7 +115,15 @@ impl Member {
 impl Workflow {
     pub(super) fn new(clock: Millis) -> Self {
         let scopes = [(WORKFLOW, Scope::default())].into();
-        Self { clock, scopes, members: Vec::new(), history: Vec::new(), undos: Vec::new(), known_commits: 0 }
+        Self {
+            clock,
+            scopes,
+            members: Vec::new(),
+            history: Vec::new(),
+            undos: Vec::new(),
+            declares_undos: false,
+            known_commits: 0,
+        }
     }
 
     pub(super) fn scope_mut(&mut self, id: Id) -> &mut Scope {
@@ -142,7 +152,10 @@ impl Workflow {
 
     pub(super) fn apply(&mut self, request: Request) {
         match request {
-            Request::Open(operation, membership) => self.members.push(self.new_member(operation, membership)),
+            Request::Open(operation, membership) => {
+                self.declares_undos |= operation.undo().is_some();
+                self.members.push(self.new_member(operation, membership));
+            }
             Request::OpenScope { id, membership, timeout } => {
                 let deadline = timeout.map(|timeout| self.clock + timeout);
                 self.scopes.insert(id, Scope { membership: Some(membership), deadline, ..Scope::default() });

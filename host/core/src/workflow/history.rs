@@ -6,9 +6,8 @@ use super::{
     arguments::{ArgumentCheck, Difference},
     cancelled_rounds::CancelledRounds,
     journal::{Details, Entry, Journal, Mismatch},
-    protocol::{Command, Membership, Operation, OperationId, Resolution, StoredMessage, WORKFLOW_SCOPE},
+    protocol::{Command, Membership, Operation, OperationId, Resolution, StoredMessage, WORKFLOW_SCOPE, undo_id},
     record::{Wait, Workflow},
-    undo::undo_id,
 };
 use crate::{
     identity::derived,

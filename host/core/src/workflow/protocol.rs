@@ -52,6 +52,18 @@ pub type OperationId = u32;
 /// The outermost scope. The function closes it without having opened it.
 pub const WORKFLOW_SCOPE: OperationId = 0;
 
+/// An undo has the id of its operation with this bit set. Journals store these ids.
+const UNDO_BIT: OperationId = 1 << 30;
+
+pub fn undo_id(operation: OperationId) -> OperationId {
+    operation | UNDO_BIT
+}
+
+/// The operation that this one undoes. `None` unless it is an undo.
+pub fn undone_id(id: OperationId) -> Option<OperationId> {
+    (id & UNDO_BIT != 0).then_some(id & !UNDO_BIT)
+}
+
 /// Where an operation or a scope belongs. This is a stored format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {

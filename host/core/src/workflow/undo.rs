@@ -13,26 +13,15 @@ use super::{
     operations::MAX_NAME,
     protocol::{
         Command, Document, Ending, Membership, Operation, OperationId, Resolution, StepLimits, WORKFLOW_SCOPE, kind,
+        undo_id, undone_id,
     },
     record::Workflow,
 };
 use crate::outcome::Failure;
 
-/// An undo has the id of its operation with this bit set. Journals store these ids.
-const UNDO_BIT: OperationId = 1 << 30;
-
 const UNASKED: &str = "`Cancelled` has left the function, but nobody has cancelled the workflow. The function has used \
     the `w` of a scope that had ended, or has awaited an operation that it had cancelled. Use the `w` of a scope only \
     inside that scope, or catch `Cancelled`";
-
-pub fn undo_id(operation: OperationId) -> OperationId {
-    operation | UNDO_BIT
-}
-
-/// The operation that this one undoes. `None` unless it is an undo.
-pub fn undone_id(id: OperationId) -> Option<OperationId> {
-    (id & UNDO_BIT != 0).then_some(id & !UNDO_BIT)
-}
 
 impl Workflow {
     /// Whether this undo is open, or may be among the next `count`.

@@ -1,5 +1,7 @@
 //! What follows an error of the function: a rejected signal, a cancellation in place of the outcome, or a failed event.
 
+use std::collections::BTreeSet;
+
 use super::{
     actions::{FunctionError, Trigger, TurnContext},
     state::{Offer, Progress, Revision, Stage, TurnRun},
@@ -60,6 +62,14 @@ impl TurnRun {
     /// The recorded failures that the function has raised, directly or as causes of its error.
     pub(super) fn causes_of(&self, error: &FunctionError) -> impl Iterator<Item = &RecordedFailure> {
         self.history.failures.iter().filter(|failure| error.is_caused_by(failure.id))
+    }
+
+    /// A failed delivery loses the retractions of its resubmission, so the next one has to make them again.
+    fn causes_to_repeat(&self, error: &FunctionError) -> Vec<OperationId> {
+        let has_retracted = self.turn.workflow.journal.resubmitted_entries.is_some();
+        let earlier = self.earlier_failure.iter().filter(|_| has_retracted).flat_map(|(_, details)| &details.causes);
+        let causes = BTreeSet::from_iter(self.causes_of(error).map(|cause| cause.id).chain(earlier.copied()));
+        Vec::from_iter(causes)
     }
 
     /// The offered signal, if the error makes it a dead letter.
@@ -127,7 +137,7 @@ impl TurnRun {
             step: offer.filter(|offer| offer.due.is_step()).and_then(|offer| self.name_of(offer)),
             signal: signal.cloned(),
             raised: error.raised.as_ref().map(|raised| Problem { data: raised.data.clone(), ..failure.clone().into() }),
-            causes: self.causes_of(&error).map(|cause| cause.id).collect(),
+            causes: self.causes_to_repeat(&error),
             confirmation: error.confirmation,
         };
         // A retry of the wake would try the step again, so the policy has to see the refusal under any wrapping error.

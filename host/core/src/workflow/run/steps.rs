@@ -11,8 +11,7 @@ use crate::{
     time::Timestamp,
     workflow::{
         agenda::Due,
-        protocol::{Document, Operation, OperationId, Resolution},
-        undo::undone_id,
+        protocol::{Document, Operation, OperationId, Resolution, undone_id},
     },
 };
 

@@ -18,9 +18,8 @@ use crate::{
     workflow::{
         agenda::{Due, Source},
         calls::CallRoutes,
-        protocol::{Command, Document, OperationId, Resolution, WORKFLOW_SCOPE, kind},
+        protocol::{Command, Document, OperationId, Resolution, WORKFLOW_SCOPE, kind, undone_id},
         record::Workflow,
-        undo::undone_id,
     },
 };
 

@@ -10,7 +10,7 @@ use crate::{
     ids::EventType,
     message::Message,
     outcome::Failure,
-    run::{End, StateRead, TurnFailure, UnitOfWork, Version},
+    run::{End, StateRead, UnitOfWork, Version},
     seal::Seal,
     time::Timestamp,
     workflow::{
@@ -342,11 +342,11 @@ fn wake(workflow: Workflow, trigger: Trigger, response: &[Command]) -> Workflow 
                 run.handle(Event::Replayed(Box::new(Replayed { unrecorded, ..replay(&workflow, None) })), &context);
             }
             Action::Commit => return run.into_turn().0.finish(&mut UnitOfWork::default()),
-            Action::Fail(error, _) => {
+            Action::Fail(error, details) => {
                 let End::Failed { failure, .. } = error.end else { panic!("{error:?}") };
                 let mut turn = resume(workflow);
                 let cause = AnswerCause { event_id: "wake".into(), attempts: 1, at: NOW };
-                turn.suspend(&failure, TurnFailure::default(), &cause);
+                turn.suspend(&failure, details, &cause);
                 return turn.finish(&mut UnitOfWork::default());
             }
             other => panic!("{other:?}"),

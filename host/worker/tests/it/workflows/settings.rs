@@ -16,7 +16,7 @@ use crate::{
 simulated! {
     a_change_stops_no_workflow_whose_steps_can_be_told_apart
     a_written_change_stops_a_loop_without_arguments_until_it_is_restored
-    a_retry_accepts_only_the_values_that_its_error_names
+    a_retry_accepts_only_the_values_that_it_has_failed_on
     a_written_change_stops_a_loop_of_calls
     a_changed_reference_stops_only_a_loop_without_arguments
     a_value_that_the_function_has_not_read_stops_nothing
@@ -107,16 +107,15 @@ async fn a_written_change_stops_a_loop_without_arguments_until_it_is_restored() 
     fixture.world.end().await;
 }
 
-async fn a_retry_accepts_only_the_values_that_its_error_names() {
+async fn a_retry_accepts_only_the_values_that_it_has_failed_on() {
     let fixture = start(1, &["loop"]).await;
     fixture.set_setting(REORDERED);
     signal(&fixture, "loop", &[1]).await;
     let event = until_stopped(&fixture, "loop", kind::ENVIRONMENT_CHANGED).await;
-    let first_failure = fixture.until_workflow("loop", |workflow| workflow.failure.is_some()).await.failure;
 
     fixture.set_setting(2);
     fixture.resubmit(&event).await;
-    fixture.until_workflow("loop", |workflow| workflow.failure.is_some() && workflow.failure != first_failure).await;
+    until_stopped(&fixture, "loop", kind::ENVIRONMENT_CHANGED).await;
     assert_eq!(fixture.tries(), ["ship"]);
 
     fixture.resubmit(&event).await;
