@@ -61,8 +61,8 @@ pub(super) const WORKFLOWS: Group = Group {
         },
         Kind {
             name: "workflow-invalid",
-            meaning: "The workflow's function requested an operation that is invalid. Examples are a receive's key \
-                      over 1 KiB, and a sleep of more than 3,650 days.",
+            meaning: "The workflow's function requested an operation that is invalid, or misused a scope. Examples are \
+                      a receive's key over 1 KiB, a sleep of more than 3,650 days, and a missing `await`.",
             advice: "Correct the operation that the error names and deploy the handler, then run `sprag workflows \
                      retry`.",
         },
