@@ -29,7 +29,10 @@ def test_an_undo_gets_the_result_and_the_arguments_and_its_value_is_ignored() ->
 
     host = start(function, call=lambda _: 7)
     host.deliver(CANCEL_WORKFLOW)
-    assert (flow(host).phase, steps(host)) == ("cancelled", ["book", "undo call Charge at billing", "undo book"])
+    assert (flow(host).phase, steps(host)) == (
+        "cancelled",
+        ["book", "undo call Charge at billing", "undo book"],
+    )
     assert seen == [(7, 2), (["hotel", 1], "hotel")]
 
 
@@ -50,7 +53,10 @@ def test_a_failed_block_undoes_only_its_own_work(join: Any) -> None:
 
     host = start(function)
     host.deliver(CANCEL_WORKFLOW)
-    assert (flow(host).phase, steps(host)) == ("cancelled", ["deposit", "car", "flight", "hotel", "undo hotel", "undo car"])
+    assert (flow(host).phase, steps(host)) == (
+        "cancelled",
+        ["deposit", "car", "flight", "hotel", "undo hotel", "undo car"],
+    )
 
 
 def test_a_deadline_without_as_w_fails() -> None:

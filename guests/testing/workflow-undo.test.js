@@ -157,7 +157,10 @@ test("a failed undo waits for a repair, unseen by the function", async () => {
   assert.deepEqual([...state(), flow().error.kind], ["failed", "first", "second", "refused"]);
   undo = nothing;
   await flow().resubmit();
-  assert.deepEqual([...state(), flow().output], ["completed", "first", "second", "undo second", "undo first", "declined"]);
+  assert.deepEqual(
+    [...state(), flow().output],
+    ["completed", "first", "second", "undo second", "undo first", "declined"],
+  );
 });
 
 test("a restart needs the undos to be dropped", async () => {

@@ -65,7 +65,10 @@ export interface TypedWorkflowContext<
   /** Sends a declared message, and waits for its declared reply. */
   call<Called extends TypeOf<Messages>>(
     entity: string,
-    request: Omit<CallRequest<Received<ReplyOf<Messages[Called]>>>, "type" | "json"> & { type: Called } & Field<"json", BodyOf<Messages[Called]>>,
+    request: Omit<CallRequest<Received<ReplyOf<Messages[Called]>>>, "type" | "json"> & { type: Called } & Field<
+        "json",
+        BodyOf<Messages[Called]>
+      >,
   ): Promise<Received<ReplyOf<Messages[Called]>>>;
   /** With the reply's type as an explicit type argument, a call is not checked. */
   call<Reply = never>(
@@ -119,7 +122,11 @@ export interface WorkflowContext<Signal extends string = string> {
    *
    * The code sees the variables as they were when the function next waited, so values that change belong in `args`.
    */
-  step<T>(name: string, code: (key: string) => T, options?: StepOptions & { args?: undefined } & UndoOption<Recorded<Awaited<T>>, []>): Promise<Recorded<Awaited<T>>>;
+  step<T>(
+    name: string,
+    code: (key: string) => T,
+    options?: StepOptions & { args?: undefined } & UndoOption<Recorded<Awaited<T>>, []>,
+  ): Promise<Recorded<Awaited<T>>>;
   /**
    * Runs a step whose code gets `args` after its key. A replay with other arguments fails as `nondeterministic`, so a
    * recorded result cannot go to the wrong item of a loop.

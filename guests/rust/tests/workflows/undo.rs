@@ -44,7 +44,7 @@ fn a_dropped_scope_finishes_its_tried_step_and_undoes() {
             book(&w, "hotel", 3).await
         });
         let branches: [Branch<()>; 2] = [Box::pin(work), Box::pin(w.sleep(Duration::from_millis(1_500)))];
-        race(branches).await.1
+        race(branches).await
     });
     start(&mut host);
     host.advance(seconds(10));
