@@ -23,9 +23,9 @@ fn an_undo_gets_the_result_and_borrows_variables_that_have_since_been_dropped() 
     let mut host = host!(async |w: Context, _| {
         {
             let key = String::from("undone");
-            w.step("book", |_| Ok(3)).undo(|_, rooms: u32| Ok(state::set_json(&key, &rooms)?)).await?;
+            w.step("book", |_| Ok(3)).undo(|_, rooms: u32| state::set_json(&key, &rooms)).await?;
         }
-        w.call("billing", "Charge").undo(|_, reply| Ok(state::set_json("refunded", &reply.json::<u32>()?)?)).await?;
+        w.call("billing", "Charge").undo(|_, reply| state::set_json("refunded", &reply.json::<u32>()?)).await?;
         w.receive("Go").await.map(drop)
     });
     start(&mut host);
