@@ -269,7 +269,7 @@ class Execution(StepRunner):
 
     def run_step(self, step_try: host.StepTry) -> host.Document | None:
         operation = self._operations[step_try.id]
-        assert operation.context
+        assert operation.context is not None
         if operation.undo and (request := host.get_undo()):
             return self.try_step(partial(call_undo, operation.undo, request.value), operation.context, step_try.key)
         assert operation.step
