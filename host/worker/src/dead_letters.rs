@@ -265,8 +265,8 @@ pub async fn note(
         config.outbox.send_replace(());
         let attempt = answer.outcome.map_or(0, |stored| stored.attempts);
         let outcome = Outcome::DeadLettered;
-        let (reason, error) = (Some(reason), Some(failure));
-        let kind = SignalKind::Outcome { outcome, reason, reason_kind: None, error, retry_in: None };
+        let reason = Some(reason);
+        let kind = SignalKind::Outcome { outcome, reason, reason_kind: None, error: Some(failure), retry_in: None };
         signals.send(|| Signal { attempt, ..Signal::about(kind, &config.name, &arrival) });
         return Ok(());
     }

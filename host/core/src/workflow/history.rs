@@ -42,8 +42,9 @@ pub struct History {
     has_received_cancellation: bool,
     /// How many outcomes the function has got.
     outcomes: u64,
-    /// An operation that may be part of its compensation has failed.
     pub(super) has_failed_since_cancellation: bool,
+    /// One of those failures is a shielded operation's, which may be part of the function's compensation.
+    pub(super) has_failed_under_shield: bool,
     /// An operation that the function has opened after receiving its cancellation has failed.
     pub(super) has_failed_compensation: bool,
     /// The function has declared an undo.
@@ -125,7 +126,9 @@ impl History {
         let opened = self.open.remove(&id);
         if let Some(opened) = &opened {
             self.cancelled_rounds.note(&opened.operation, resolution, opened.after_outcomes, self.outcomes);
-            self.has_failed_compensation |= opened.follows_cancellation && matches!(resolution, Resolution::Failed(_));
+            let has_failed = matches!(resolution, Resolution::Failed(_));
+            self.has_failed_compensation |= has_failed && opened.follows_cancellation;
+            self.has_failed_under_shield |= has_failed && self.has_cancellation && self.is_shielded(opened);
         }
         self.last = opened.map(|opened| (id, opened.operation));
         self.note_consequences(id, resolution);
@@ -209,8 +212,20 @@ impl History {
     }
 
     fn note_opening(&mut self, id: OperationId, operation: Operation) {
-        let (after_outcomes, follows_cancellation) = (self.outcomes, self.has_received_cancellation);
-        self.open.insert(id, Opened { operation, standing: Standing::default(), after_outcomes, follows_cancellation });
+        let opened = Opened {
+            operation,
+            standing: Standing::default(),
+            after_outcomes: self.outcomes,
+            follows_cancellation: self.has_received_cancellation,
+        };
+        self.open.insert(id, opened);
+    }
+
+    /// Whether the operation or a scope around it keeps the workflow's cancellation away.
+    fn is_shielded(&self, opened: &Opened) -> bool {
+        let Membership { scope, is_shielded } = opened.standing.membership;
+        let enclosing = self.open.get(&scope).filter(|_| scope != WORKFLOW_SCOPE);
+        is_shielded || !opened.operation.is_cancellable() || enclosing.is_some_and(|scope| self.is_shielded(scope))
     }
 
     /// Whether the function has opened this operation after receiving the workflow's cancellation.

@@ -260,7 +260,7 @@ pub struct StepWait {
     /// The workflow has failed during a try, whose result is unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_lost_try: bool,
-    /// It has failed for good, and the function gets the workflow's cancellation in place of that failure.
+    /// It has failed permanently, and the function gets the workflow's cancellation in place of that failure.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_settled: bool,
 }

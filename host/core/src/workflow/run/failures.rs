@@ -129,7 +129,7 @@ impl TurnRun {
         let signals = &self.history.signals;
         let named = signals.iter().rfind(|signal| Some(signal.id) == named_signal(&error));
         let signal = named.map(|it| &it.event_id).or(offered_signal).or(signals.last().map(|it| &it.event_id));
-        let follows_failure = self.history.has_failed_since_cancellation
+        let follows_failure = self.history.has_failed_under_shield
             || self.causes_of(&error).any(|cause| !cause.is_cancellable)
             || offer.is_some_and(|offer| matches!(offer.resolution, Resolution::Failed(_)));
         let details = TurnFailure {

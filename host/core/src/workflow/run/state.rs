@@ -78,7 +78,7 @@ pub(super) struct Revision {
 #[derive(Clone)]
 pub(super) struct Retraction {
     pub(super) failures: Vec<RecordedFailure>,
-    /// An operator has named some of them, and so is told if they stay.
+    /// An operator has named some of the failures, so the resubmission is refused if they cannot be retracted.
     pub(super) is_requested: bool,
 }
 

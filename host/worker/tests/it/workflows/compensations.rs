@@ -28,6 +28,7 @@ simulated! {
     a_dismissed_child_gets_no_cancellation
     a_second_cancellation_spares_a_compensating_child
     a_cancelled_child_may_wrap_its_cancellation
+    a_cancelled_child_may_rethrow_the_failure_of_its_running_step
     a_dismissal_does_not_resume_a_retry_loop
     a_dismissal_does_not_repeat_a_refund
     a_dismissal_does_not_retry_a_shielded_step
@@ -177,6 +178,23 @@ async fn a_cancelled_child_may_wrap_its_cancellation() {
         cancel_during(&fixture, "reserve").await;
         assert_cancelled(fixture, tries).await;
     }
+}
+
+async fn a_cancelled_child_may_rethrow_the_failure_of_its_running_step() {
+    let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
+        if context.event_type == ORDER {
+            let shipped = context.call(SHIPMENT, "shipment", "").await;
+            context.shielded_step("refund").await?;
+            return shipped.map(|_| returned("shipped"));
+        }
+        let reserved = context.step("reserve").await;
+        context.shielded_step("release").await?;
+        reserved.map(|_| returned("reserved"))
+    })
+    .await;
+    fixture.break_step("reserve");
+    cancel_during(&fixture, "reserve").await;
+    assert_cancelled(fixture, &["reserve", "release", "refund"]).await;
 }
 
 /// An order catches the child's error, directly and through a workflow in between. The step `charge` is broken.
