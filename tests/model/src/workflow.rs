@@ -36,6 +36,8 @@ pub(super) struct Scope {
     pub(super) is_closed: bool,
     /// It ends with an error, so it runs its undos first.
     is_undoing: bool,
+    /// Decided before its first undo, so a later cancellation does not change it.
+    outcome: Option<Reply>,
     is_finished: bool,
 }
 
@@ -209,6 +211,7 @@ impl Workflow {
     pub(super) fn open_next_undo(&mut self, id: Id) -> bool {
         let latest = self.undos.iter().rposition(|(scope, _)| self.is_within(*scope, id));
         let Some(index) = latest.filter(|_| self.scopes[&id].is_undoing) else { return false };
+        self.decide_outcome(id);
         let (_, undo) = self.undos.remove(index);
         let member = self.new_member(Operation::Step(undo), Membership { scope: id, is_cancellable: false });
         self.members.push(Member { is_undo: true, ..member });
@@ -296,8 +299,13 @@ impl Workflow {
     /// A scope has timed out only if no outer cancellation applies to it.
     pub(super) fn finish_scope(&mut self, id: Id) -> Reply {
         self.scope_mut(id).is_finished = true;
+        self.decide_outcome(id)
+    }
+
+    fn decide_outcome(&mut self, id: Id) -> Reply {
         let scope = &self.scopes[&id];
         let is_own_timeout = scope.membership.is_some_and(|membership| !self.is_in_cancelled_scope(membership));
-        if scope.is_interrupted && is_own_timeout { Reply::Elapsed } else { Reply::Value(Value::Null) }
+        let outcome = if scope.is_interrupted && is_own_timeout { Reply::Elapsed } else { Reply::Value(Value::Null) };
+        self.scope_mut(id).outcome.get_or_insert(outcome).clone()
     }
 }

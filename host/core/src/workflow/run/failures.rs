@@ -33,7 +33,9 @@ impl TurnRun {
         if error.failure().is_none() {
             return Ok(self.stop(offer.as_ref(), error));
         }
-        if self.conclude_if_repeated(offer.as_ref(), &error) {
+        // The refusal of a signal is not the function's end, so it is no reason to conclude.
+        let refuses_signal = self.find_refused_offer(offer.as_ref(), &error).is_some();
+        if !refuses_signal && self.conclude_if_repeated(offer.as_ref(), &error) {
             return Ok(self.conclude(context));
         }
         if let Some(stage) = self.reject_cause(offer.as_ref(), &error, context)? {

@@ -144,6 +144,11 @@ impl Context {
         self.open(Operation::Receive { event_types: vec![DECISION.into()], timeout, key: None })
     }
 
+    /// The same, but a cancellation does not reach it.
+    pub(crate) fn shielded_receive(&self) -> Pending {
+        self.open_with_shield(Operation::Receive { event_types: vec![DECISION.into()], timeout: None, key: None }, true)
+    }
+
     /// Calls the workflow's own endpoint.
     pub(crate) fn call(&self, event_type: &str, session: &str, body: &str) -> Pending {
         self.open_call(event_type, session, body, false)

@@ -23,6 +23,7 @@ simulated! {
     a_new_version_can_add_an_undo_to_a_finished_step
     an_undo_has_the_same_key_whichever_undos_precede_it
     a_failure_after_the_cancellation_does_not_keep_the_undos_from_running
+    a_refused_signal_does_not_end_a_compensation
 }
 
 async fn book(context: Context) -> Result<Ending, Raised> {
@@ -148,6 +149,32 @@ async fn a_failure_after_the_cancellation_does_not_keep_the_undos_from_running()
     fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
     fixture.until_workflow("o", |workflow| workflow.cancellation.as_ref().is_some_and(|it| it.is_raised)).await;
     fixture.release_step("ship");
+    assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
+    assert_eq!(fixture.published().await, ["pay", "mail", "undo pay"]);
+    fixture.world.end().await;
+}
+
+async fn a_refused_signal_does_not_end_a_compensation() {
+    let fixture = Fixture::start(Bench::Embedded, |context: Context| async move {
+        context.undoable_step("pay").await?;
+        let (shipped, _) = join(context.undoable_step("ship"), context.receive(None)).await;
+        if context.shielded_receive().await?.as_deref() == Some("unreadable") {
+            return Err(Raised::DeadLetter("bad-body".to_owned()));
+        }
+        context.shielded_step("mail").await?;
+        shipped.map(|_| returned("shipped"))
+    })
+    .await;
+    fixture.break_step("ship");
+    fixture.hold_step("ship");
+    fixture.send("o", "start", ORDER, "").await;
+    until("the step runs", async || fixture.tries() == ["pay", "ship"]).await;
+    fixture.send("o", "cancel", CANCEL_TYPE, "{}").await;
+    fixture.until_workflow("o", |workflow| workflow.cancellation.as_ref().is_some_and(|it| it.is_raised)).await;
+    fixture.release_step("ship");
+    fixture.send("o", "bad", DECISION, "unreadable").await;
+    fixture.until_event("o", Outcome::DeadLettered).await;
+    fixture.send("o", "good", DECISION, "return it").await;
     assert!(matches!(fixture.until_ended("o").await, Phase::Cancelled(_)));
     assert_eq!(fixture.published().await, ["pay", "mail", "undo pay"]);
     fixture.world.end().await;
