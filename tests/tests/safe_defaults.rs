@@ -3,6 +3,7 @@
 mod commands;
 mod configuration;
 mod identity;
+mod operators;
 mod order;
 mod requests;
 mod schedules;

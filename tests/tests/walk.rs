@@ -200,7 +200,7 @@ fn a_group_is_resubmitted_up_to_its_cut_off() {
     let job = jobs["items"][0]["id"].as_str().expect("the repair is a job");
     assert_eq!(place.sprag(&["jobs", job, "--json"]).done().json()["result"], json);
     let shown = place.sprag(&["jobs", job]).done();
-    assert!(shown.stdout.contains("completed") && shown.stdout.contains("10 of 10 events, applied 10"), "{shown:?}");
+    assert!(shown.stdout.contains("completed") && shown.stdout.contains("10 of 10 events: 10 completed"), "{shown:?}");
 
     // What would be left out is told with the reason.
     place.sprag(&["endpoints", "pause", "work", "--reason", "so that an action stays open"]).done();
@@ -395,9 +395,8 @@ fn dead_letters_are_replayed() {
     assert_eq!(host.stop(), Some(0));
 }
 
-/// Those whose events are in somebody's hands stay, and the command says how many.
 #[test]
-fn some_dead_letters_stay() {
+fn dead_letters_are_filtered_and_end_with_their_resubmission() {
     let place = Place::new(
         &CONFIG.replace("requires_session = true", "requires_session = false"),
         &[("test-ledger", "ledger")],
@@ -406,11 +405,11 @@ fn some_dead_letters_stay() {
     host.send("work", &[message("d1", "d", "never"), message("d2", "d", "never")]);
     until("both are dead", PATIENCE, || (host.items("/api/dead-letters").len() == 2).then_some(()));
     place.sprag(&["endpoints", "pause", "work", "--reason", "so that an action stays open"]).done();
+    let replay = |options: &[&str]| place.sprag(&[&["dead-letters", "replay", "work", "--all"], options].concat()).done().stderr;
+    assert_eq!(replay(&["--dry-run"]), "would replay: 2\n");
+    assert_eq!(replay(&["--type", "Other"]), "replayed: 0\n");
     place.sprag(&["resubmit", "d1", "--no-wait"]).done();
-    let some = place.sprag(&["dead-letters", "replay", "work", "--all"]);
-    assert_eq!(some.code, Some(1), "{some:?}");
-    assert!(some.stderr.contains("replayed: 1\n") && some.stderr.contains("not replayed: 1; "), "{some:?}");
-    assert!(some.stderr.contains("\"d1\" has an open action"), "{some:?}");
+    assert_eq!(replay(&[]), "replayed: 1\n");
     assert_eq!(host.stop(), Some(0));
 }
 

@@ -8,14 +8,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use sprag_core::{
     action::ActionKind,
-    ids::{ActionId, EndpointName, SessionId},
+    ids::{ActionId, EndpointName, EventId, SessionId},
     message::{Body, Value},
+    outcome::Outcome,
 };
 use sprag_macros::async_trait;
 
 use crate::{
     Caller, Result,
     args::{ago, parse_id},
+    events::{join_outcomes, split_outcomes},
     time::Time,
     view::{Action, Copied, GroupResult},
 };
@@ -78,6 +80,9 @@ pub struct EventActionRequest {
     /// The event's `attempts` when you read it. The request is refused if another action has run the event since.
     #[arg(skip)]
     pub seen_attempts: Option<u32>,
+    /// A signal's `signal.failure` when you read it. The request is refused if its workflow has run since.
+    #[arg(skip)]
+    pub seen_failure: Option<String>,
     /// Reason for the audit log.
     #[arg(long)]
     pub reason: Option<String>,
@@ -101,6 +106,7 @@ pub struct EventAction {
     pub again: bool,
     pub steps: Vec<String>,
     pub seen_attempts: Option<u32>,
+    pub seen_failure: Option<String>,
 }
 
 impl EventAction {
@@ -118,6 +124,7 @@ impl EventAction {
             again: false,
             steps: Vec::new(),
             seen_attempts: None,
+            seen_failure: None,
         }
     }
 }
@@ -138,6 +145,17 @@ pub struct GroupAction {
         help = "With --group: only failures of the handler version with this digest prefix"
     )]
     pub digest: Option<String>,
+    /// Only failures whose error contains this text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "TEXT", requires = "group")]
+    #[arg(help = "With --group: only failures whose error contains this text")]
+    pub error: Option<String>,
+    /// Only events with these outcomes, comma-separated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(serialize_with = "join_outcomes", deserialize_with = "split_outcomes")]
+    #[schemars(with = "Option<String>")]
+    #[arg(skip)]
+    pub outcome: Vec<Outcome>,
     /// Only failures at this time or later.
     #[arg(long, value_name = "TIME", value_parser = ago, requires = "group")]
     #[arg(help = "With --group: only failures since this time, or this long ago (1h)")]
@@ -155,6 +173,11 @@ pub struct GroupAction {
     #[arg(long, requires = "group", conflicts_with = "event")]
     #[arg(help = "With --group: list the affected events without changing them")]
     pub dry_run: bool,
+    /// The `events` of a dry run; pass its `cut_off` as `until`. The action applies to no other event, and refuses those
+    /// that have changed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
+    pub previewed: Option<Vec<EventId>>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]

@@ -108,12 +108,12 @@ fn outcome_parser() -> impl TypedValueParser<Value = Outcome> {
     PossibleValuesParser::new(Outcome::ALL.map(Outcome::name)).try_map(|name| parse_outcome(&name))
 }
 
-fn join_outcomes<S: Serializer>(outcomes: &[Outcome], output: S) -> std::result::Result<S::Ok, S::Error> {
+pub(crate) fn join_outcomes<S: Serializer>(outcomes: &[Outcome], output: S) -> std::result::Result<S::Ok, S::Error> {
     let names: Vec<&str> = outcomes.iter().map(|outcome| outcome.name()).collect();
     (!names.is_empty()).then(|| names.join(",")).serialize(output)
 }
 
-fn split_outcomes<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Outcome>, D::Error> {
+pub(crate) fn split_outcomes<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Outcome>, D::Error> {
     let names = Option::<String>::deserialize(input)?;
     names.iter().flat_map(|names| names.split(',')).map(|name| parse_outcome(name).map_err(D::Error::custom)).collect()
 }

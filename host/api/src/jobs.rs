@@ -8,6 +8,7 @@ use sprag_macros::async_trait;
 
 use crate::{
     Error, Page, Result,
+    outcomes::OutcomeState,
     time::Time,
     view::{ActionCounts, Listing},
 };
@@ -68,6 +69,12 @@ pub struct Job {
     pub kind: String,
     /// `running`, `waiting` (for a host or a retry), `completed` or `failed`.
     pub state: String,
+    /// What has come of it. A group's job is `completed` once its actions are accepted, but its outcome is `open` until
+    /// they have been applied. Null if this host cannot read these actions.
+    pub outcome: Option<OutcomeState>,
+    /// A group's keys, followed by its filters. It and `reason` can be null while actions are open, except in listings.
+    pub target: Option<String>,
+    pub reason: Option<String>,
     pub by: String,
     pub endpoint: Option<EndpointName>,
     /// The events, sessions or workflows of the finished batches.
@@ -77,8 +84,10 @@ pub struct Job {
     pub error: Option<String>,
     pub created_at: Time,
     pub ended_at: Option<Time>,
-    /// A group's accepted actions, which can outlast the job. Null in listings, and on a host without the endpoint.
+    /// A group's accepted actions, which can outlast the job. Null on a host without the endpoint.
     pub actions: Option<ActionCounts>,
+    /// The group's events for which no action was accepted.
+    pub refused: u64,
     /// On request, for a completed job: the response of the route that started it. An erasure's has no ids or keys.
     pub result: Option<serde_json::Value>,
 }

@@ -37,6 +37,7 @@ mod monitoring;
 pub mod offsets;
 mod operations;
 mod outbox;
+pub mod outcomes;
 pub mod query;
 mod queues;
 pub mod record;

@@ -160,6 +160,12 @@ impl Masks {
 }
 
 impl MessageView {
+    /// For a caller who may see only that there is a body, and the names of the headers.
+    pub fn withhold_values(&mut self) {
+        self.hide_body();
+        self.headers.values_mut().for_each(|value| *value = HIDDEN.into());
+    }
+
     pub fn hide_body(&mut self) {
         if self.body.is_some() || self.body_base64.is_some() {
             self.body = None;

@@ -10,7 +10,7 @@ use crate::{
     Caller, Page, Part, Result,
     args::{ago, parse_id, sequence_number},
     time::Time,
-    view::{DeadLetter, Done, Listing, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage},
+    view::{DeadLetter, Done, Dropped, Listing, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage},
 };
 
 #[async_trait]
@@ -26,13 +26,13 @@ pub trait ScheduledMessages {
     async fn cancel_scheduled(&self, request: CancelScheduled, caller: &Caller) -> Result<Done>;
 }
 
-/// A request without sequence numbers selects all current dead letters. The routes accept that only with `all`.
+/// A request without sequence numbers selects all that match its filter. The routes accept that only with `all`.
 #[async_trait]
 pub trait DeadLetters {
     async fn dead_letters(&self, filter: PlaceFilter, page: Page) -> Result<Listing<DeadLetter>>;
     /// Returns a conflict if none of the selected dead letters can be replayed.
     async fn replay_dead_letters(&self, request: ReplayDeadLetters, caller: &Caller) -> Result<Replayed>;
-    async fn drop_dead_letters(&self, request: DropDeadLetters, caller: &Caller) -> Result<Done>;
+    async fn drop_dead_letters(&self, request: DropDeadLetters, caller: &Caller) -> Result<Dropped>;
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]
@@ -101,10 +101,17 @@ pub struct ReplayDeadLetters {
     #[serde(default)]
     #[arg(required_unless_present = "all", conflicts_with = "all", value_parser = sequence_number)]
     pub sequence_numbers: Vec<SequenceNumber>,
-    /// Select all current dead letters.
+    /// Select all current dead letters that match the filters.
     #[serde(default)]
     #[arg(long)]
     pub all: bool,
+    #[serde(default)]
+    #[command(flatten)]
+    pub filter: LetterFilter,
+    /// List the selected sequence numbers without changing anything.
+    #[serde(default)]
+    #[arg(long)]
+    pub dry_run: bool,
     /// Reason for the audit log.
     #[arg(long)]
     pub reason: Option<String>,
@@ -120,11 +127,40 @@ pub struct DropDeadLetters {
     #[serde(default)]
     #[arg(required_unless_present = "all", conflicts_with = "all", value_parser = sequence_number)]
     pub sequence_numbers: Vec<SequenceNumber>,
-    /// Select all current dead letters.
+    /// Select all current dead letters that match the filters.
     #[serde(default)]
     #[arg(long)]
     pub all: bool,
+    #[serde(default)]
+    #[command(flatten)]
+    pub filter: LetterFilter,
+    /// List the selected sequence numbers without changing anything.
+    #[serde(default)]
+    #[arg(long)]
+    pub dry_run: bool,
     /// Reason for the audit log.
     #[arg(long)]
     pub reason: String,
+}
+
+/// Narrows `all`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct LetterFilter {
+    /// Only dead letters of this session.
+    #[arg(long, value_parser = parse_id::<SessionId>, conflicts_with = "sequence_numbers")]
+    pub session: Option<SessionId>,
+    /// Only dead letters of this type.
+    #[serde(rename = "type")]
+    #[arg(long = "type", value_name = "TYPE", value_parser = parse_id::<EventType>)]
+    #[arg(conflicts_with = "sequence_numbers")]
+    pub event_type: Option<EventType>,
+    /// Dead-lettered at or after this time.
+    #[arg(long, value_name = "TIME", value_parser = ago, conflicts_with = "sequence_numbers")]
+    #[arg(help = "Dead-lettered since this time, or this long ago (1h)")]
+    pub since: Option<Time>,
+    /// Dead-lettered before this time.
+    #[arg(long, value_name = "TIME", value_parser = ago, conflicts_with = "sequence_numbers")]
+    #[arg(help = "Dead-lettered before this time, or this long ago (1h)")]
+    pub until: Option<Time>,
 }

@@ -115,6 +115,13 @@ pub struct Rollback {
     #[serde(default)]
     #[arg(long)]
     pub force: bool,
+    /// Change nothing, and return the problems that `force` would override as `warnings`.
+    #[serde(default)]
+    #[arg(skip)]
+    pub dry_run: bool,
+    /// The versions that you have seen. If the handler has others by now, the request is a conflict.
+    #[arg(skip)]
+    pub previewed: Option<ActiveVersions>,
     /// Reason for the audit log.
     #[arg(long)]
     pub reason: Option<String>,
@@ -128,9 +135,25 @@ pub struct Promote {
     #[serde(default)]
     #[arg(long)]
     pub force: bool,
+    /// Change nothing, and return the problems that `force` would override as `warnings`.
+    #[serde(default)]
+    #[arg(skip)]
+    pub dry_run: bool,
+    /// The versions that you have seen. If the handler has others by now, the request is a conflict.
+    #[arg(skip)]
+    pub previewed: Option<ActiveVersions>,
     /// Reason for the audit log.
     #[arg(long)]
     pub reason: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ActiveVersions {
+    /// Null for a retired handler.
+    pub live: Option<u32>,
+    /// The candidate of a trial.
+    pub trial: Option<u32>,
 }
 
 /// The result of a deployment, rollback or promotion.
@@ -259,7 +282,7 @@ pub struct HostVersion {
     pub version: Option<u32>,
     /// It has applied the latest change, or has failed to.
     pub is_current: bool,
-    /// Why it cannot load the live version or the candidate.
+    /// Why it serves no version, or cannot load the candidate.
     pub error: Option<String>,
 }
 

@@ -34,7 +34,7 @@ impl Caller {
 pub struct Viewer {
     /// Nothing is read from other endpoints.
     pub endpoint: Option<EndpointName>,
-    /// State values and the results of steps, which can hold credentials.
+    /// Bodies, state values and the results of steps, which can hold credentials.
     pub sees_values: bool,
     /// Also covers the names of steps.
     pub sees_unmasked_errors: bool,

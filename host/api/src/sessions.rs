@@ -9,7 +9,7 @@ use sprag_macros::async_trait;
 use crate::{
     Caller, Page, Result, Viewer,
     args::parse_id,
-    view::{Action, Listing, SessionDetail, SessionLine, SessionSkip},
+    view::{Action, Listing, SessionDetail, SessionLine, SessionPreview, SessionSkip},
 };
 
 #[async_trait]
@@ -70,6 +70,9 @@ pub struct SkipSession {
     #[serde(default)]
     #[arg(long)]
     pub dry_run: bool,
+    /// The `previewed` of a dry run. No later message is skipped, and another blocking event is a conflict.
+    #[arg(skip)]
+    pub previewed: Option<SessionPreview>,
     /// Endpoint, if the id exists on more than one.
     #[arg(long)]
     pub endpoint: Option<EndpointName>,

@@ -22,12 +22,12 @@ pub use self::{
     limits::{Held, LimitKind, Limits},
     recording::{Content, RecordedHttp, RecordedRead, RecordedResponse, RecordedRun, RecordedSql},
     service::{Service, Worker, WorkerState},
-    session::{LinkedSession, SessionDetail, SessionTimer, SessionWait, WaitKind},
+    session::{LinkedSession, SessionDetail, SessionPreview, SessionSkip, SessionTimer, SessionWait, WaitKind},
     stall::{Stall, StallKind},
     workflow::{
-        CalledWorkflow, FailingWorkflows, OperationKind, OperationState, Remedy, StepTry, WorkflowActionItem,
-        WorkflowActionResult, WorkflowCancellation, WorkflowCounts, WorkflowDetail, WorkflowGroup, WorkflowLine,
-        WorkflowOperation, WorkflowRef,
+        CalledWorkflow, FailingWorkflows, OperationKind, OperationState, Receipt, Remedy, RepairableSignal, StepTry,
+        WorkflowActionItem, WorkflowActionResult, WorkflowCancellation, WorkflowCounts, WorkflowDetail, WorkflowGroup,
+        WorkflowLine, WorkflowOperation, WorkflowRef, WorkflowTarget,
     },
 };
 use super::{Part, time::Time};
@@ -117,6 +117,8 @@ pub struct EventDetail {
     pub why_no_recording: Option<String>,
     /// The type of the workflow that this event has continued, while that workflow is stored.
     pub workflow: Option<EventType>,
+    /// Set while a failed workflow has this event as a signal, which an operator can then correct or drop.
+    pub signal: Option<RepairableSignal>,
 }
 
 /// One entry of an event's history.
@@ -229,7 +231,7 @@ impl From<HistoryLine> for History {
     }
 }
 
-/// A message, with masks applied.
+/// A message, with masks applied. Its body and its headers' values require the operator role.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MessageView {
     pub message_id: Option<MessageId>,
@@ -367,6 +369,8 @@ pub struct ScheduledMessage {
     /// The timer has been cancelled or replaced. Its message stays until it is due, and is then discarded.
     #[serde(default)]
     pub cancelled: bool,
+    /// It continues a workflow, or a session that waits for its next try, so it cannot be cancelled.
+    pub is_internal: bool,
     pub due_at: Option<Time>,
     pub enqueued_at: Time,
 }
@@ -439,7 +443,7 @@ pub struct Handler {
     pub trial: Option<crate::releases::VersionState>,
     pub event_types: Vec<String>,
     pub endpoints: Vec<EndpointName>,
-    /// `serving`, `loading`, `refused`, `retired` or `missing`.
+    /// `serving`, `loading`, `refused`, `retired` or `missing`, or `waiting` for a service without workers.
     pub state: String,
     /// Why the newest file was refused. An earlier version may still be serving.
     pub error: Option<String>,
@@ -468,9 +472,11 @@ pub struct Running {
 pub struct Endpoint {
     pub endpoint: EndpointName,
     pub source: EntityName,
-    /// `running`, `paused` (by an operator, a missing handler or a service without workers), `circuit-open` (including
-    /// half-open), or `stopped` while the pause state cannot be read from the store.
+    /// `running`, `paused`, `waiting` (for a handler, or for a service's workers), `degraded` (its source has a problem),
+    /// `circuit-open` (including half-open), or `stopped` while the pause state cannot be read from the store.
     pub state: String,
+    /// When an operator paused it.
+    pub paused_at: Option<Time>,
     /// Why it is not running, or its source is unavailable. In the last case, the source's values are null.
     pub reasons: Vec<String>,
     pub requires_session: Option<bool>,
@@ -572,7 +578,7 @@ pub struct Done {
 }
 
 /// The result of replaying dead letters.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Replayed {
     /// The number of replayed messages.
     pub count: u64,
@@ -580,8 +586,31 @@ pub struct Replayed {
     pub left: u64,
     /// Why the first of those was not replayed.
     pub why_left: Option<String>,
+    #[serde(flatten)]
+    pub selection: SelectedLetters,
+    /// The resubmissions. The other messages have returned to their queue.
+    pub actions: Vec<ActionId>,
     /// Why the audit entry could not be written; null on success. The action took effect in either case.
     pub audit_error: Option<String>,
+}
+
+/// The result of dropping dead letters.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Dropped {
+    /// The number of dropped messages.
+    pub count: u64,
+    #[serde(flatten)]
+    pub selection: SelectedLetters,
+    /// Why the audit entry could not be written; null on success. The action took effect in either case.
+    pub audit_error: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SelectedLetters {
+    /// Only for a dry run: the dead letters that it has selected. Send them back to act on exactly these.
+    pub sequence_numbers: Vec<SequenceNumber>,
+    /// The requested numbers that are no longer dead letters.
+    pub missing: Vec<SequenceNumber>,
 }
 
 /// A backup that was written.
@@ -690,20 +719,6 @@ pub struct GroupResult {
 pub struct Refused {
     pub event_id: EventId,
     pub text: String,
-}
-
-/// The messages affected by skipping a session.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct SessionSkip {
-    pub endpoint: EndpointName,
-    pub session: SessionId,
-    pub dry_run: bool,
-    pub cut_off: Time,
-    pub blocked_by: Option<EventId>,
-    pub parked: u64,
-    pub queued: u64,
-    /// Null for a dry run.
-    pub action: Option<ActionId>,
 }
 
 /// The results of the health checks.

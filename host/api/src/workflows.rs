@@ -16,7 +16,9 @@ use crate::{
     Caller, Page, Result, Viewer,
     args::{ago, parse_id},
     time::Time,
-    view::{FailingWorkflows, Listing, WorkflowActionResult, WorkflowCounts, WorkflowDetail, WorkflowLine},
+    view::{
+        FailingWorkflows, Listing, WorkflowActionResult, WorkflowCounts, WorkflowDetail, WorkflowLine, WorkflowTarget,
+    },
 };
 
 #[async_trait]
@@ -99,6 +101,9 @@ pub struct WorkflowSelection {
     #[serde(default)]
     #[arg(long = "yes")]
     pub confirm: bool,
+    /// The `targets` of a preview. The action applies to no other workflow, and refuses those that have changed since.
+    #[arg(skip)]
+    pub previewed: Option<Vec<WorkflowTarget>>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema, Args)]

@@ -1,8 +1,10 @@
 //! Reads the journals of workflows. Nothing locks a workflow meanwhile.
 
+use bytes::Bytes;
 use sprag_api::{Error, Result};
 use sprag_core::{
-    message::Message,
+    format,
+    message::{Body, Message},
     workflow::{Entry, StoredMessage, Workflow},
 };
 use sprag_store::codec;
@@ -30,6 +32,13 @@ pub async fn visit(
 
 pub fn decode(stored: &StoredMessage) -> Result<Message> {
     codec::decode(&stored.header.0, &stored.body.0, None).map_err(|error| unreadable(error.into()))
+}
+
+/// The body of a start message or a signal, without its envelope. `None` if it is empty.
+pub fn payload(endpoint: &EndpointConfig, stored: &StoredMessage) -> Result<Option<Bytes>> {
+    let message = decode(stored)?;
+    let body = if let Body::Data(body) = &message.body { Some(body.clone()) } else { None };
+    Ok(format::decode(&message, &endpoint.formats).payload.or(body).filter(|payload| !payload.is_empty()))
 }
 
 pub fn unreadable(error: WorkflowError) -> Error {

@@ -222,7 +222,7 @@ fn a_host_is_found_sent_to_and_stopped() {
 
     // Rule P27: an endpoint without handlers takes nothing, and says so.
     let endpoints = host.run(&["endpoints", "--json"]).json();
-    assert_eq!(endpoints["items"][0]["state"], "paused");
+    assert_eq!(endpoints["items"][0]["state"], "waiting");
     assert_eq!(endpoints["items"][0]["active"], 1);
     assert_eq!(endpoints["items"][0]["reasons"][0], "no handler is loaded");
 

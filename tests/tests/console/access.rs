@@ -46,7 +46,10 @@ fn every_route_requires_a_token_and_its_documented_role() {
         matching.map(|(method, path, _)| format!("{method} {path}")).collect()
     };
     let (readers, owners) = (with_role("reader"), with_role("owner"));
-    assert_eq!(Vec::from_iter(readers.iter().filter(|it| !it.starts_with("GET"))), ["POST /api/events/{id}/export"]);
+    assert_eq!(
+        Vec::from_iter(readers.iter().filter(|it| !it.starts_with("GET"))),
+        ["POST /api/outcomes", "POST /api/session/end"]
+    );
     for route in ["GET /api/events", "GET /api/me", "GET /api/parked/{id}/check"] {
         assert!(readers.iter().any(|it| it == route), "{route}");
     }
@@ -72,10 +75,10 @@ fn every_route_requires_a_token_and_its_documented_role() {
     fixture.host.send("orders", &[message("e", "s", "Order", "never")]);
     fixture.host.outcome("e", "failed");
     let export = |client: &Client, unmasked: bool| client.post("/api/events/e/export", json!({ "unmasked": unmasked }));
-    export(reader, false).expect(200);
-    export(reader, true).assert_problem(403, "SPR0219", "owner");
+    export(reader, false).assert_problem(403, "SPR0219", "operator");
+    export(deployer, false).assert_problem(403, "SPR0219", "operator");
+    export(operator, false).expect(200);
     export(operator, true).assert_problem(403, "SPR0219", "owner");
-    export(deployer, true).assert_problem(403, "SPR0219", "owner");
     export(owner, true).expect(200);
 }
 

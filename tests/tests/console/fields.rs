@@ -13,6 +13,9 @@ fn collect_responses(fixture: &Fixture) -> Vec<(&'static str, Value)> {
     let mut live = owner.live();
     let sent = post("send", json!({ "entity": "orders", "messages": [message("new", "new", "Order", "ok")] }));
     let completed = live.find(|event| event["event_id"] == "new" && event["kind"] == "completed").unwrap();
+    // A replay leaves the dead letter of a reused id where it is.
+    post("send", json!({ "entity": "orders", "messages": [message("new", "new", "Order", "another body")] }));
+    owner.wait_for_items("/api/dead-letters?session=new", 1);
     until("the relay has tried to send", PATIENCE, || get("outbox")["items"][0]["error"].is_string().then_some(()));
     let consequence = get("events?endpoint=shipping&session=carl")["items"][0]["event_id"].take();
     let mut file = post("events/dead-3/export", json!({}));

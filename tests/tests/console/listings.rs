@@ -33,7 +33,7 @@ fn each_filter_selects_the_matching_items() {
     let owner = &fixture.owner;
     // Audit entries by two tokens.
     owner.post("/api/events/failed/export", json!({})).expect(200);
-    owner.create_token("ann", "reader", None).post("/api/events/binary/export", json!({})).expect(200);
+    owner.create_token("ann", "operator", None).post("/api/events/binary/export", json!({})).expect(200);
     let digest = &owner.items("/api/handlers?endpoint=invoicing")[0]["digest"];
     let (digest, group) = (&text(digest)[..8], fixture.group_of("failed"));
 

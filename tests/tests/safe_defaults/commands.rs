@@ -168,7 +168,7 @@ fn resubmit_has_the_exit_codes_of_send() {
     let group = groups.iter().find(|group| group["count"] == 2).unwrap()["key"].as_str().unwrap();
     assert_refused(&place, "resubmit a", 1, "failed again");
     assert_refused(&place, "resubmit c", 1, "dead-lettered");
-    assert_refused(&place, &format!("resubmit --group {group}"), 1, "2 did not succeed");
+    assert_refused(&place, &format!("resubmit --group {group}"), 1, "2 failed again");
     assert_eq!(run(&place, "resubmit b --json").json()["failed"], true);
 
     run(&place, &format!("resubmit a --body {}", body("done"))).done();

@@ -33,7 +33,7 @@ fn a_service_without_workers_is_reported_and_leaves_the_host_ready() {
     let host = place.run();
     assert_eq!(wait_for_check(&host, NO_WORKERS)["ok"], false);
     let endpoint = &host.items("/api/endpoints")[0];
-    assert_eq!([&endpoint["state"], &endpoint["service"]["workers"]], [&json!("paused"), &json!([])]);
+    assert_eq!([&endpoint["state"], &endpoint["service"]["workers"]], [&json!("waiting"), &json!([])]);
     for command in ["endpoints", "handlers", "doctor"] {
         assert_contains(place.sprag(&[command]).done().stdout, NO_WORKERS);
     }

@@ -18,7 +18,7 @@ impl ErrorMask {
         match &self.0 {
             Some(words) => *text = words.apply(text),
             None if text.is_empty() => {}
-            None => *text = format!("{HIDDEN} (the text cannot be masked; an owner can read it)"),
+            None => *text = format!("{HIDDEN} (the text cannot be masked)"),
         }
     }
 }

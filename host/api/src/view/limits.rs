@@ -23,8 +23,8 @@ pub struct Limits {
 /// The sessions or messages that wait for one allowance.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Held {
-    /// `***` if `mask` hides it. Null means the whole endpoint if `limit` is `rate`, and otherwise messages without a
-    /// key.
+    /// `***` for readers, and if `mask` hides it. Null means the whole endpoint if `limit` is `rate`, and otherwise
+    /// messages without a key.
     pub key: Option<String>,
     pub limit: LimitKind,
     pub waiting: u64,

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_core::{
-    ids::{EndpointName, EntityName, EventId, EventType, SessionId},
+    ids::{ActionId, EndpointName, EntityName, EventId, EventType, SessionId},
     outcome::Failure,
 };
 
@@ -64,6 +64,8 @@ impl WaitKind {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SessionWait {
     pub kind: WaitKind,
+    /// False for a dead letter and for an unsupported event, which hold nothing back.
+    pub is_awaited: bool,
     /// A sentence without times and without the error, such as `PlaceOrder waits for Approved`.
     pub text: String,
     pub endpoint: EndpointName,
@@ -107,4 +109,33 @@ pub struct LinkedSession {
     pub workflows: Vec<WorkflowLine>,
     /// What blocks it, and what has failed of these messages.
     pub failures: Vec<SessionWait>,
+}
+
+/// The messages affected by skipping a session.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SessionSkip {
+    pub endpoint: EndpointName,
+    pub session: SessionId,
+    pub dry_run: bool,
+    pub cut_off: Time,
+    pub blocked_by: Option<EventId>,
+    pub parked: u64,
+    pub queued: u64,
+    /// Send it back to skip exactly these messages.
+    pub previewed: SessionPreview,
+    /// Null for a dry run.
+    pub action: Option<ActionId>,
+}
+
+/// A session as the dry run of its skip has found it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SessionPreview {
+    /// The event that blocks it, or that waits for its next try.
+    pub blocked_by: Option<EventId>,
+    /// The parked and the queued messages.
+    pub messages: u64,
+    /// The position of the next message to be parked. Null while messages are queued, or if the broker does not show the
+    /// session's state. Any further message is then a conflict.
+    pub next_position: Option<u32>,
 }

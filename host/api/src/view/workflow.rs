@@ -30,7 +30,7 @@ pub struct WorkflowLine {
     pub status: WorkflowStatus,
     /// Its open operations, such as `step pay` or `receive Approved`, oldest first.
     pub waiting_for: Vec<String>,
-    /// When the first of these was opened. Without one, when the workflow got its status.
+    /// When the first of these was opened. Without one, and after a failure, when the workflow got its status.
     pub since: Time,
     pub started_at: Time,
     /// It has got a cancellation, and has not ended yet.
@@ -56,6 +56,17 @@ pub struct WorkflowLine {
     pub unshielded_count: u32,
 }
 
+/// A signal of a failed workflow.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct RepairableSignal {
+    /// The workflow's type.
+    pub workflow: EventType,
+    /// Identifies the workflow's failure. Send it back as `seen_failure`.
+    pub failure: String,
+    /// Its stored payload, which a correction replaces. Requires the operator role.
+    pub payload: Option<Content>,
+}
+
 /// A way to resolve a failed workflow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Remedy {
@@ -73,8 +84,9 @@ pub struct WorkflowDetail {
     pub start_event_id: Option<EventId>,
     /// When its journal begins. This is later than `started_at` if the function has restarted itself.
     pub journal_started_at: Option<Time>,
+    /// Like `output`, `custom_status` and the results in the timeline, it requires the operator role.
     pub input: Option<Content>,
-    /// Its return value. Like `custom_status` and the results of steps and calls, it requires the operator role.
+    /// Its return value.
     pub output: Option<Content>,
     /// What the function has set as its status.
     pub custom_status: Option<Content>,
@@ -82,6 +94,8 @@ pub struct WorkflowDetail {
     pub called_by: Option<WorkflowRef>,
     /// The types of its signals.
     pub receives: Vec<EventType>,
+    /// Those of them that it waits for now.
+    pub awaits: Vec<EventType>,
     /// The number of signals of each type that it has not received yet.
     pub kept_signals: BTreeMap<EventType, u64>,
     /// Empty unless it has failed.
@@ -199,6 +213,10 @@ pub struct CalledWorkflow {
     pub event_type: EventType,
     /// This also finds the callee's event.
     pub message_id: MessageId,
+    /// The status of a called workflow, until the call has ended.
+    pub status: Option<WorkflowStatus>,
+    /// The call's failed event has succeeded since. A caller that has failed on it needs a retry.
+    pub is_repaired: bool,
 }
 
 /// The number of workflows that match a filter.
@@ -246,8 +264,35 @@ pub struct WorkflowActionResult {
     pub count: u64,
     /// The number of matching workflows that it does not apply to.
     pub refused: u64,
-    /// The first 100 of each.
+    /// The first 100 of each, and all previewed workflows that were refused.
     pub items: Vec<WorkflowActionItem>,
+    /// Only for a preview: all workflows that the action applies to. Send them back as `previewed`.
+    pub targets: Vec<WorkflowTarget>,
+    /// Only for a request with `previewed`: what to send to `/api/outcomes`, for each workflow that was not refused.
+    pub receipts: Vec<Receipt>,
+}
+
+/// Identifies accepted work. It needs either `action`, or `event_id` with `workflow` or `endpoint`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Receipt {
+    pub action: Option<ActionId>,
+    /// The workflow to which a message was sent.
+    pub workflow: Option<WorkflowRef>,
+    /// The endpoint to which a message was sent.
+    pub endpoint: Option<EndpointName>,
+    /// That message, or the signal that the action has corrected.
+    pub event_id: Option<EventId>,
+}
+
+/// A workflow as a preview has found it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkflowTarget {
+    #[serde(flatten)]
+    pub id: WorkflowRef,
+    pub status: WorkflowStatus,
+    /// Identifies the workflow's start, and what the action would do to it.
+    pub version: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

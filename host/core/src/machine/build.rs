@@ -353,7 +353,7 @@ pub fn without_delivery_fields(mut message: Message) -> Message {
 }
 
 /// The same, for an operator to resubmit.
-pub(super) fn kept(arrival: &Arrival) -> Option<Box<Message>> {
+pub fn kept(arrival: &Arrival) -> Option<Box<Message>> {
     // The handoff has kept the message already, and its settlement may not carry the body.
     let mut message = (arrival.kind != MessageType::HandoffFailed).then(|| Box::new(plain(arrival)))?;
     WakeRepair::remove(&mut message);

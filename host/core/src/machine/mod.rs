@@ -25,6 +25,7 @@ mod recount;
 mod reuse;
 mod saves;
 mod service;
+mod skip_bounds;
 mod stand_in;
 mod suffix;
 #[cfg(test)]
@@ -43,7 +44,7 @@ use crate::{
 };
 pub use arrival::{Arrival, Difference, mark_next_try_request, set_kind};
 pub use batch::{may_run_ahead, may_share_commit};
-pub use build::{DUPLICATE, without_delivery_fields};
+pub use build::{DUPLICATE, kept, without_delivery_fields};
 pub use calls::{call_id, holds_event, is_other_request, reserve_call, rival_call_id};
 pub use end::keeps_completed;
 pub use facts::{Answer, Claim, Concluded, Ended, EventOwner, Known, Lease, Next, PassRule, Rules, StoredOutcome};
@@ -56,6 +57,7 @@ pub use recount::{
 pub use reuse::reuse_id;
 pub use saves::{conclude_saved, leave_unsettled};
 pub use service::{count_service_deliveries, is_known_wait, note_repeat, running_note};
+pub use skip_bounds::SkipBounds;
 pub(crate) use suffix::with_suffix;
 pub use suffix::without_suffix;
 pub use transient::{backoff_delay, delivery_count, pause_drain};
@@ -189,7 +191,10 @@ fn carry_out(rules: &Rules, arrival: &Arrival, known: &Known<'_>, decision: &Dec
     let settle_only = || build::commit(rules, decision.rest.iter().filter(settles).cloned().collect());
     let whole = || build::commit(rules, recount::with_current_counts(&decision.rest, known.state));
     if arrival.kind == MessageType::SkipSession {
-        let unfinished = known.state.skip_parked.is_none() && (known.state.block.is_some() || known.state.parked > 0);
+        // An earlier skip's mark stays if a message beyond its bound has blocked the session.
+        let is_own = |effect: &Effect| matches!(effect, Effect::SetState(state) if state.skip_parked == known.state.skip_parked);
+        let is_marked = known.state.skip_parked.is_some() && decision.rest.iter().any(is_own);
+        let unfinished = !is_marked && (known.state.block.is_some() || known.state.parked > 0);
         return if unfinished { whole() } else { settle_only() };
     }
     let still = known

@@ -1,7 +1,7 @@
 //! Operators' actions, each applied by the loop that holds the session (P13 to P15).
 
 use super::{
-    Arrival, Known, Next, Rules, StoredOutcome, build, event,
+    Arrival, Known, Next, Rules, SkipBounds, StoredOutcome, build, event,
     facts::{is_backing_off, is_drainable, open_action},
     stand_in, without_suffix, workflows,
 };
@@ -270,6 +270,12 @@ fn skip_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Ac
     if known.state.block.is_none() && known.state.parked == 0 {
         return build::ignore(rules, arrival, known, "nothing blocks the session and nothing is parked in it");
     }
+    let bounds = SkipBounds::of(&arrival.message);
+    let blocker = SkipBounds::blocker_of(known.state);
+    if bounds.as_ref().is_some_and(|bounds| bounds.blocker.as_ref() != blocker) {
+        let now = blocker.map_or_else(|| "no event".to_owned(), |event| format!("event {event}"));
+        return build::ignore(rules, arrival, known, &format!("since the preview, {now} blocks the session"));
+    }
     let mut rest = vec![];
     let mut write = StoreWrite { action: build::applied(known, "skipped"), ..Default::default() };
     if let Some(block) = &known.state.block {
@@ -296,7 +302,8 @@ fn skip_session(rules: &Rules, arrival: &Arrival, known: &Known<'_>, action: &Ac
         });
         rest.extend(cancel_scheduled(rules, &blocker, known));
     }
-    let skip = SkipParked { below: known.state.next_sequence, reason, by: action.by.clone() };
+    let below = bounds.and_then(|bounds| bounds.below).unwrap_or(u32::MAX).min(known.state.next_sequence);
+    let skip = SkipParked { below, reason, by: action.by.clone() };
     let state = SessionState { skip_parked: (known.state.parked > 0).then_some(skip), ..known.state.clone() };
     rest.extend(build::unblock(rules, arrival, &Known { state: &state, ..known.clone() }));
     rest.push(Effect::Complete);

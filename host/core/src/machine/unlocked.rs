@@ -120,15 +120,15 @@ pub fn cancel_call_retry(
     Some(write)
 }
 
-/// Skips a deferred event whose message cannot be found. Its id becomes final, so the message does not run if it
-/// reappears. `line` is the operator's history entry.
+/// Skips an event whose parked message cannot be found, or whose dead letter is dropped. Its id becomes final, so the
+/// message does not run if it reappears. `line` is the operator's history entry.
 pub fn skip_lost_event(event: &OutcomeWrite, line: HistoryLine) -> StoreWrite {
     StoreWrite {
-        expects: Some(ExpectedEvent::Decided { outcome: Outcome::Deferred, attempts: event.attempts }),
+        expects: Some(ExpectedEvent::Decided { outcome: event.outcome, attempts: event.attempts }),
         finals: event.source_id.as_ref().or(event.message_id.as_ref()).into_iter().cloned().collect(),
         outcome: Some(OutcomeWrite {
             outcome: Outcome::Skipped,
-            guard: OutcomeGuard::Newer,
+            guard: OutcomeGuard::Resubmitted,
             reason: line.reason.clone(),
             reason_kind: Some(ReasonKind::Plain),
             error: None,

@@ -4,16 +4,11 @@ use sprag_api::{
     EventFilter, Page,
     mask::{
         errors::{ErrorMask, ErrorMasks},
-        workflows::{is_answer, mask_notes},
+        workflows::mask_notes,
     },
     view::{Action, Event, Group, Listing, LiveEvent, Stall, StallKind},
 };
-use sprag_core::{
-    action::FAILED_AGAIN,
-    ids::{EventId, EventType},
-    outcome::Outcome,
-    reason::ReasonKind,
-};
+use sprag_core::{action::FAILED_AGAIN, outcome::Outcome, reason::ReasonKind};
 use sprag_server::{access::Role, problem::Problem};
 
 use crate::context::Context;
@@ -23,9 +18,9 @@ impl Context {
         self.access.role != Role::Owner && self.operations.error_masks.has_masks()
     }
 
-    /// Whether the event's body is the result of a workflow's call, and the caller lacks the role to see results.
-    pub(crate) fn withholds_body(&self, event_id: &EventId, event_type: &EventType) -> bool {
-        is_answer(event_id, event_type) && self.access.require_role(Role::Operator).is_err()
+    /// Bodies, header values, state values and logs can hold anything, including what `mask` knows nothing about.
+    pub(crate) fn sees_values(&self) -> bool {
+        self.access.require_role(Role::Operator).is_ok()
     }
 
     pub(crate) async fn mask_events(&self, events: Vec<&mut Event>) -> Result<(), Problem> {

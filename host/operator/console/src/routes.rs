@@ -10,7 +10,9 @@ mod jobs;
 mod listings;
 mod live;
 mod offsets;
+mod outcomes;
 mod paging;
+mod path_id;
 mod releases;
 mod replay;
 mod schedules;
@@ -65,6 +67,7 @@ pub fn routes(
         workflows::routes(),
         offsets::routes(),
         jobs::routes(),
+        outcomes::routes(),
     ];
     let sign_in = Router::new().route("/api/session", post(tokens::exchange).fallback(wrong_method));
     RouteSet::default()

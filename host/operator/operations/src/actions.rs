@@ -9,7 +9,7 @@ use sprag_core::{
     effect::Published,
     format,
     ids::{ActionId, EndpointName},
-    message::{Value, property},
+    message::{Message, Value, property},
     outcome::Outcome,
     seal::Seal,
     session_state::SessionState,
@@ -22,13 +22,14 @@ use tokio::time::Instant;
 
 use crate::{
     draft::{Draft, idempotency_key, resubmission},
+    event_letters::EventLetters,
     exchange,
     group_repair::GroupRepair,
     listings,
     outcome_rules::check_state,
     race::{RaceGuard, Snapshots},
     reason::needs_reason,
-    signal_repair, step_repair,
+    record, signal_repair, step_repair,
 };
 
 pub(crate) struct ActionService {
@@ -60,17 +61,30 @@ impl Actions for ActionService {
         guard.check_seen(&row, request.seen_attempts).await?;
         step_repair::check(endpoint, &row, &request).await?;
         let draft = Draft { guard: &guard, seal: &self.seal, row: &row, request: &request, caller };
+        let mut letters = EventLetters::default();
         let new = match signal_repair::draft(&guard, &self.seal, &row, &request, caller).await? {
             Some(repair) => repair,
             None if ends_a_backoff(endpoint, request.kind, &row).await? => draft.next_try()?,
             None => {
                 self.check_request(&guard, &row, &request).await?;
-                draft.complete(&*self.directory.stores()[index]).await?
+                if request.kind == ActionKind::Resubmit && row.outcome.outcome == Outcome::DeadLettered {
+                    letters = EventLetters::of_event(endpoint, &self.seal, &row).await?;
+                }
+                let mut queued = self.find_skipped_message(&row, &request, caller).await?;
+                if queued.is_none() && !row.has_message && !request.original {
+                    queued = letters.message(endpoint).await?;
+                }
+                match queued {
+                    None => draft.complete(&*self.directory.stores()[index]).await?,
+                    queued => draft.resubmit(queued)?,
+                }
             }
         };
         let target = row.outcome.event_id.to_string();
         let entry = self.audit.entry(Some(&endpoint.name), caller, request.kind.name(), target, new.reason.clone(), 1);
-        self.action(guard.accept_one(new, entry).await?, Duration::ZERO).await
+        let id = guard.accept_one(new, entry).await?;
+        letters.remove(endpoint).await;
+        self.action(id, Duration::ZERO).await
     }
 
     async fn act_on_group(
@@ -145,6 +159,23 @@ impl Actions for ActionService {
 }
 
 impl ActionService {
+    /// The message for the resubmission of a skipped event, while it is still parked or queued.
+    async fn find_skipped_message(
+        &self,
+        row: &query::EventRow,
+        request: &EventAction,
+        caller: &Caller,
+    ) -> Result<Option<Message>> {
+        if request.kind != ActionKind::Resubmit || request.original || !record::may_be_skipped_in_queue(row) {
+            return Ok(None);
+        }
+        match record::find_message(&self.directory, &self.seal, row, false, &caller.cancellation).await {
+            // The search was incomplete, but the request has a body of its own.
+            Err(Error::Conflict(_)) if request.body.is_some() => Ok(None),
+            found => found,
+        }
+    }
+
     async fn check_request(&self, guard: &RaceGuard<'_>, row: &query::EventRow, request: &EventAction) -> Result<()> {
         match check_state(&self.masking, request.kind, row, request.again) {
             Err(Error::Conflict(_)) if ends_a_stuck_block(guard.endpoint, request.kind, row).await? => {

@@ -106,6 +106,7 @@ fn describe(endpoint: &EndpointName, delayed: &DelayedMessage, filter: &PlaceFil
         attempt: None,
         timer: None,
         cancelled: false,
+        is_internal: false,
         due_at: Some(delayed.due_at.into()),
         enqueued_at: delayed.created_at.into(),
     })

@@ -14,12 +14,14 @@ use sprag_core::{
 use sprag_endpoints::{DataMask, EndpointDirectory, MaskBudget, MessageMasking, caller_of};
 use sprag_store::query::{EventRow, FailureGroup};
 
-use crate::{listings, record, recorded};
+use crate::{event_letters::EventLetters, listings, record, recorded, signal_repair};
 
 /// The most messages whose events one response looks up. The `events` of the others are null.
 const MAX_LOOKUPS: usize = 200;
 /// Limits the search for a queued message. `sprag parked check` searches for longer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+const PURGED: &str = "the message is no longer stored; see `keep_bodies` and `retention.bodies`";
 
 pub(super) async fn event(
     directory: &EndpointDirectory,
@@ -71,6 +73,11 @@ pub(super) async fn event(
         recording: recorded.run,
         why_no_recording: recorded.why_not,
         workflow: recorded.workflow,
+        signal: match directory.endpoint(&row.endpoint) {
+            Ok(endpoint) => signal_repair::describe(endpoint, masking, &row).await?,
+            // A store can be shared with hosts of other endpoints.
+            Err(_) => None,
+        },
         source_id: row.outcome.source_id.clone(),
         duplicates: row.duplicates,
         group: FailureGroup::key_of_event(&row.endpoint, &row.outcome),
@@ -160,12 +167,22 @@ pub(super) async fn waiting(
     row: &EventRow,
 ) -> std::result::Result<Message, String> {
     let outcome = row.outcome.outcome;
-    if outcome.is_final() {
+    if outcome == Outcome::DeadLettered
+        && let Ok(endpoint) = directory.endpoint(&row.endpoint)
+    {
+        let search = async { EventLetters::of_event(endpoint, seal, row).await?.message(endpoint).await };
+        return match tokio::time::timeout(SEARCH_TIMEOUT, search).await {
+            Ok(Ok(message)) => message.ok_or_else(|| PURGED.to_owned()),
+            Ok(Err(error)) => Err(format!("the message's dead letter cannot be read: {error}")),
+            Err(_) => Err("the message's dead letter was not found in time; see `sprag dead-letters`".to_owned()),
+        };
+    }
+    if outcome.is_final() && !record::may_be_skipped_in_queue(row) {
         let keeps_bodies = directory.endpoint(&row.endpoint).is_ok_and(|endpoint| endpoint.keep_bodies);
         let why = if outcome == Outcome::Completed && row.outcome.attempts <= 1 && !keeps_bodies {
             "the message is no longer stored: a completed event keeps it only if its endpoint sets `keep_bodies = true`"
         } else {
-            "the message is no longer stored; see `keep_bodies` and `retention.bodies`"
+            PURGED
         };
         return Err(why.to_owned());
     }
@@ -177,6 +194,7 @@ pub(super) async fn waiting(
     .await
     {
         Ok(Ok(Some(message))) => Ok(message),
+        Ok(Ok(None)) if outcome.is_final() => Err(PURGED.to_owned()),
         Ok(Ok(None)) => Err(missing("was not found in the queue")),
         Ok(Err(Error::Conflict(why))) => Err(why),
         Ok(Err(error)) => Err(missing(&format!("cannot be peeked: {error}"))),

@@ -45,7 +45,7 @@ impl Exchange for ExchangeService {
         let (index, row) = listings::find(&self.directory, id, endpoint.as_ref()).await?;
         let kept = self.directory.stores()[index].kept_message(&row.endpoint, &row.outcome.event_id).await;
         let kept = match kept? {
-            None if !row.outcome.outcome.is_final() => {
+            None if !row.outcome.outcome.is_final() || record::may_be_skipped_in_queue(&row) => {
                 record::find_message(&self.directory, &self.seal, &row, true, &caller.cancellation).await?
             }
             kept => kept,

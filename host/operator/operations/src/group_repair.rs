@@ -5,19 +5,28 @@
 
 mod batch;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use sprag_api::{
     Caller, Error, GroupAction, Result,
     view::{GroupResult, Refused},
 };
-use sprag_core::{action::ActionKind, ids::Digest, seal::Seal, time::Timestamp};
+use sprag_core::{
+    action::ActionKind,
+    ids::{Digest, EventId},
+    seal::Seal,
+    time::Timestamp,
+};
 use sprag_endpoints::{AuditWriter, EndpointDirectory, MessageMasking, messages::fresh_id};
 use sprag_store::{
     jobs::{JobError, JobRun, NewJob, Progress, to_value},
     query::{self, EventRow},
 };
+use tokio::sync::OnceCell;
 
 use self::batch::{Batch, BatchWriter, PlannedEvent, RepairRequest, check_outcome, refusal, remove_reason};
 use crate::{
@@ -67,21 +76,27 @@ impl GroupRepair {
             }
             caller.job = Some(id);
         }
-        let found = self.select(keys, &request, cut_off).await?;
+        let mut found = self.select(keys, &request, cut_off).await?;
+        let changed = request.previewed.as_deref().map(|it| keep_previewed(&mut found, it)).unwrap_or_default();
         let mut result = GroupResult {
             group: keys.to_owned(),
             kind,
             dry_run: request.dry_run,
             cut_off: cut_off.into(),
-            count: found.len() as u64,
+            count: (found.len() + changed.len()) as u64,
             accepted: 0,
             refused: Vec::new(),
             events: Vec::new(),
             actions: Vec::new(),
         };
-        let Some(first) = found.first() else { return Ok(result) };
+        let Some(first) = found.first() else { return Ok(GroupResult { refused: changed, ..result }) };
         let endpoint = self.directory.endpoint(&first.endpoint)?;
-        let Plan { batches, refused } = self.plan(&snapshots.at(&self.directory, endpoint)?, kind, found).await?;
+        let Plan { mut batches, mut refused } =
+            self.plan(&snapshots.at(&self.directory, endpoint)?, kind, found).await?;
+        if let Some(batch) = batches.first_mut() {
+            batch.refused.extend(changed.iter().cloned());
+        }
+        refused.extend(changed);
         let planned = result.count - refused.len() as u64;
         if request.dry_run || planned == 0 {
             result.events = batches.into_iter().flat_map(|batch| batch.planned).map(|event| event.id).collect();
@@ -116,6 +131,7 @@ impl GroupRepair {
         let next: usize = run.cursor()?.unwrap_or(0);
         let mut audit = job.audit;
         let mut result = request.result.clone();
+        let letters = OnceCell::new();
         for index in 0..job.parts {
             let mut batch: Batch = run.part(index).await?;
             if index >= next {
@@ -127,6 +143,7 @@ impl GroupRepair {
                     seal: &self.seal,
                     request: &request,
                     caller: &caller,
+                    letters: &letters,
                     entry: self.audit.entry(
                         Some(&endpoint.name),
                         &caller,
@@ -215,7 +232,7 @@ impl GroupRepair {
         for key in keys.split(',').collect::<BTreeSet<_>>() {
             let events = self.group_events(request, key, cut_off).await?;
             // A mistyped key among several would let the other groups overtake the one that was meant.
-            if events.is_empty() && !request.dry_run {
+            if events.is_empty() && !request.dry_run && request.previewed.is_none() {
                 let group = group_target(key, request);
                 let winner = race::last_in_group(&self.directory, key, request.session.as_ref()).await?;
                 return Err(Error::NotFound(format!("no failures are in group {group:?} until {cut_off}{winner}")));
@@ -232,8 +249,14 @@ impl GroupRepair {
 
     /// The events of a group that last changed at or before `until`.
     async fn group_events(&self, request: &GroupAction, key: &str, until: Timestamp) -> Result<Vec<EventRow>> {
+        let mut outcomes = query::FailureGroup::OUTCOMES.to_vec();
+        outcomes.retain(|outcome| request.outcome.is_empty() || request.outcome.contains(outcome));
+        if outcomes.is_empty() {
+            return Ok(Vec::new());
+        }
         let filter = query::EventFilter {
-            outcomes: query::FailureGroup::OUTCOMES.to_vec(),
+            outcomes,
+            error_text: request.error.clone(),
             group: Some(key.to_owned()),
             session: request.session.clone(),
             digest: request.digest.clone(),
@@ -256,6 +279,15 @@ impl GroupRepair {
         }
         Ok(found)
     }
+}
+
+/// Removes the events that the preview did not have. Returns a refusal for each previewed one that is missing.
+fn keep_previewed(found: &mut Vec<EventRow>, previewed: &[EventId]) -> Vec<Refused> {
+    let mut missing = HashSet::<&EventId>::from_iter(previewed);
+    found.retain(|row| missing.remove(&row.outcome.event_id));
+    let text = "it has been resolved, or has run again, since the preview";
+    let missing = previewed.iter().filter(|id| missing.remove(*id));
+    missing.map(|id| Refused { event_id: id.clone(), text: text.to_owned() }).collect()
 }
 
 /// The audit log's target: the groups, with the filters of the request.

@@ -60,6 +60,9 @@ impl HandlerService {
         };
         let types = BTreeSet::from_iter(service.workers.iter().flatten().flat_map(|worker| &worker.types));
         handler.event_types = types.into_iter().map(ToString::to_string).collect();
+        if service_workers::is_unserved(&service) {
+            "waiting".clone_into(&mut handler.state);
+        }
         handler.service = Some(service);
     }
 }

@@ -18,7 +18,7 @@ use sprag_worker::{
     limits::{LimitKind, Limits, Report},
 };
 
-use crate::{cluster::Cluster, reason::needs_reason, service_workers};
+use crate::{cluster::Cluster, health_checks::HealthChecks, reason::needs_reason, service_workers};
 
 pub(crate) struct EndpointService {
     pub(crate) directory: EndpointDirectory,
@@ -27,6 +27,8 @@ pub(crate) struct EndpointService {
     pub(crate) handlers: Arc<dyn Handlers>,
     pub(crate) catalog: Option<Arc<HandlerCatalog>>,
     pub(crate) cluster: Option<Arc<Cluster>>,
+    /// These include the connectors' checks.
+    pub(crate) other_checks: HealthChecks,
 }
 
 #[async_trait]
@@ -73,7 +75,12 @@ impl EndpointService {
             Some(hub) => Some(service_workers::describe(hub).await),
             None => None,
         };
-        let (state, mut reasons) = self.state(endpoint, service.as_ref());
+        let (mut state, mut reasons) = self.state(endpoint, service.as_ref());
+        let source_problems = self.source_problems(&endpoint.name);
+        if state == "running" && (described.is_err() || !source_problems.is_empty()) {
+            state = "degraded";
+        }
+        reasons.extend(source_problems);
         let slots = endpoint.service.as_ref().map_or(usize::MAX, |hub| hub.room().borrow().slots);
         let depth = described.map_err(|error| reasons.push(format!("cannot count its messages: {error}"))).ok();
         let depth = depth.as_ref();
@@ -95,6 +102,7 @@ impl EndpointService {
             endpoint: endpoint.name.clone(),
             source: endpoint.source.clone(),
             state: state.to_owned(),
+            paused_at: if let Shown::Paused(paused) = endpoint.intake.shown() { Some(paused.at.into()) } else { None },
             reasons,
             requires_session,
             concurrency: u32::try_from(endpoint.concurrency.min(slots)).unwrap_or(u32::MAX),
@@ -108,6 +116,13 @@ impl EndpointService {
             oldest_parked_at: depth.and_then(|depth| depth.oldest_parked_at).map(Into::into),
             limits,
         }
+    }
+
+    /// Why the endpoint's connector cannot read Kafka, RabbitMQ or Service Bus.
+    fn source_problems(&self, endpoint: &EndpointName) -> Vec<String> {
+        let names = [format!("connector {endpoint}"), format!("offsets {endpoint}")];
+        let failing = (self.other_checks)().into_iter().filter(|check| !check.ok && names.contains(&check.name));
+        failing.filter_map(|check| check.reason).collect()
     }
 
     async fn finish_change(
@@ -135,7 +150,7 @@ impl EndpointService {
         };
         let is_ready = is_ready && !service.is_some_and(service_workers::is_unserved);
         match closed(endpoint) {
-            None => (if is_ready { "running" } else { "paused" }, unready),
+            None => (if is_ready { "running" } else { "waiting" }, unready),
             Some((state, reason)) => (state, std::iter::once(reason).chain(unready).collect()),
         }
     }

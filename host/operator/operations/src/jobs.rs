@@ -6,7 +6,8 @@ use serde_json::Value;
 use sprag_api::{
     Error, Page, Result,
     jobs::{self as api, FORGET, JobFilter, JobQuery},
-    view::{ActionCounts, Listing},
+    outcomes::OutcomeState,
+    view::{ActionCounts, AuditLine, Listing},
 };
 use sprag_endpoints::EndpointDirectory;
 use sprag_macros::async_trait;
@@ -16,9 +17,10 @@ use sprag_store::{
     query,
 };
 
-use crate::{erasure::ErasureService, group_repair::GroupRepair, job_queue::HOST_WAIT};
+use crate::{convert, erasure::ErasureService, group_repair::GroupRepair, job_queue::HOST_WAIT};
 
 const RESUBMIT_GROUP: &str = "resubmit-group";
+const SKIP_GROUP: &str = "skip-group";
 /// Longer ids are not looked up, because stores limit the length of keys.
 const LONGEST_ID: usize = 400;
 /// How often a repair's batch is tried, which takes about an hour. A corrupt message looks like an outage of its store.
@@ -44,29 +46,22 @@ impl api::Jobs for JobService {
             let position = (job.created_at.0, job.id.clone());
             let is_in_scope = filter.endpoint.is_none() || filter.endpoint == job.endpoint;
             if is_in_scope && after.as_ref().is_none_or(|after| position < *after) {
-                rows.push((position, self.view(job)));
+                rows.push((position, job));
             }
         }
         let listing = page.cut(rows, |(at, id)| format!("{at}:{id}"))?;
-        Ok(Listing { items: listing.items, next: listing.next })
+        let mut items = Vec::new();
+        for job in listing.items {
+            items.push(self.view(job, true).await?);
+        }
+        Ok(Listing { items, next: listing.next })
     }
 
     async fn job(&self, id: &str, query: JobQuery) -> Result<api::Job> {
         let job = if id.len() <= LONGEST_ID { self.jobs.get(id).await? } else { None };
         let job = job.ok_or_else(|| Error::NotFound(format!("there is no job {id:?}; `sprag jobs` lists them")))?;
-        let mut actions = None;
-        if let Some(audit) = job.audit
-            && let Some(Ok(endpoint)) = job.endpoint.as_ref().map(|name| self.directory.endpoint(name))
-        {
-            let counts = endpoint.store.action_counts(audit).await?;
-            // This reads every action, which is too slow for each poll of a large group.
-            let counts_failed = job.kind == RESUBMIT_GROUP && (counts.open == 0 || query.result);
-            let failed = if counts_failed { count_failed(&*endpoint.store, &job, audit).await? } else { 0 };
-            actions =
-                Some(ActionCounts { open: counts.open, applied: counts.applied, conflict: counts.conflict, failed });
-        }
         let result = if query.result && job.ended_at.is_some() { self.jobs.result(id).await? } else { None };
-        Ok(api::Job { actions, result, ..self.view(job) })
+        Ok(api::Job { result, ..self.view(job, query.result).await? })
     }
 
     async fn resume_jobs(&self) {
@@ -106,17 +101,52 @@ impl JobService {
         }
     }
 
-    fn view(&self, job: Job) -> api::Job {
+    /// Unless `is_detailed`, the actions are only counted while some are open, because reading each is too slow for
+    /// every poll of a large group.
+    async fn view(&self, job: Job, is_detailed: bool) -> Result<api::Job> {
+        let mut actions = None;
+        let mut entry = None;
+        if let Some(audit) = job.audit
+            && let Some(Ok(endpoint)) = job.endpoint.as_ref().map(|name| self.directory.endpoint(name))
+        {
+            let counts = endpoint.store.action_counts(audit).await?;
+            if is_detailed || counts.open == 0 {
+                entry = audit_entry(&*endpoint.store, audit).await?;
+            }
+            let counted =
+                ActionCounts { open: counts.open, applied: counts.applied, conflict: counts.conflict, failed: 0 };
+            actions = Some(entry.as_ref().map_or(counted, |entry| entry.actions));
+        }
+        let accepted = match (job.audit, actions) {
+            (None, _) => [RESUBMIT_GROUP, SKIP_GROUP].contains(&job.kind.as_str()).then_some(0),
+            (Some(_), Some(it)) if entry.is_some() || it.open > 0 => Some(it.open + it.applied + it.conflict),
+            // Another host has its endpoint, or its audit entry is purged.
+            (Some(_), _) => None,
+        };
+        let refused = accepted.map_or(0, |accepted| job.progress.done.saturating_sub(accepted));
+        let counts = actions.unwrap_or_default();
+        let outcome = match job.ended_at {
+            None => Some(OutcomeState::Open),
+            Some(_) if counts.open > 0 => Some(OutcomeState::Open),
+            Some(_) if job.error.is_some() || counts.failed > 0 => Some(OutcomeState::Failed),
+            Some(_) if job.audit.is_some() && accepted.is_none() => None,
+            Some(_) if refused + counts.conflict > 0 => Some(OutcomeState::Refused),
+            Some(_) => Some(OutcomeState::Completed),
+        };
         let state = match job.ended_at {
             Some(_) if job.error.is_some() => "failed",
             Some(_) => "completed",
             None if self.jobs.is_running(&job, self.directory.now()) => "running",
             None => "waiting",
         };
-        api::Job {
+        let (target, reason) = entry.map(|entry| (entry.target, entry.reason)).unzip();
+        Ok(api::Job {
             id: job.id,
             kind: job.kind,
             state: state.to_owned(),
+            outcome,
+            target,
+            reason: reason.flatten(),
             by: job.by,
             endpoint: job.endpoint,
             done: job.progress.done,
@@ -124,28 +154,15 @@ impl JobService {
             error: job.error,
             created_at: job.created_at.into(),
             ended_at: job.ended_at.map(Into::into),
-            actions: None,
+            actions,
+            refused,
             result: None,
-        }
+        })
     }
 }
 
-/// Counts the job's resubmissions that did not succeed. Its audit entry has them, and is usually the newest of its kind.
-async fn count_failed(store: &dyn Store, job: &Job, audit: i64) -> Result<u64> {
-    let filter = query::AuditFilter {
-        endpoint: job.endpoint.clone(),
-        verb: Some(job.kind.clone()),
-        ..query::AuditFilter::default()
-    };
-    let mut page = query::Page { after: None, limit: 1 };
-    loop {
-        let listing = store.audit(&filter, &page).await?;
-        if let Some(row) = listing.items.iter().find(|row| row.id == audit) {
-            return Ok(row.actions.iter().filter(|action| action.has_failed()).count() as u64);
-        }
-        page.after = listing.next;
-        if page.after.is_none() {
-            return Ok(0);
-        }
-    }
+async fn audit_entry(store: &dyn Store, id: i64) -> Result<Option<AuditLine>> {
+    let from = query::Page { after: Some(id.saturating_add(1).to_string()), limit: 1 };
+    let row = store.audit(&query::AuditFilter::default(), &from).await?.items.pop();
+    Ok(row.filter(|row| row.id == id).map(|row| convert::audit(row, id)))
 }

@@ -4,15 +4,19 @@
 //! replay is therefore a resubmission of the event's latest message. The dead letter is removed only after the
 //! resubmission is accepted, so a crash in between loses nothing. Other messages are requeued unchanged.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use futures_util::future::try_join_all;
 use sprag_api::{
-    Caller, Cancellation, DeadLetters, DropDeadLetters, Error, EventAction, Page, PlaceFilter, ReplayDeadLetters,
-    Result, view,
+    Caller, Cancellation, DeadLetters, DropDeadLetters, Error, EventAction, LetterFilter, Page, PlaceFilter,
+    ReplayDeadLetters, Result, view,
 };
 use sprag_core::{
     action::ActionKind,
-    ids::{EntityName, EventId, SequenceNumber},
+    ids::{ActionId, EntityName, EventId, SequenceNumber},
     machine,
     message::MessageType,
     outcome::Outcome,
@@ -21,18 +25,20 @@ use sprag_core::{
 };
 use sprag_endpoints::{
     AuditWriter, EndpointDirectory, MessageMasking,
-    dead_letters::{BATCH_SIZE, DROP_VERB, DeadLetterQueue, DeadLetterSelection},
+    dead_letters::{BATCH_SIZE, DeadLetterQueue, DeadLetterSelection},
 };
 use sprag_macros::async_trait;
 use sprag_store::NewAction;
-use sprag_transport::{DeadLetterAction, Peeked, SEARCH_LIMIT, Taken};
+use sprag_transport::{DeadLetterAction, Peeked, SEARCH_LIMIT};
 use sprag_worker::{EndpointConfig, calls, dead_letters, signal::Signals};
 
 use crate::{
     draft::Draft,
+    event_letters::{self, Dropper, LetterIndex},
+    labels::Labeller,
     listings,
     outcome_rules::check_state,
-    queues::QueueService,
+    queues::{QueueService, matches_filter},
     race::{RaceGuard, Snapshots},
     reason::needs_reason,
     recovery::callees::answer_dead_letter,
@@ -42,6 +48,7 @@ use crate::{
 const DEAD_LETTERS: &str = "/$DeadLetterQueue";
 const TRANSFER: &str = "/$Transfer";
 const VERB: &str = "dead-letters-replay";
+const DROP_VERB: &str = "dead-letters-drop";
 
 /// How one dead letter is replayed.
 enum ReplayPlan {
@@ -100,9 +107,14 @@ impl DeadLetters for DeadLetterService {
         let transport = &**self.directory.transport_of(entity).await?;
         let queue = DeadLetterQueue { transport, entity, cancellation: &caller.cancellation };
         let endpoint = self.directory.reader_of(entity);
+        let (selected, selection) = self.select(&queue, sequences, request.filter, request.dry_run).await?;
+        if request.dry_run {
+            return Ok(view::Replayed { count: selected.items.len() as u64, selection, ..view::Replayed::default() });
+        }
         let mut progress = ReplayProgress::default();
-        let result = self.replay(&queue, sequences, caller, &mut progress).await;
-        let ReplayProgress { requeued, resubmitted, kept_reasons } = progress;
+        let result = self.replay(&queue, selected, caller, &mut progress).await;
+        let ReplayProgress { requeued, actions, kept_reasons } = progress;
+        let resubmitted = actions.len() as u64;
         let count = requeued + resubmitted;
         if count == 0 {
             result.clone()?;
@@ -128,20 +140,24 @@ impl DeadLetters for DeadLetterService {
             false => self.audit.record_done(name, caller, VERB, entity.to_string(), None, requeued).await.audit_error,
         };
         match result {
-            Ok(()) => Ok(view::Replayed { count, left, why_left, audit_error }),
+            Ok(()) => Ok(view::Replayed { count, left, why_left, selection, actions, audit_error }),
             Err(error) => Err(partly_done(error, "replayed", count, audit_error)),
         }
     }
 
-    /// Their events stay dead-lettered, with their history, except that a workflow's call is skipped.
-    async fn drop_dead_letters(&self, request: DropDeadLetters, caller: &Caller) -> Result<view::Done> {
+    async fn drop_dead_letters(&self, request: DropDeadLetters, caller: &Caller) -> Result<view::Dropped> {
         let entity = &request.entity;
         let sequences = &request.sequence_numbers[..];
         needs_reason("dropping dead letters", Some(&request.reason))?;
         let transport = &**self.directory.transport_of(entity).await?;
         let queue = DeadLetterQueue { transport, entity, cancellation: &caller.cancellation };
+        let (selected, selection) = self.select(&queue, sequences, request.filter, request.dry_run).await?;
+        if request.dry_run {
+            return Ok(view::Dropped { count: selected.items.len() as u64, selection, audit_error: None });
+        }
         let mut count = 0;
-        let result = self.remove(&queue, sequences, &mut count).await;
+        let dropper = Dropper { name: &caller.name, reason: &request.reason, at: self.directory.now() };
+        let result = self.remove(&queue, &selected, &dropper, &mut count).await;
         if count == 0 {
             result.clone()?;
             if !sequences.is_empty() {
@@ -156,44 +172,116 @@ impl DeadLetters for DeadLetterService {
         let done =
             self.audit.record_done(endpoint.as_ref(), caller, DROP_VERB, target, Some(request.reason), count).await;
         match result {
-            Ok(()) => Ok(done),
+            Ok(()) => Ok(view::Dropped { count, selection, audit_error: done.audit_error }),
             Err(error) => Err(partly_done(error, "dropped", count, done.audit_error)),
         }
     }
 }
 
 impl DeadLetterService {
-    async fn remove(&self, queue: &DeadLetterQueue<'_>, requested: &[SequenceNumber], count: &mut u64) -> Result<()> {
-        let selected = queue.select(requested).await?;
-        // The answers come first, so that an interrupted request can be repeated.
-        let reader = self.directory.reader_of(&owner_of(queue.entity));
-        if let Some(endpoint) = reader.filter(|endpoint| endpoint.transport.call_support().is_some()) {
-            let mut remaining = selected.items.clone();
-            while let Some(letters) = queue.next(&mut remaining).await? {
-                for letter in letters {
-                    answer_dead_letter(endpoint, &letter.message, self.directory.now()).await?;
+    /// The requested dead letters that exist, or without such numbers, all that match the filter.
+    async fn select(
+        &self,
+        queue: &DeadLetterQueue<'_>,
+        requested: &[SequenceNumber],
+        filter: LetterFilter,
+        is_dry_run: bool,
+    ) -> Result<(DeadLetterSelection, view::SelectedLetters)> {
+        let selected = if requested.is_empty() {
+            let LetterFilter { session, event_type, since, until } = filter;
+            let filter = PlaceFilter { event_type, since, until, ..PlaceFilter::default() };
+            let labeller = Labeller::new(&self.seal, queue.entity, self.directory.reader_of(&owner_of(queue.entity)));
+            let is_wanted = |letter: &Peeked| {
+                (session.is_none() || session == letter.message.session_id)
+                    && matches_filter(&filter, &labeller, letter)
+            };
+            queue.select(&is_wanted).await?
+        } else if filter == LetterFilter::default() {
+            let mut wanted = BTreeSet::from_iter(requested.iter().copied());
+            let mut items = BTreeSet::new();
+            while let Some(letters) = queue.next(&mut wanted).await? {
+                items.extend(letters.iter().map(|letter| letter.sequence));
+            }
+            DeadLetterSelection { items, is_complete: true }
+        } else {
+            return Err(Error::Invalid("a filter applies only to `all`".to_owned()));
+        };
+        if !selected.is_complete && selected.items.is_empty() {
+            return Err(Error::Conflict(format!(
+                "one request covers the first {SEARCH_LIMIT} dead letters of a remote broker, and none of them matches \
+                 the filter; name the sequence numbers instead"
+            )));
+        }
+        let missing = requested.iter().copied().filter(|number| !selected.items.contains(number)).collect();
+        let sequence_numbers = if is_dry_run { selected.items.iter().copied().collect() } else { Vec::new() };
+        Ok((selected, view::SelectedLetters { sequence_numbers, missing }))
+    }
+
+    async fn remove(
+        &self,
+        queue: &DeadLetterQueue<'_>,
+        selected: &DeadLetterSelection,
+        dropper: &Dropper<'_>,
+        count: &mut u64,
+    ) -> Result<()> {
+        // The events come first, so that an interrupted request can be repeated.
+        if let Some(endpoint) = self.directory.reader_of(&owner_of(queue.entity)) {
+            self.resolve_events(endpoint, queue, &selected.items, dropper).await?;
+        }
+        for numbers in Vec::from_iter(selected.items.iter().copied()).chunks(BATCH_SIZE) {
+            queue.take(numbers, DeadLetterAction::Remove, count).await?;
+        }
+        check_complete(selected)
+    }
+
+    /// Skips the events that lose their last dead letter, and gives workflows the final answers to their calls.
+    async fn resolve_events(
+        &self,
+        endpoint: &EndpointConfig,
+        queue: &DeadLetterQueue<'_>,
+        numbers: &BTreeSet<SequenceNumber>,
+        dropper: &Dropper<'_>,
+    ) -> Result<()> {
+        let mut events = BTreeMap::new();
+        let mut remaining = numbers.clone();
+        while let Some(letters) = queue.next(&mut remaining).await? {
+            for letter in letters {
+                if let Some(arrival) = event_letters::identify(endpoint, &self.seal, &letter).await? {
+                    // The watcher may not have recorded the broker's dead letter yet.
+                    dead_letters::note(endpoint, &self.seal, &self.signals, dropper.at, letter.clone(), false).await?;
+                    events.insert(arrival.event_id.clone(), arrival.source_id().cloned());
+                }
+                if endpoint.transport.call_support().is_some() {
+                    answer_dead_letter(endpoint, &letter.message, dropper.at).await?;
                 }
             }
         }
-        if !requested.is_empty() {
-            return take(queue, requested, DeadLetterAction::Remove, count).await;
+        if events.is_empty() {
+            return Ok(());
         }
-        for numbers in Vec::from_iter(selected.items.iter().copied()).chunks(BATCH_SIZE) {
-            take(queue, numbers, DeadLetterAction::Remove, count).await?;
+        let mut events = Vec::from_iter(events);
+        let index = LetterIndex::read(endpoint, &self.seal).await?;
+        let others = index.letters_of(endpoint, &self.seal, &events, numbers).await?;
+        let with_other_letters = others.events();
+        events.retain(|(event, _)| !with_other_letters.contains(event));
+        for batch in events.chunks(BATCH_SIZE) {
+            // Concurrent writes share a commit.
+            let skips =
+                Vec::from_iter(batch.iter().map(|(event, _)| event_letters::skip_dropped(endpoint, event, dropper)));
+            try_join_all(skips).await?;
         }
-        check_complete(&selected)
+        Ok(())
     }
 
     async fn replay(
         &self,
         queue: &DeadLetterQueue<'_>,
-        requested: &[SequenceNumber],
+        mut selected: DeadLetterSelection,
         caller: &Caller,
         progress: &mut ReplayProgress,
     ) -> Result<()> {
-        let ReplayProgress { requeued, resubmitted, kept_reasons } = progress;
+        let ReplayProgress { requeued, actions: resubmissions, kept_reasons } = progress;
         let entity = queue.entity;
-        let mut selected = queue.select(requested).await?;
         let endpoint = self.directory.reader_of(entity);
         // The address of a transfer dead-letter queue has no settings.
         let needs_session = queue.transport.settings(entity).await.is_ok_and(|it| it.requires_session);
@@ -229,18 +317,20 @@ impl DeadLetterService {
                 let mut accepted = Vec::new();
                 for (number, result) in replayed.into_iter().zip(guard.accept(actions, entry).await?) {
                     match result {
-                        Ok(_) => accepted.push(number),
+                        Ok(action) => {
+                            accepted.push(number);
+                            resubmissions.push(action);
+                        }
                         Err(refusal) => kept_reasons.push(refusal.to_string()),
                     }
                 }
-                *resubmitted += accepted.len() as u64;
                 // Their events will run, so a cancellation must not leave the dead letters behind. If the removal
                 // fails, a second replay finds the events resolved.
                 let uncancelled = DeadLetterQueue { cancellation: &Cancellation::default(), ..*queue };
-                take(&uncancelled, &accepted, DeadLetterAction::Remove, &mut 0).await?;
+                uncancelled.take(&accepted, DeadLetterAction::Remove, &mut 0).await?;
             }
             if !numbers.is_empty() {
-                take(queue, &numbers, DeadLetterAction::Replay, requeued).await?;
+                queue.take(&numbers, DeadLetterAction::Replay, requeued).await?;
             }
         }
         check_complete(&selected)
@@ -322,28 +412,7 @@ fn owner_of(address: &EntityName) -> EntityName {
     owner.map_or_else(|| address.clone(), EntityName::from)
 }
 
-/// Adds the replayed or removed dead letters to `count`, also those before an error.
-async fn take(
-    queue: &DeadLetterQueue<'_>,
-    numbers: &[SequenceNumber],
-    action: DeadLetterAction,
-    count: &mut u64,
-) -> Result<()> {
-    let DeadLetterQueue { transport, entity, cancellation } = *queue;
-    let taken = match (transport.metered(), action) {
-        (Some(remote), _) => remote.take_dead_letters(entity, numbers, action, cancellation).await,
-        (None, DeadLetterAction::Replay) => {
-            Taken { count: transport.replay_dead_letters(entity, numbers).await?, error: None }
-        }
-        (None, DeadLetterAction::Remove) => {
-            Taken { count: transport.remove_dead_letters(entity, numbers).await?, error: None }
-        }
-    };
-    *count += taken.count;
-    Ok(taken.into_result().map(drop)?)
-}
-
-fn check_complete(selected: &DeadLetterSelection<SequenceNumber>) -> Result<()> {
+fn check_complete(selected: &DeadLetterSelection) -> Result<()> {
     if selected.is_complete {
         return Ok(());
     }
@@ -368,7 +437,8 @@ fn partly_done(error: Error, verb: &str, count: u64, audit_error: Option<String>
 struct ReplayProgress {
     /// Messages that were put back onto their entity.
     requeued: u64,
-    resubmitted: u64,
+    /// The resubmissions of the others.
+    actions: Vec<ActionId>,
     /// Why each of the others remains a dead letter.
     kept_reasons: Vec<String>,
 }

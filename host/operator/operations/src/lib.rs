@@ -20,11 +20,13 @@ mod draft;
 pub mod entities;
 pub mod erasure;
 mod error_masks;
+mod event_letters;
 mod events;
 mod exchange;
 mod flow;
 mod group_repair;
 mod handlers;
+mod health_checks;
 mod history;
 mod inbox;
 mod intake;
@@ -37,6 +39,7 @@ mod live;
 mod monitoring;
 mod outbox;
 mod outcome_rules;
+mod outcomes;
 mod queues;
 mod race;
 mod rates;
@@ -61,8 +64,8 @@ mod workflows;
 pub use self::{
     build::{BATCH_SIZE, OperationsConfig, build},
     cluster::Cluster,
+    health_checks::HealthChecks,
     live::{event as live_event, missed as missed_event},
-    monitoring::HealthChecks,
     rates::Rates,
     recovery::{engine::WorkflowEngine, task::WorkflowRecovery},
     storage::Backup,

@@ -18,14 +18,12 @@ use sprag_store::query;
 use sprag_worker::{config::EndpointConfig, handlers::Handlers, signal::Signals};
 
 use crate::{
-    cluster::Cluster, entities::EntityService, intake, live, rates::Rates, service_workers, watchdog::WatchdogReport,
+    cluster::Cluster, entities::EntityService, health_checks::HealthChecks, intake, live, rates::Rates,
+    service_workers, watchdog::WatchdogReport,
 };
 
 /// How long a check may take before it counts as failed.
 const CHECK: Duration = Duration::from_secs(5);
-
-/// Returns the health checks of a host's other parts.
-pub type HealthChecks = Arc<dyn Fn() -> Vec<view::HealthCheck> + Send + Sync>;
 
 pub(crate) struct MonitoringService {
     pub(crate) directory: EndpointDirectory,

@@ -78,7 +78,7 @@ fn with_transfers(place: Place<'_>) -> impl Iterator<Item = Place<'_>> {
 }
 
 /// Whether the message has the filter's type, and entered its part of the queue within the filter's period.
-fn matches_filter(filter: &PlaceFilter, labeller: &Labeller<'_>, peeked: &Peeked) -> bool {
+pub(super) fn matches_filter(filter: &PlaceFilter, labeller: &Labeller<'_>, peeked: &Peeked) -> bool {
     let since = match peeked.part {
         sprag_transport::Part::Scheduled => peeked.message.scheduled_for,
         _ => peeked.moved_at,

@@ -184,6 +184,11 @@ fn recorded_end(history: &[HistoryLine]) -> Option<RecordedEnd> {
     })
 }
 
+/// The store gets the message of an event that is skipped while it waits only when that message has its turn.
+pub(super) fn may_be_skipped_in_queue(row: &EventRow) -> bool {
+    row.outcome.outcome == Outcome::Skipped && !row.has_message
+}
+
 /// Searches the endpoint's queues for the event's message.
 ///
 /// Fails with [`Error::Conflict`] if the search ends at a limit, because the message may still exist then.

@@ -46,6 +46,8 @@ impl ScheduledMessageService {
                 attempt: convert::attempt(&peeked.message),
                 timer: timer.map(|timer| timer.name.to_owned()),
                 cancelled: false,
+                is_internal: peeked.message.message_type() == MessageType::DrainTrigger
+                    || matches!(Control::of(&peeked.message), Some(Control::Wake { .. })),
                 due_at: peeked.message.scheduled_for.map(Into::into),
                 enqueued_at: peeked.enqueued_at.into(),
             };

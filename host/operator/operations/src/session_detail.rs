@@ -68,6 +68,7 @@ impl SessionDetails for SessionDetailService {
                     .push(format!("The messages and timers at endpoint {} cannot be read: {error}.", endpoint.name));
             }
         }
+        reader.add_transient_errors(&mut detail).await?;
         if !sent.add_published(&self.directory, viewer.endpoint.as_ref(), MAX_SENDING_EVENTS).await? {
             detail.notes.push(format!(
                 "Linked sessions cover all calls, but only what the last {MAX_SENDING_EVENTS} events have published."

@@ -6,6 +6,7 @@ use sprag_api::{Actions as _, Caller, Error, Page, RepairSession, Result, Sessio
 use sprag_core::{
     action::ActionKind,
     ids::{ActionId, EndpointName, SessionId},
+    machine::SkipBounds,
     message::{Message, Value, property},
     seal::Seal,
     session_state::{Block, SessionState},
@@ -139,7 +140,7 @@ impl Sessions for SessionService {
         if found.len() > 1 {
             return Err(ambiguous(session, &found));
         }
-        let Some((endpoint, line, queued)) = found.pop() else {
+        let Some((endpoint, line, info)) = found.pop() else {
             return Err(Error::NotFound(format!(
                 "no session {:?} is blocked or has parked messages{}",
                 session.as_str(),
@@ -161,12 +162,22 @@ impl Sessions for SessionService {
                 winner().await?
             )));
         }
+        let queued = info.active;
+        let blocked_by = line.blocked_by.as_ref().and_then(|block| block.event_id.clone());
+        let state = SessionState::from_bytes(info.state.as_deref()).ok().filter(|_| info.is_state_known);
+        let awaited = state.as_ref().and_then(SkipBounds::blocker_of).cloned();
+        let next_position = state.map(|state| state.next_sequence);
         let mut result = view::SessionSkip {
+            previewed: view::SessionPreview {
+                blocked_by: awaited.or_else(|| blocked_by.clone()),
+                messages: line.parked + queued,
+                next_position: next_position.filter(|_| queued == 0),
+            },
             endpoint: endpoint.name.clone(),
             session: session.clone(),
             dry_run: request.dry_run,
             cut_off: self.directory.now_at(endpoint).into(),
-            blocked_by: line.blocked_by.as_ref().and_then(|block| block.event_id.clone()),
+            blocked_by,
             parked: line.parked,
             queued,
             action: None,
@@ -184,10 +195,20 @@ impl Sessions for SessionService {
         }
         let guard = snapshots.at(&self.directory, endpoint)?;
         guard.check_session(&line).await?;
-        // The control message is the cut-off: the worker parks all earlier messages before it reaches it.
+        // Without a preview, the control message is the cut-off: the worker parks all earlier messages before it.
+        let mut control = control_message(session)?;
+        if let Some(previewed) = request.previewed {
+            check_previewed(session, &previewed, &result.previewed)?;
+            let after_queued = || next_position?.checked_add(u32::try_from(queued).ok()?);
+            let below = previewed.next_position.or_else(after_queued);
+            SkipBounds { blocker: previewed.blocked_by.clone(), below }.mark(&mut control);
+            result.parked = result.parked.min(previewed.messages);
+            result.queued = previewed.messages - result.parked;
+            result.previewed = previewed;
+        }
         let count = u64::from(result.blocked_by.is_some()) + result.parked + result.queued;
-        let id = self.accept(&guard, ActionKind::SkipSession, session, &request.reason, count, caller).await?;
-        result.action = Some(id);
+        result.action =
+            Some(self.accept(&guard, ActionKind::SkipSession, control, &request.reason, count, caller).await?);
         Ok(result)
     }
 
@@ -227,7 +248,7 @@ impl Sessions for SessionService {
             });
         };
         let guard = snapshots.at(&self.directory, endpoint)?;
-        let id = self.accept(&guard, ActionKind::MendSession, session, reason, 1, caller).await?;
+        let id = self.accept(&guard, ActionKind::MendSession, control_message(session)?, reason, 1, caller).await?;
         self.actions.action(id, Duration::ZERO).await
     }
 }
@@ -252,14 +273,13 @@ impl SessionService {
         &self,
         guard: &RaceGuard<'_>,
         kind: ActionKind,
-        session: &SessionId,
+        mut control: Message,
         reason: &str,
         count: u64,
         caller: &Caller,
     ) -> Result<ActionId> {
         let endpoint = guard.endpoint;
-        let mut control =
-            Message { message_id: Some(fresh_id()?), session_id: Some(session.clone()), ..Message::default() };
+        let session = control.session_id.clone().expect("an action on a session names it");
         control.set_property(property::MESSAGE_TYPE, Value::string(kind.message_type().name()));
         self.seal.sign(&mut control);
         let new = NewAction {
@@ -280,6 +300,22 @@ impl SessionService {
         let entry = self.audit.entry(Some(&endpoint.name), caller, kind.name(), target, reason, count);
         guard.accept_one(new, entry).await
     }
+}
+
+fn control_message(session: &SessionId) -> Result<Message> {
+    Ok(Message { message_id: Some(fresh_id()?), session_id: Some(session.clone()), ..Message::default() })
+}
+
+fn check_previewed(session: &SessionId, previewed: &view::SessionPreview, now: &view::SessionPreview) -> Result<()> {
+    let change = if previewed.blocked_by != now.blocked_by {
+        let blocker = now.blocked_by.as_ref().map_or("no event".to_owned(), |it| format!("event {:?}", it.as_str()));
+        format!("{blocker} blocks it")
+    } else if previewed.next_position.is_none() && previewed.messages != now.messages {
+        format!("it has {} waiting messages instead of {}", now.messages, previewed.messages)
+    } else {
+        return Ok(());
+    };
+    Err(Error::Conflict(format!("session {:?} has changed since the preview: {change}", session.as_str())))
 }
 
 pub(crate) async fn line(endpoint: &EndpointConfig, info: SessionInfo) -> Result<view::SessionLine> {
@@ -324,25 +360,24 @@ pub(crate) fn is_unreadable(line: &view::SessionLine) -> bool {
     line.blocked_by.as_ref().is_some_and(|block| block.kind == UNREADABLE)
 }
 
-/// The session at each endpoint that has it, with its number of queued messages.
+/// The session at each endpoint that has it.
 pub(crate) async fn find_everywhere<'h>(
     directory: &'h EndpointDirectory,
     session: &SessionId,
     endpoint: Option<&EndpointName>,
-) -> Result<Vec<(&'h EndpointConfig, view::SessionLine, u64)>> {
+) -> Result<Vec<(&'h EndpointConfig, view::SessionLine, SessionInfo)>> {
     let mut found = Vec::new();
     for endpoint in directory.selected(endpoint)? {
         if endpoint.engine.settings().await?.requires_session
             && let Some(info) = endpoint.transport.session(&endpoint.source, session).await?
         {
-            let queued = info.active;
-            found.push((endpoint, line(endpoint, info).await?, queued));
+            found.push((endpoint, line(endpoint, info.clone()).await?, info));
         }
     }
     Ok(found)
 }
 
-pub(crate) fn ambiguous(session: &SessionId, found: &[(&EndpointConfig, view::SessionLine, u64)]) -> Error {
+pub(crate) fn ambiguous(session: &SessionId, found: &[(&EndpointConfig, view::SessionLine, SessionInfo)]) -> Error {
     let choices = found.iter().map(|(endpoint, ..)| endpoint.name.to_string()).collect();
     Error::Ambiguous { id: session.to_string(), choices }
 }

@@ -2,9 +2,10 @@
 //!
 //! The signal's own event completed when its workflow stored it, so only the workflow's next turn can change it.
 
-use sprag_api::{Caller, Error, EventAction, Result};
+use sprag_api::{Caller, Error, EventAction, Result, view::RepairableSignal};
 use sprag_core::{
     action::ActionKind,
+    ids::EventId,
     outcome::Outcome,
     seal::Seal,
     workflow::{
@@ -13,7 +14,7 @@ use sprag_core::{
         keys,
     },
 };
-use sprag_endpoints::{events::find_row, journal};
+use sprag_endpoints::{DataMask, MaskBudget, MessageMasking, events::find_row, journal};
 use sprag_store::{NewAction, query::EventRow};
 use sprag_worker::{EndpointConfig, workflows::WorkflowRecords};
 
@@ -32,16 +33,24 @@ pub(crate) async fn draft(
 ) -> Result<Option<NewAction>> {
     let endpoint = guard.endpoint;
     let is_dropped = request.kind == ActionKind::Skip;
-    let is_corrected = request.kind == ActionKind::Resubmit && !request.again;
-    if !(is_dropped || is_corrected) || signal.outcome.outcome != Outcome::Completed {
+    let is_corrected = request.kind == ActionKind::Resubmit;
+    if !(is_dropped || is_corrected) {
         return Ok(None);
     }
-    let Some(wake) = find_failed_wake(endpoint, signal).await? else { return Ok(None) };
     let event_id = &signal.outcome.event_id;
-    if is_corrected && (request.body.is_none() || !request.headers.is_empty() || request.original) {
+    let found = find(endpoint, signal).await?;
+    if request.seen_failure.is_some() && request.seen_failure != found.as_ref().map(FailedSignal::failure) {
         return Err(Error::Conflict(format!(
-            "event {:?} is a signal of a failed workflow, and only its body can be changed; correct it with --body, \
-             drop it with `sprag skip`, or run `sprag workflows retry`",
+            "the workflow of signal {:?} has run since the preview",
+            event_id.as_str()
+        )));
+    }
+    let Some(FailedSignal { wake, .. }) = found else { return Ok(None) };
+    // With `again`, the copy would be parked behind the failure, and keep the signal from being repaired.
+    if is_corrected && (request.body.is_none() || !request.headers.is_empty() || request.original || request.again) {
+        return Err(Error::Conflict(format!(
+            "event {:?} is a signal of a failed workflow, and only its body can be changed; correct it with --body \
+             alone, drop it with `sprag skip`, or run `sprag workflows retry`",
             event_id.as_str()
         )));
     }
@@ -78,43 +87,77 @@ pub(crate) async fn check_new_body(endpoint: &EndpointConfig, row: &EventRow) ->
     Ok(())
 }
 
-async fn find_failed_wake(endpoint: &EndpointConfig, signal: &EventRow) -> Result<Option<EventRow>> {
-    let Some(session) = signal.outcome.session.as_ref().filter(|_| endpoint.is_atomic()) else { return Ok(None) };
-    for stored in WorkflowRecords(endpoint).of_session(session).await? {
-        let Some(workflow) = stored.workflow.filter(Workflow::is_running) else { continue };
+/// `None` unless a failed workflow has the event as a signal.
+pub(crate) async fn describe(
+    endpoint: &EndpointConfig,
+    masking: &MessageMasking,
+    signal: &EventRow,
+) -> Result<Option<RepairableSignal>> {
+    let Some(found) = find(endpoint, signal).await? else { return Ok(None) };
+    let failure = found.failure();
+    let FailedSignal { workflow, stored, .. } = found;
+    let mask = DataMask::of_workflow(masking, endpoint, &workflow, &mut MaskBudget::for_detail()).await?;
+    let payload = journal::payload(endpoint, &stored)?.map(|payload| mask.content(payload, usize::MAX));
+    Ok(Some(RepairableSignal { workflow: workflow.event_type, failure, payload }))
+}
+
+struct FailedSignal {
+    workflow: Workflow,
+    /// The workflow's failed event.
+    wake: EventRow,
+    stored: StoredMessage,
+}
+
+impl FailedSignal {
+    fn failure(&self) -> String {
+        format!("{}#{}", self.wake.outcome.event_id, self.wake.outcome.attempts)
+    }
+}
+
+async fn find(endpoint: &EndpointConfig, signal: &EventRow) -> Result<Option<FailedSignal>> {
+    let is_taken = signal.outcome.outcome == Outcome::Completed && endpoint.is_atomic();
+    let Some(session) = signal.outcome.session.as_ref().filter(|_| is_taken) else { return Ok(None) };
+    for record in WorkflowRecords(endpoint).of_session(session).await? {
+        let Some(workflow) = record.workflow.filter(Workflow::is_running) else { continue };
         let Some(wake) = &workflow.wake else { continue };
         // The record has no failure while the endpoint's retry policy still retries the wake.
-        if let Some(row) = find_row(endpoint, &wake.id.as_str().into()).await?
-            && row.outcome.outcome == Outcome::Failed
-            && has_signal(endpoint, &workflow, signal).await?
+        if let Some(wake) = find_row(endpoint, &wake.id.as_str().into()).await?
+            && wake.outcome.outcome == Outcome::Failed
+            && let Some(stored) = stored_signal(endpoint, &workflow, &signal.outcome.event_id).await?
         {
-            return Ok(Some(row));
+            return Ok(Some(FailedSignal { workflow, wake, stored }));
         }
     }
     Ok(None)
 }
 
-/// Whether the workflow has received the event, or keeps it.
-async fn has_signal(endpoint: &EndpointConfig, workflow: &Workflow, signal: &EventRow) -> Result<bool> {
-    let event_id = &signal.outcome.event_id;
-    let mut is_received = workflow.suspect_signal.as_ref() == Some(event_id);
+/// The event's message, if the workflow has received it or keeps it.
+async fn stored_signal(
+    endpoint: &EndpointConfig,
+    workflow: &Workflow,
+    event: &EventId,
+) -> Result<Option<StoredMessage>> {
+    let mut found = None;
     journal::visit(endpoint, workflow, |position, entry| {
-        if let Entry::Finished { resolution: Resolution::Received(received), .. } = entry {
-            is_received |= received.event_id == *event_id && !workflow.journal.retracted.contains(&position);
+        if let Entry::Finished { resolution: Resolution::Received(received), .. } = entry
+            && received.event_id == *event
+            && !workflow.journal.retracted.contains(&position)
+        {
+            found = Some(received);
         }
         Ok(())
     })
     .await?;
-    if is_received {
-        return Ok(true);
+    if found.is_some() {
+        return Ok(found);
     }
     for event_type in workflow.signals.keys() {
         for key in workflow.signal_keys(event_type) {
             let kept: StoredMessage = WorkflowRecords(endpoint).data(&key).await.map_err(journal::unreadable)?;
-            if kept.event_id == *event_id {
-                return Ok(true);
+            if kept.event_id == *event {
+                return Ok(Some(kept));
             }
         }
     }
-    Ok(false)
+    Ok(None)
 }

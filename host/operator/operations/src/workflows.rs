@@ -3,6 +3,7 @@
 mod actions;
 mod counts;
 mod line;
+mod related;
 mod remedies;
 mod scan;
 mod timeline;

@@ -17,6 +17,8 @@ use crate::{
     store::ReleaseStore,
 };
 
+const NO_FILE: &str = "it serves no version, because its file is refused, missing, retired or still loading; `sprag handlers` shows which";
+
 pub(crate) struct HistoryReader {
     pub(crate) store: ReleaseStore,
     pub(crate) status: Arc<StatusBoard>,
@@ -59,11 +61,15 @@ impl HistoryReader {
                 candidate,
             }
         });
-        let hosts = hosts.into_iter().map(|(host, status)| HostVersion {
-            host,
-            version: status.serving.as_ref().and_then(|digest| release.number_of(digest)),
-            is_current: status.revision >= release.revision,
-            error: status.first_error(),
+        let hosts = hosts.into_iter().map(|(host, status)| {
+            let is_current = status.revision >= release.revision;
+            let lacks_file = is_current && status.serving.is_none() && !release.overrides_folder();
+            HostVersion {
+                host,
+                version: status.serving.as_ref().and_then(|digest| release.number_of(digest)),
+                is_current,
+                error: status.first_error().or_else(|| lacks_file.then(|| NO_FILE.to_owned())),
+            }
         });
         Ok(HandlerHistory { name: name.clone(), versions: versions.collect(), trial, hosts: hosts.collect() })
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use sprag_api::{
     Caller, Error, Result,
     releases::{
-        Component, Deploy, HandlerHistory, Percent, Promote, Released, ReleasedHandler, Releases, Rollback,
-        ShadowReport,
+        ActiveVersions, Component, Deploy, HandlerHistory, Percent, Promote, Released, ReleasedHandler, Releases,
+        Rollback, ShadowReport,
     },
     view::HealthCheck,
 };
@@ -114,6 +114,7 @@ impl Releases for ReleaseService {
         self.errors.note(RECORD_STEP, self.recorder.record(OnConflict::Supersede).await);
         let record = self.store.read().await?;
         let seen = release_of(&record, name)?;
+        check_previewed(name, seen, request.previewed)?;
         let target = match (request.to, seen.trial) {
             (Some(number), _) => Some(number),
             (None, Some(_)) => seen.live,
@@ -130,7 +131,8 @@ impl Releases for ReleaseService {
             let handler = self.checks.load_stored(name, seen, number).await?;
             workflows = self.workflows.report(&record, &handler).await?;
             let changes = self.checks.type_changes(&record, &[handler])?;
-            refuse_unless(request.force, self.checks.orphans.find(&changes, &caller.cancellation).await?)?
+            let problems = self.checks.orphans.find(&changes, &caller.cancellation).await?;
+            refuse_unless(request.force || request.dry_run, problems)?
         };
         let now = self.directory.now();
         let roll_back = |record: &mut ReleaseRecord| {
@@ -139,6 +141,9 @@ impl Releases for ReleaseService {
                 release.switch(number, LiveSource::Command, now);
             }))
         };
+        if request.dry_run {
+            return Ok(preview(ReleasedHandler { workflows, ..roll_back(&mut record.clone())? }, warnings));
+        }
         let released = ReleasedHandler { workflows, ..self.store.update(&[], roll_back).await? };
         Ok(self.audit_release("rollback", vec![released], warnings, &caller.because(request.reason)).await)
     }
@@ -146,6 +151,7 @@ impl Releases for ReleaseService {
     async fn promote(&self, name: &HandlerName, request: Promote, caller: &Caller) -> Result<Released> {
         let record = self.current_record().await?;
         let seen = release_of(&record, name)?;
+        check_previewed(name, seen, request.previewed)?;
         let no_trial =
             || Error::Conflict(format!("{name} has no version on trial; see `sprag handlers history {name}`"));
         let number = seen.trial.ok_or_else(no_trial)?.version;
@@ -153,13 +159,17 @@ impl Releases for ReleaseService {
         let workflows = self.workflows.report(&record, &handler).await?;
         let changes = self.checks.type_changes(&record, &[handler])?;
         let needed = seen.versions.get(&number).and_then(|version| version.migrations.as_deref());
-        let warnings = refuse_unless(request.force, self.checks.problems(&changes, needed, caller).await?)?;
+        let problems = self.checks.problems(&changes, needed, caller).await?;
+        let warnings = refuse_unless(request.force || request.dry_run, problems)?;
         let now = self.directory.now();
         let promote = |record: &mut ReleaseRecord| {
             Ok(describe(name, unchanged(record, name, seen)?, number, |it| {
                 it.make_live(number, LiveSource::Command, now)
             }))
         };
+        if request.dry_run {
+            return Ok(preview(ReleasedHandler { workflows, ..promote(&mut record.clone())? }, warnings));
+        }
         let released = ReleasedHandler { workflows, ..self.store.update(&[], promote).await? };
         Ok(self.audit_release("promote", vec![released], warnings, &caller.because(request.reason)).await)
     }
@@ -277,6 +287,21 @@ fn trial_share(request: &Deploy) -> Result<Option<Percent>> {
         Deploy { shadow: true, sample, .. } => Ok(Some(sample.unwrap_or(Percent::ALL))),
         Deploy { canary, .. } => Ok(*canary),
     }
+}
+
+fn preview(change: ReleasedHandler, warnings: Vec<String>) -> Released {
+    Released { handlers: vec![change], warnings, audit_error: None }
+}
+
+fn check_previewed(name: &HandlerName, release: &Release, previewed: Option<ActiveVersions>) -> Result<()> {
+    let live = release.live.filter(|_| !release.is_retired);
+    let trial = release.trial.map(|trial| trial.version);
+    if previewed.is_none_or(|previewed| previewed == ActiveVersions { live, trial }) {
+        return Ok(());
+    }
+    let [live, trial] =
+        [live, trial].map(|it| it.map_or("no version".to_owned(), |number| format!("version {number}")));
+    Err(Error::Conflict(format!("{name} has changed since the preview: {live} is live, and {trial} is on trial")))
 }
 
 /// The release, unless its live version or candidate has changed since it was checked.

@@ -242,7 +242,6 @@ impl HandlerVersions {
             state: store.state().clone(),
             status: status.clone(),
             directory: directory.clone(),
-            seal: seal.clone(),
             audit: audit.clone(),
             unchecked,
             errors: errors.clone(),

@@ -149,8 +149,10 @@ pub(crate) fn status(out: &mut Snapshot, status: &Status, counters: &CountersByE
         of_endpoint(&it.endpoint, Some(age))
     });
     out.gauges("sprag_parked_oldest_age_seconds", "How long the oldest parked message has waited, or 0", ages);
-    let running =
-        status.endpoints.iter().filter_map(|it| of_endpoint(&it.endpoint, Some((it.state == "running").into())));
+    let running = status
+        .endpoints
+        .iter()
+        .filter_map(|it| of_endpoint(&it.endpoint, Some(["running", "degraded"].contains(&&*it.state).into())));
     out.gauges("sprag_endpoint_running", "1 while the endpoint receives messages, else 0", running);
     let held = status.endpoints.iter();
     let held = held.filter_map(|it| of_endpoint(&it.endpoint, it.limits.as_ref().map(|limits| limits.waiting as f64)));

@@ -11,9 +11,9 @@ use crate::limit::DEFAULT_RATE;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Views everything except tokens, handler logs and masked data.
+    /// Views everything except tokens, bodies, header values, state values, handler logs and masked data.
     Reader,
-    /// Sends messages, acts on events and endpoints, and views handler logs.
+    /// Sends messages, acts on events and endpoints, and views bodies and handler logs.
     Operator,
     /// Deploys, rolls back and promotes handlers, and views shadow reports.
     Deployer,

@@ -122,8 +122,17 @@ impl Tokens {
         }))
     }
 
-    /// Whether an access has neither expired nor been revoked since it was authenticated.
+    /// Whether an access has not expired, been revoked or signed out since it was authenticated.
     pub fn is_valid(&self, access: &Access) -> bool {
+        let has_session = || {
+            let credentials = self.credentials.lock();
+            let shared_browsers = self.shared_browsers.lock();
+            credentials.browsers.iter().chain(shared_browsers.iter()).any(|it| it.access.link == access.link)
+        };
+        self.is_origin_valid(access) && (access.link.is_none() || has_session())
+    }
+
+    fn is_origin_valid(&self, access: &Access) -> bool {
         let now = sprag_clock::now();
         access.expires_at.is_none_or(|until| now < until.0)
             && match access.origin {
@@ -250,7 +259,7 @@ impl Tokens {
             let index = tickets.iter().position(|ticket| ticket.hash == hash && now < ticket.until)?;
             tickets.remove(index)
         };
-        if !self.is_valid(&ticket.access) {
+        if !self.is_origin_valid(&ticket.access) {
             return None;
         }
         let until = Time(now.after(SESSION_LIFETIME));
@@ -266,12 +275,22 @@ impl Tokens {
         Some((token, access))
     }
 
+    /// Ends the browser session of a sign-in link. Returns whether there was one.
+    pub(super) fn sign_out(&self, link: &str) -> bool {
+        let browsers = &mut self.credentials.lock().browsers;
+        let count = browsers.len();
+        browsers.retain(|browser| browser.access.link.as_deref() != Some(link));
+        self.revocations.notify_waiters();
+        browsers.len() < count
+    }
+
     /// Replaces this host's copy of the shared tokens and sessions.
     pub(super) fn copy_from(&self, shared: Credentials) {
-        *self.shared_browsers.lock() = shared.browsers;
         let entries = &mut self.credentials.lock().entries;
-        if *entries != shared.entries {
+        let mut browsers = self.shared_browsers.lock();
+        if *entries != shared.entries || *browsers != shared.browsers {
             *entries = shared.entries;
+            *browsers = shared.browsers;
             self.revocations.notify_waiters();
         }
     }

@@ -111,6 +111,14 @@ impl TokenStore {
             session => Ok(session),
         }
     }
+
+    /// Ends the browser session of a sign-in link, on all hosts.
+    pub async fn sign_out(&self, link: &str) -> Result<()> {
+        if !self.local.sign_out(link) {
+            with_timeout(self.update(|tokens| tokens.sign_out(link))).await?;
+        }
+        Ok(())
+    }
 }
 
 async fn with_timeout<T>(query: impl Future<Output = Result<T>>) -> Result<T> {

@@ -5,18 +5,21 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use sprag_api::{
     EventActionRequest, GroupAction, RepairSession, SkipSession, Wait,
-    view::{Action, ActionCounts, Copied, Done, EndpointTurned, EventDetail, GroupResult, SessionSkip, base64},
+    outcomes::{ActionOutcome, OutcomeQuery, OutcomeState, Receipt},
+    view::{Action, ActionCounts, Copied, Done, EndpointTurned, EventDetail, GroupResult, Listing, SessionSkip, base64},
 };
 use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
     terminal::{self, BAD, GOOD, WAITING},
 };
+use sprag_clock::Backoff;
 use sprag_core::{
     action::NEXT_TRY,
-    ids::{ActionId, EndpointName},
+    ids::{ActionId, EndpointName, EventId},
+    workflow::keys,
 };
 
-use super::{jobs::JobFollower, send::wait::Waiter};
+use super::{jobs::{JobFollower, describe_actions}, send::wait::Waiter};
 use crate::{
     args::{
         FollowArgs, HandoffCommand, PlainArgs, PurgeInboxArgs, ResubmitArgs, SessionArgs, SkipArgs, headers, read_body,
@@ -108,7 +111,8 @@ pub(crate) fn skip_session(args: SessionArgs<SkipSession>) -> Outcome {
 
 pub(crate) fn mend_session(args: &SessionArgs<RepairSession>) -> Outcome {
     let client = Client::connect(&args.follow.plain.host)?;
-    accepted(&client, &format!("sessions/{}/mend", encode(&args.session)), &args.request, &args.follow)
+    let action = client.submit(&format!("sessions/{}/mend", encode(&args.session)), &args.request)?;
+    accepted(&client, &action, &args.follow)
 }
 
 pub(crate) fn change_intake(name: &str, verb: &str, request: &impl Serialize, plain: &PlainArgs) -> Outcome {
@@ -139,13 +143,50 @@ fn deadline(follow: &FollowArgs) -> Instant {
 }
 
 fn on_event(client: &Client, event: &str, verb: &str, request: &EventActionRequest, follow: &FollowArgs) -> Outcome {
-    accepted(client, &format!("events/{}/{verb}", encode(event)), request, follow)
+    let action: Action = client.submit(&format!("events/{}/{verb}", encode(event)), request)?;
+    // The repair of a signal is an action on its workflow's failed event.
+    let is_on_workflow = action.event_id.as_ref().is_some_and(|id| id.as_str() != event && is_wake(id));
+    if is_on_workflow && !follow.no_wait {
+        let corrected = request.body_base64.is_some().then(|| event.into());
+        return follow_repair(client, action.id, corrected, follow);
+    }
+    accepted(client, &action, follow)
 }
 
-fn accepted(client: &Client, path: &str, request: &impl Serialize, follow: &FollowArgs) -> Outcome {
-    let action: Action = client.submit(path, request)?;
+fn is_wake(event: &EventId) -> bool {
+    keys::slot_in(event.as_str()).is_some()
+}
+
+/// Waits until the workflow has acted on the corrected or dropped signal.
+fn follow_repair(client: &Client, id: ActionId, signal: Option<EventId>, follow: &FollowArgs) -> Outcome {
+    let deadline = deadline(follow);
+    let mut action = wait(client, id, deadline)?;
+    let query = OutcomeQuery { receipts: vec![Receipt { action: Some(id), event_id: signal, ..Receipt::default() }] };
+    let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+    while action.state == "applied" && !action.failed {
+        let outcomes: Listing<ActionOutcome> = client.submit("outcomes", &query)?;
+        let Some(outcome) = outcomes.items.into_iter().next() else { break };
+        let left = deadline.saturating_duration_since(sprag_clock::real::instant());
+        if outcome.state == OutcomeState::Open && left.is_zero() {
+            if follow.plain.json {
+                output::json(&action)?;
+            }
+            anstream::eprintln!("{WAITING}still open:{WAITING:#} {}", terminal::safe(&outcome.text));
+            return Ok(Exit::TryAgain);
+        }
+        if outcome.state != OutcomeState::Open {
+            action.failed = outcome.state == OutcomeState::Failed;
+            action.text = Some(outcome.text);
+            break;
+        }
+        std::thread::park_timeout(backoff.next_delay().min(left));
+    }
+    told(&action, follow.plain.json)
+}
+
+fn accepted(client: &Client, action: &Action, follow: &FollowArgs) -> Outcome {
     if follow.no_wait {
-        return output::confirm(follow.plain.json, &action, &format!("accepted as action {}", action.id));
+        return output::confirm(follow.plain.json, action, &format!("accepted as action {}", action.id));
     }
     let deadline = deadline(follow);
     let action = wait(client, action.id, deadline)?;
@@ -233,17 +274,16 @@ fn on_group(
     if follow.no_wait {
         return Ok(if result.refused.is_empty() { Exit::Done } else { Exit::Failed });
     }
-    let ActionCounts { open, applied, conflict, failed } =
-        if result.accepted == 0 { ActionCounts::default() } else { job.await_actions(deadline(follow))? };
-    anstream::eprintln!("{GOOD}applied {applied}{GOOD:#}, conflicts {conflict}, still open {open}");
-    if failed > 0 {
-        anstream::eprintln!("{BAD}{failed} did not succeed{BAD:#}; see `sprag events groups`");
-    }
-    Ok(match (failed + conflict + result.refused.len() as u64, open) {
-        (0, 0) => Exit::Done,
-        (0, _) => Exit::TryAgain,
-        _ => Exit::Failed,
-    })
+    let counts = if result.accepted == 0 { ActionCounts::default() } else { job.await_actions(deadline(follow))? };
+    let refused = result.refused.len() as u64;
+    let (exit, style) = match (counts.failed + counts.conflict + refused, counts.open) {
+        (0, 0) => (Exit::Done, GOOD),
+        (0, _) => (Exit::TryAgain, WAITING),
+        _ => (Exit::Failed, BAD),
+    };
+    let advice = if counts.failed > 0 { "; see `sprag events groups`" } else { "" };
+    anstream::eprintln!("{style}{}{style:#}{advice}", describe_actions(counts, refused));
+    Ok(exit)
 }
 
 fn tell_refused(result: &GroupResult) {

@@ -13,6 +13,7 @@ use sprag_api::{
     Paged,
     args::parse_id,
     jobs::{FORGET, Job, JobFilter, JobQuery},
+    outcomes::OutcomeState,
     view::{ActionCounts, Listing},
 };
 use sprag_assembly::{
@@ -24,7 +25,7 @@ use sprag_clock::{Backoff, real::instant};
 use crate::{
     args::PlainArgs,
     client::{Client, encode},
-    output::{self, Column, cell, id_cell, optional_id_cell},
+    output::{self, Cell, Column, cell, id_cell, optional_id_cell},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,8 +55,8 @@ const COLUMNS: &[Column<Job>] = &[
     ("job", |it| id_cell(&it.id)),
     ("kind", |it| cell(&it.kind)),
     ("endpoint", |it| optional_id_cell(it.endpoint.as_ref())),
-    ("state", |it| cell(&it.state)),
-    ("progress", |it| cell(progress(it))),
+    ("state", |it| cell(state(it))),
+    ("progress", |it| Cell(progress(it), it.outcome.map(outcome_style).unwrap_or_default())),
     ("by", |it| id_cell(&it.by)),
     ("started", |it| output::time(it.created_at)),
 ];
@@ -87,9 +88,40 @@ fn progress(job: &Job) -> String {
         _ => "workflows",
     };
     let total = job.total.map(|total| format!(" of {total}")).unwrap_or_default();
-    let actions =
-        job.actions.map(|it| format!(", applied {}, conflicts {}, open {}", it.applied, it.conflict, it.open));
+    let actions = job.actions.map(|counts| format!(": {}", describe_actions(counts, job.refused)));
     format!("{}{total} {unit}{}", job.done, actions.unwrap_or_default())
+}
+
+/// Such as `78 completed, 2 failed again`.
+pub(crate) fn describe_actions(ActionCounts { open, applied, conflict, failed }: ActionCounts, refused: u64) -> String {
+    // While actions are open, the host may not have counted the failed ones among the applied ones.
+    let succeeded = if open > 0 && failed == 0 { "applied" } else { "completed" };
+    let counts = [
+        (applied - failed, succeeded),
+        (failed, "failed again"),
+        (conflict + refused, "refused"),
+        (open, "still open"),
+    ];
+    let parts = counts.iter().filter(|(count, _)| *count > 0).map(|(count, word)| format!("{count} {word}"));
+    Vec::from_iter(parts).join(", ")
+}
+
+/// A job is not shown as completed unless its actions have succeeded.
+fn state(job: &Job) -> &str {
+    match job.outcome.filter(|_| job.state == "completed") {
+        Some(OutcomeState::Open) => "still open",
+        Some(OutcomeState::Failed) => "failed again",
+        Some(OutcomeState::Refused) => "refused",
+        Some(OutcomeState::Completed) | None => &job.state,
+    }
+}
+
+fn outcome_style(outcome: OutcomeState) -> anstyle::Style {
+    match outcome {
+        OutcomeState::Completed => terminal::GOOD,
+        OutcomeState::Open => terminal::WAITING,
+        OutcomeState::Failed | OutcomeState::Refused => terminal::BAD,
+    }
 }
 
 /// Names the job of one request, and prints its progress.

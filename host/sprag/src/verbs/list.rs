@@ -12,7 +12,7 @@ use sprag_api::{
     SessionFilter,
     time::Time,
     view::{
-        AuditLine, DeadLetter, Done, Endpoint, Event, EventDetail, EventRef, Group, Handler, History, InboxLine,
+        AuditLine, DeadLetter, Done, Dropped, Endpoint, SelectedLetters, Event, EventDetail, EventRef, Group, Handler, History, InboxLine,
         Listing, MessageView, OutboxLine, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage, SessionLine,
         base64_decode,
     },
@@ -224,9 +224,15 @@ fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
     if let Some(message) = &detail.message {
         output::line("")?;
         if !message.masked.is_empty() {
-            anstream::eprintln!("masked: {}; owners can use `sprag export --unmasked`", message.masked.join(", "));
+            let paths = message.masked.join(", ");
+            anstream::eprintln!("masked: {paths}; readers see no body, and owners can use `sprag export --unmasked`");
         }
         show_message(message)?;
+    } else if let Some(signal) = &detail.signal {
+        let workflow = terminal::id(signal.workflow.as_str());
+        output::line(&format!("\n{FAINT}signal of the failed workflow {workflow}:{FAINT:#}"))?;
+        let text = signal.payload.as_ref().and_then(|payload| payload.text.as_deref());
+        output::line(&text.map_or_else(|| "(empty, binary or hidden)".to_owned(), |text| terminal::safe(text).to_string()))?;
     } else {
         let why = detail.why_no_message.as_deref().map_or_else(|| "it was not stored".into(), terminal::safe);
         anstream::eprintln!("no message to show: {why}");
@@ -396,14 +402,15 @@ pub(crate) fn dead_letters(command: DeadLettersCommand) -> Outcome {
     let args = match command {
         DeadLettersCommand::List(list) => list,
         DeadLettersCommand::Drop(RequestArgs { request, host }) => {
-            let done: Done = Client::connect(&host)?.without_timeout().submit("dead-letters/drop", &request)?;
-            anstream::eprintln!("dropped: {}", done.count);
-            return Ok(Exit::Done);
+            let done: Dropped = Client::connect(&host)?.without_timeout().submit("dead-letters/drop", &request)?;
+            let verb = if request.dry_run { "would drop" } else { "dropped" };
+            return report_letters(verb, done.count, &done.selection);
         }
         DeadLettersCommand::Replay(RequestArgs { request, host }) => {
             let done: Replayed = Client::connect(&host)?.without_timeout().submit("dead-letters/replay", &request)?;
-            anstream::eprintln!("replayed: {}", done.count);
-            let Some(why) = done.why_left else { return Ok(Exit::Done) };
+            let verb = if request.dry_run { "would replay" } else { "replayed" };
+            let exit = report_letters(verb, done.count, &done.selection)?;
+            let Some(why) = done.why_left else { return Ok(exit) };
             anstream::eprintln!("not replayed: {}; {}", done.left, terminal::safe(&why));
             return Ok(Exit::Failed);
         }
@@ -419,6 +426,18 @@ pub(crate) fn dead_letters(command: DeadLettersCommand) -> Outcome {
         ("DESCRIPTION", |letter| Cell::from(letter.description_summary.as_ref().or(letter.description.as_ref()))),
     ];
     list_page(&args, "dead-letters", "no dead letters", columns)
+}
+
+fn report_letters(verb: &str, count: u64, selection: &SelectedLetters) -> Outcome {
+    for number in &selection.sequence_numbers {
+        output::line(&number.to_string())?;
+    }
+    anstream::eprintln!("{verb}: {count}");
+    if !selection.missing.is_empty() {
+        let missing = Vec::from_iter(selection.missing.iter().map(ToString::to_string));
+        anstream::eprintln!("no longer dead letters: {}", missing.join(", "));
+    }
+    Ok(Exit::Done)
 }
 
 pub(crate) fn inbox(args: &ListArgs<InboxFilter>) -> Outcome {

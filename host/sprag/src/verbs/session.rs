@@ -50,7 +50,7 @@ pub(crate) fn run(command: SessionsCommand) -> Outcome {
 
 fn print(detail: &SessionDetail) -> Result<(), Failure> {
     let session = terminal::id(detail.session.as_str());
-    if detail.waiting.is_empty() {
+    if !detail.waiting.iter().any(|wait| wait.is_awaited) {
         output::line(&format!("Session {session} waits for nothing."))?;
     }
     for wait in &detail.waiting {

@@ -20,6 +20,7 @@ use super::{
     context::DeliveryContext,
     finished::Run,
     service,
+    skipped::SkippedMessage,
     unapplied::Unapplied,
 };
 use crate::{
@@ -146,6 +147,11 @@ async fn prepare(
             context.observer.count_added_message();
             write.unit.outgoing.push(notice);
         }
+    }
+    if SkippedMessage::is_possible(arrival, context.known.answer, &commit)
+        && let Some(skipped) = Box::pin(SkippedMessage::find(config, arrival)).await.map_err(commit_error)?
+    {
+        std::iter::once(&mut commit).chain(&mut answered).for_each(|commit| skipped.store_in(commit));
     }
     Ok(Prepared { commit, answered, after })
 }

@@ -28,6 +28,7 @@ mod run;
 mod runner;
 mod save;
 mod service;
+mod skipped;
 mod store_errors;
 mod unapplied;
 

@@ -124,7 +124,7 @@ async fn was_skipped_unseen(config: &EndpointConfig, arrival: &Arrival, answer: 
     let history = config.store.history(&config.name, &arrival.event_id).await?;
     let mut since_end = history.iter().skip_while(|line| !line.outcome.is_some_and(Outcome::is_final));
     Ok(since_end.next().is_some_and(|end| end.kind == HistoryKind::Action && end.message_id.is_none())
-        && since_end.all(|line| line.kind != HistoryKind::Duplicate)
+        && since_end.all(|line| !matches!(line.kind, HistoryKind::Duplicate | HistoryKind::Decided))
         && config.store.kept_message(&config.name, &arrival.event_id).await?.is_none())
 }
 

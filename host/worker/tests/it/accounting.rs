@@ -175,7 +175,7 @@ async fn play(bench: Bench, has_retries: bool, steps: Vec<(Step, bool)>) {
                 }
             }
             Step::SkipSession(session) => {
-                let request = SkipSession { endpoint: None, reason: "r".into(), dry_run: false };
+                let request = SkipSession { endpoint: None, reason: "r".into(), dry_run: false, previewed: None };
                 let skip = world.operations.sessions.skip_session(&session.into(), request, &operator()).await;
                 actions.extend(accepted(skip).and_then(|skip| skip.action));
             }

@@ -49,7 +49,7 @@ async fn act_on_group(world: &World, kind: ActionKind, dry_run: bool) -> GroupRe
         world.operations.events.groups(EventFilter::default(), Page::default()).await.expect("they are listed").items;
     assert_eq!(groups.len(), 1);
     let wish =
-        GroupAction { session: None, digest: None, since: None, until: None, reason: Some("a test".into()), dry_run };
+        GroupAction { reason: Some("a test".into()), dry_run, ..GroupAction::default() };
     world.operations.actions.act_on_group(kind, &groups[0].key, wish, &operator()).await.expect("the wish is accepted")
 }
 
@@ -167,6 +167,7 @@ async fn a_key_is_its_senders(bench: Bench) {
         again: false,
         steps: Vec::new(),
         seen_attempts: None,
+        seen_failure: None,
     };
     let by = |name: &str| Caller { name: name.into(), idempotency_key: Some("k".into()), ..Caller::default() };
     let other = world.operations.actions.act(wish(), &by("bob")).await;

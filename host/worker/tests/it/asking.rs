@@ -64,7 +64,14 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
 
     let drop = async |numbers: &[SequenceNumber], reason: &str| {
         let (sequence_numbers, all) = (numbers.to_vec(), numbers.is_empty());
-        let request = DropDeadLetters { entity: SOURCE.into(), sequence_numbers, all, reason: reason.to_owned() };
+        let request = DropDeadLetters {
+            entity: SOURCE.into(),
+            sequence_numbers,
+            all,
+            filter: Default::default(),
+            dry_run: false,
+            reason: reason.to_owned(),
+        };
         world.operations.dead_letters.drop_dead_letters(request, &operator()).await
     };
     let unsaid = drop(&[], "").await;
@@ -74,7 +81,7 @@ async fn the_audit_knows_who_did_what_and_why(bench: Bench) {
     let dropped = drop(&[], "a test's").await.expect("they are dropped");
     assert_eq!((dropped.count, dropped.audit_error), (1, None));
     assert!(world.peek(SOURCE, Part::DeadLetters).await.is_empty());
-    assert_eq!(world.outcome("E1").await, Some(Outcome::DeadLettered), "its record stays");
+    assert_eq!(world.outcome("E1").await, Some(Outcome::Skipped), "its event is resolved");
 
     let listed = async |filter: AuditFilter| {
         let lines = world.operations.audit.audit(filter, Page::default()).await.expect("the audit is listed").items;
@@ -180,11 +187,9 @@ async fn a_part_of_a_group_is_acted_on(bench: Bench) {
     assert_eq!((groups.len(), groups[0].count, groups[0].first_line.as_str()), (1, 2, "no E#"));
     let wish = |dry_run: bool| GroupAction {
         session: Some("a".into()),
-        digest: None,
-        since: None,
-        until: None,
         reason: Some("a is gone".into()),
         dry_run,
+        ..GroupAction::default()
     };
     let skip = async |request| {
         world.operations.actions.act_on_group(ActionKind::Skip, &groups[0].key, request, &operator()).await
@@ -203,6 +208,7 @@ async fn a_part_of_a_group_is_acted_on(bench: Bench) {
             again: false,
             steps: Vec::new(),
             seen_attempts: None,
+            seen_failure: None,
             original: false,
         };
         let refused = world.operations.actions.act(unsaid, &operator()).await.expect_err("nobody would know why");

@@ -19,7 +19,7 @@ on_every_bench! {
     what_a_handler_gave_up_runs_again_when_it_is_replayed
     what_the_transport_gave_up_runs_when_it_is_replayed
     a_replayed_event_waits_for_its_turn
-    a_letter_whose_event_is_in_hand_stays
+    a_resubmission_removes_its_dead_letter
     a_letter_that_dies_late_is_seen
 }
 
@@ -102,7 +102,7 @@ async fn a_replayed_event_waits_for_its_turn(bench: Bench) {
     world.end().await;
 }
 
-async fn a_letter_whose_event_is_in_hand_stays(bench: Bench) {
+async fn a_resubmission_removes_its_dead_letter(bench: Bench) {
     let world = World::start(bench, plain(), |_, number| if number == 1 { fails("not yet") } else { End::Done }).await;
     world.send(vec![event("", "E1"), event("", "E2")]).await;
     world.until_outcomes(&["E1", "E2"], Outcome::DeadLettered).await;
@@ -115,16 +115,11 @@ async fn a_letter_whose_event_is_in_hand_stays(bench: Bench) {
         .replay_dead_letters(crate::world::all_dead_letters(), &operator())
         .await
         .expect("E2 goes back");
-    assert_eq!((some.count, some.left, some.audit_error), (1, 1, None));
-    assert!(some.why_left.is_some_and(|why| why.contains("open action")));
-    let refused = world.replay().await;
-    assert!(matches!(&refused, Err(sprag_api::Error::Conflict(why)) if why.contains("open action")), "{refused:?}");
-    assert_eq!(letters(&world).await, 1);
+    assert_eq!((some.count, some.left, some.audit_error), (1, 0, None));
+    assert_eq!(letters(&world).await, 0);
     world.go().await;
     world.answered(action.id).await;
     world.until_outcomes(&["E1", "E2"], Outcome::Completed).await;
-    // Its event is done: the letter is recognised, and gone.
-    assert_eq!(world.replay().await.expect("it goes back"), 1);
     world.until_idle().await;
     assert_eq!((letters(&world).await, world.script.runs_of("E1")), (0, 2));
     world.end().await;

@@ -202,6 +202,7 @@ async fn a_resubmission_is_the_same_event(bench: Bench) {
         again: false,
         steps: Vec::new(),
         seen_attempts: None,
+        seen_failure: None,
     };
     for name in ["InboxMessageId", "EventId", "MessageType"] {
         let headers = [(name.to_owned(), Value::string("other"))].into();

@@ -76,6 +76,7 @@ async fn what_cannot_be_parked_is_given_up_and_said_so() {
         again: false,
         steps: Vec::new(),
         seen_attempts: None,
+        seen_failure: None,
     };
     world.operations.actions.act(wish, &operator()).await.expect("it is accepted");
     world.until_outcome(large, Outcome::Completed).await;

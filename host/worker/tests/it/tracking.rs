@@ -102,6 +102,7 @@ async fn what_an_edit_replaced_runs_again(bench: Bench) {
         again: false,
         steps: Vec::new(),
         seen_attempts: None,
+        seen_failure: None,
     };
     let act = async |wish: EventAction| {
         let action = world.operations.actions.act(wish, &operator()).await.expect("it is accepted");

@@ -64,7 +64,7 @@ async fn a_session_stands_still_until_it_is_mended(bench: Bench) {
     assert_eq!(world.raw_state_now("s").await.as_deref(), Some(STRANGE), "nobody has wished for anything");
 
     let session = SessionId::from("s");
-    let skip = SkipSession { endpoint: None, reason: "all of it".into(), dry_run: false };
+    let skip = SkipSession { endpoint: None, reason: "all of it".into(), dry_run: false, previewed: None };
     let refused = world.operations.sessions.skip_session(&session, skip, &operator()).await;
     assert!(matches!(&refused, Err(Error::Conflict(text)) if text.contains("repair-session")), "{refused:?}");
     assert!(matches!(mend(&world, "nobody").await, Err(Error::NotFound(_))));

@@ -568,7 +568,7 @@ impl World {
     /// Asks for everything in the session to be skipped.
     pub(crate) async fn skip_session_soon(&self, session: &str) -> ActionId {
         let reason = "all of it".to_owned();
-        let wish = SkipSession { endpoint: None, reason, dry_run: false };
+        let wish = SkipSession { endpoint: None, reason, dry_run: false, previewed: None };
         let skip = self
             .operations
             .sessions
@@ -645,6 +645,7 @@ pub(crate) fn wish_for(kind: ActionKind, event: &str, body: Option<Body>) -> Eve
         again,
         steps: Vec::new(),
         seen_attempts: None,
+        seen_failure: None,
     }
 }
 
@@ -653,5 +654,12 @@ pub(crate) fn operator() -> Caller {
 }
 
 pub(crate) fn all_dead_letters() -> ReplayDeadLetters {
-    ReplayDeadLetters { entity: SOURCE.into(), sequence_numbers: Vec::new(), all: true, reason: None }
+    ReplayDeadLetters {
+        entity: SOURCE.into(),
+        sequence_numbers: Vec::new(),
+        all: true,
+        filter: Default::default(),
+        dry_run: false,
+        reason: None,
+    }
 }

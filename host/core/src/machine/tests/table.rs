@@ -128,6 +128,12 @@ impl Situation {
             "by-handoff" => state.block.as_mut().expect(word).kind = BlockKind::Handoff,
             "parked" => (state.parked, state.next_sequence) = (number(), 5),
             "skipping" => state.skip_parked = Some(SkipParked { below: 3, reason: "why".into(), by: "op".into() }),
+            // The stored decision's own mark has been written.
+            "marked" => {
+                let rest = &answer.decision.as_ref().expect(word).rest;
+                let written = rest.iter().find_map(|it| if let Effect::SetState(it) = it { Some(it) } else { None });
+                state.skip_parked = written.expect(word).skip_parked.clone();
+            }
             "backoff" => {
                 let (event_id, ended_by) = (value.into(), "wake".into());
                 state.backoff = Some(Box::new(Backoff {

@@ -8,13 +8,14 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sprag_api::{
     CancelScheduled, DropDeadLetters, EventAction, EventActionRequest, EventFilter, GroupAction, OutboxResolution,
     Page, Pause, PurgeInbox, Reason, RepairSession, ReplayDeadLetters, SkipSession, Wait,
     jobs::JobName,
-    view::{Action, Copied, Done, EndpointTurned, GroupResult, Replayed, SessionSkip},
+    time::Time,
+    view::{Action, Copied, Done, Dropped, EndpointTurned, GroupResult, Replayed, SessionSkip},
 };
 use sprag_core::{
     action::ActionKind,
@@ -29,6 +30,7 @@ use sprag_server::{
     wire::NewMessage,
 };
 
+use super::path_id::PathId;
 use crate::context::{ConsoleRoute, ConsoleState, Context, JsonResult, finish};
 
 /// Longest that a request waits for an action.
@@ -76,7 +78,7 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
 }
 
 fn on_event(path: &'static str, kind: ActionKind) -> ConsoleRoute {
-    let handler = move |context, PathParams(event), QueryParams(wait), JsonBody(input): JsonBody<_>| {
+    let handler = move |context, PathParams(PathId(event)), QueryParams(wait), JsonBody(input): JsonBody<_>| {
         act(context, kind, event, input, wait)
     };
     route(Method::POST, path, Role::Operator, handler).held().returns::<Action>()
@@ -156,6 +158,7 @@ async fn act(
         again: input.again,
         steps: input.steps,
         seen_attempts: input.seen_attempts,
+        seen_failure: input.seen_failure,
     };
     let action = context.operations.actions.act(action, &context.caller).await?;
     followed(&context, action, wait).await
@@ -217,13 +220,23 @@ async fn act_on_group(
             }
         }
     }
+    // A search that only matches the hidden part of an error would confirm a guessed value.
+    if input.error.is_some() && context.masks_errors() {
+        for key in group.split(',') {
+            let filter =
+                EventFilter { group: Some(key.to_owned()), error: input.error.clone(), ..EventFilter::default() };
+            if context.masked_groups(filter, Page::default()).await?.items.is_empty() {
+                return Err(sprag_api::Error::NotFound(format!("no failure in group {key:?} has that text")).into());
+            }
+        }
+    }
     let result = context.operations.actions.act_on_group(kind, &group, input, &context.caller).await?;
     Ok(begun(result.dry_run, result))
 }
 
 async fn skip_session(
     context: Context,
-    PathParams(session): PathParams<String>,
+    PathParams(PathId(session)): PathParams<PathId>,
     JsonBody(mut input): JsonBody<SkipSession>,
 ) -> Result<Response, Problem> {
     input.endpoint = context.access.scope_endpoint(input.endpoint)?;
@@ -233,7 +246,7 @@ async fn skip_session(
 
 async fn repair_session(
     context: Context,
-    PathParams(session): PathParams<String>,
+    PathParams(PathId(session)): PathParams<PathId>,
     QueryParams(wait): QueryParams<Wait>,
     JsonBody(mut input): JsonBody<RepairSession>,
 ) -> Result<Response, Problem> {
@@ -273,7 +286,7 @@ async fn replay(context: Context, JsonBody(input): JsonBody<ReplayDeadLetters>) 
     finish(async move { context.operations.dead_letters.replay_dead_letters(input, &context.caller).await }).await
 }
 
-async fn drop_letters(context: Context, JsonBody(input): JsonBody<DropDeadLetters>) -> JsonResult<Done> {
+async fn drop_letters(context: Context, JsonBody(input): JsonBody<DropDeadLetters>) -> JsonResult<Dropped> {
     either(&input.sequence_numbers, input.all)?;
     context.access.authorize_source(&*context.operations.sources, &input.entity)?;
     finish(async move { context.operations.dead_letters.drop_dead_letters(input, &context.caller).await }).await
@@ -298,11 +311,34 @@ async fn pause_endpoint(
     Ok(Json(context.operations.endpoints.pause_endpoint(&name, input, &context.caller).await?))
 }
 
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ResumeInput {
+    /// Reason for the audit log.
+    pub(super) reason: Option<String>,
+    /// The pause that you have seen. If an operator has begun another since, the request is a conflict.
+    pub(super) previewed: Option<PausePreview>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PausePreview {
+    pub(super) paused_at: Option<Time>,
+}
+
 async fn resume_endpoint(
     context: Context,
     PathParams(name): PathParams<EndpointName>,
-    JsonBody(input): JsonBody<Reason>,
+    JsonBody(ResumeInput { reason, previewed }): JsonBody<ResumeInput>,
 ) -> JsonResult<EndpointTurned> {
     context.access.scope_endpoint(Some(name.clone()))?;
-    Ok(Json(context.operations.endpoints.resume_endpoint(&name, input, &context.caller).await?))
+    let endpoints = &context.operations.endpoints;
+    if let Some(previewed) = previewed
+        && let Some(now) = endpoints.endpoints().await?.items.into_iter().find(|it| it.endpoint == name)
+        && now.paused_at.is_some_and(|at| Some(at) != previewed.paused_at)
+    {
+        let text = format!("endpoint {name} has changed since the preview: {}", now.reasons.join("; "));
+        return Err(sprag_api::Error::Conflict(text).into());
+    }
+    Ok(Json(endpoints.resume_endpoint(&name, Reason { reason }, &context.caller).await?))
 }

@@ -14,6 +14,7 @@ use sprag_server::{
     route,
 };
 
+use super::path_id::PathId;
 use crate::context::{ConsoleRoute, Context, JsonResult};
 
 pub(super) fn routes() -> Vec<ConsoleRoute> {
@@ -22,7 +23,7 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
             .doc("checkParked", "Check whether the broker still has a deferred event's message"),
         route(Method::POST, "/parked/{id}/skip-record", Role::Operator, skip_record)
             .doc("skipRecord", "Mark a deferred event as skipped when its message no longer exists"),
-        route(Method::POST, "/events/{id}/export", Role::Reader, export)
+        route(Method::POST, "/events/{id}/export", Role::Operator, export)
             .doc("exportEvent", "Export an event's message"),
         route(Method::POST, "/import", Role::Operator, import).doc("importEvent", "Send an exported message"),
     ]
@@ -30,7 +31,7 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
 
 async fn check(
     context: Context,
-    PathParams(id): PathParams<String>,
+    PathParams(PathId(id)): PathParams<PathId>,
     QueryParams(which): QueryParams<Scope>,
 ) -> JsonResult<RecordCheck> {
     let endpoint = context.access.scope_endpoint(which.endpoint)?;
@@ -41,7 +42,7 @@ async fn check(
 
 async fn skip_record(
     context: Context,
-    PathParams(id): PathParams<String>,
+    PathParams(PathId(id)): PathParams<PathId>,
     JsonBody(mut input): JsonBody<SkipRecord>,
 ) -> JsonResult<RecordSkipped> {
     input.endpoint = context.access.scope_endpoint(input.endpoint)?;
@@ -50,17 +51,14 @@ async fn skip_record(
 
 async fn export(
     context: Context,
-    PathParams(id): PathParams<String>,
+    PathParams(PathId(id)): PathParams<PathId>,
     JsonBody(mut input): JsonBody<Export>,
 ) -> Result<(Extension<NotSaved>, Json<ExportedEvent>), Problem> {
     if input.unmasked {
         context.access.require_role(Role::Owner)?;
     }
     input.endpoint = context.access.scope_endpoint(input.endpoint)?;
-    let mut exported = context.operations.exchange.export(&id, input, &context.caller).await?;
-    if context.withholds_body(&exported.event.event_id, &exported.event.event_type) {
-        exported.mask_body(None, vec!["$".to_owned()]);
-    }
+    let exported = context.operations.exchange.export(&id, input, &context.caller).await?;
     Ok((Extension(NotSaved), Json(exported)))
 }
 

@@ -4,6 +4,7 @@ use axum::{Json, http::Method};
 use sprag_api::{
     AuditFilter, EventFilter, HandlerFilter, InboxFilter, OutboxFilter, Page, PeekFilter, PlaceFilter, Scope,
     SessionFilter,
+    mask::HIDDEN,
     view::{
         AuditLine, BlockedSessions, DeadLetter, Endpoint, Event, EventDetail, Flow, Group, Handler, Health, InboxLine,
         Listing, MessageView, OutboxLine, Overview, ParkedMessage, PeekedMessage, ScheduledMessage, SessionLine,
@@ -15,7 +16,7 @@ use sprag_server::{
     route,
 };
 
-use super::paging::ListQuery;
+use super::{paging::ListQuery, path_id::PathId};
 use crate::context::{ConsoleRoute, Context, JsonResult};
 
 pub(super) fn routes() -> Vec<ConsoleRoute> {
@@ -84,7 +85,7 @@ async fn groups(context: Context, mut query: ListQuery<EventFilter, { Page::MAX 
 
 async fn event(
     context: Context,
-    PathParams(id): PathParams<String>,
+    PathParams(PathId(id)): PathParams<PathId>,
     QueryParams(which): QueryParams<Scope>,
 ) -> JsonResult<EventDetail> {
     let endpoint = context.access.scope_endpoint(which.endpoint)?;
@@ -92,15 +93,13 @@ async fn event(
     if context.masks_errors() {
         context.operations.error_masks.mask_detail(&mut event).await?;
     }
-    // A handler can log its state and secrets, which `mask` knows nothing about.
-    if context.access.require_role(Role::Operator).is_err() {
+    if !context.sees_values() {
         event.history.iter_mut().for_each(|entry| entry.withhold_log("it requires the operator role"));
         if event.recording.take().is_some() {
             event.why_no_recording = Some("it requires the operator role".to_owned());
         }
-    }
-    if context.withholds_body(&event.event.event_id, &event.event.event_type) {
-        event.message.iter_mut().chain(&mut event.original).for_each(MessageView::hide_body);
+        event.message.iter_mut().chain(&mut event.original).for_each(MessageView::withhold_values);
+        event.signal.iter_mut().for_each(|signal| signal.payload = None);
     }
     let related = event.cause.iter_mut().map(|cause| &mut cause.events);
     let published = event.history.iter_mut().flat_map(|line| &mut line.published).map(|sending| &mut sending.events);
@@ -112,7 +111,7 @@ async fn event(
 
 async fn flow(
     context: Context,
-    PathParams(id): PathParams<String>,
+    PathParams(PathId(id)): PathParams<PathId>,
     QueryParams(which): QueryParams<Scope>,
 ) -> JsonResult<Flow> {
     let endpoint = context.access.scope_endpoint(which.endpoint)?;
@@ -139,18 +138,18 @@ async fn handlers(
 async fn endpoints(context: Context) -> JsonResult<Listing<Endpoint>> {
     let mut endpoints = context.operations.endpoints.endpoints().await?;
     endpoints.items.retain(|line| context.access.can_see(Some(&line.endpoint)));
+    if !context.sees_values() {
+        let held = endpoints.items.iter_mut().flat_map(|line| &mut line.limits).flat_map(|limits| &mut limits.held);
+        held.flat_map(|held| &mut held.key).for_each(|key| HIDDEN.clone_into(key));
+    }
     Ok(Json(endpoints))
 }
 
 async fn peek(context: Context, query: ListQuery<PeekFilter>) -> JsonResult<Listing<PeekedMessage>> {
     context.access.authorize_source(&*context.operations.sources, &query.filter.entity)?;
     let mut listing = context.operations.queues.peek(query.filter, query.page).await?;
-    for peeked in &mut listing.items {
-        if let (Some(event_id), Some(event_type)) = (&peeked.event_id, &peeked.event_type)
-            && context.withholds_body(event_id, event_type)
-        {
-            peeked.message.hide_body();
-        }
+    if !context.sees_values() {
+        listing.items.iter_mut().for_each(|peeked| peeked.message.withhold_values());
     }
     Ok(Json(listing))
 }

@@ -12,6 +12,7 @@ use sprag_server::{
     route,
 };
 
+use super::actions::ResumeInput;
 use crate::context::{ConsoleRoute, Context, JsonResult};
 
 pub(super) fn routes() -> Vec<ConsoleRoute> {
@@ -20,9 +21,9 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
             .doc("schedules", "List recurring schedules with their last and next times"),
         route(Method::POST, "/schedules/{name}/trigger", Role::Operator, trigger)
             .doc("triggerSchedule", "Send a recurring schedule's message now, without affecting its regular times"),
-        route(Method::POST, "/schedules/{name}/pause", Role::Operator, set_paused::<true>)
+        route(Method::POST, "/schedules/{name}/pause", Role::Operator, pause)
             .doc("pauseSchedule", "Stop sending a recurring schedule's times"),
-        route(Method::POST, "/schedules/{name}/resume", Role::Operator, set_paused::<false>)
+        route(Method::POST, "/schedules/{name}/resume", Role::Operator, resume)
             .doc("resumeSchedule", "Resume a paused schedule"),
     ]
 }
@@ -46,11 +47,27 @@ async fn trigger(
     Ok(Json(context.schedules.trigger_schedule(&name, request, &context.caller).await?))
 }
 
-async fn set_paused<const PAUSED: bool>(
+async fn pause(
     context: Context,
     PathParams(name): PathParams<String>,
     JsonBody(request): JsonBody<Reason>,
 ) -> JsonResult<Done> {
     context.access.authorize_source(&*context.operations.sources, &context.schedules.schedule_entity(&name)?)?;
-    Ok(Json(context.schedules.set_schedule_paused(&name, PAUSED, request, &context.caller).await?))
+    Ok(Json(context.schedules.set_schedule_paused(&name, true, request, &context.caller).await?))
+}
+
+async fn resume(
+    context: Context,
+    PathParams(name): PathParams<String>,
+    JsonBody(ResumeInput { reason, previewed }): JsonBody<ResumeInput>,
+) -> JsonResult<Done> {
+    context.access.authorize_source(&*context.operations.sources, &context.schedules.schedule_entity(&name)?)?;
+    if let Some(previewed) = previewed
+        && let Some(schedule) = context.schedules.schedules(None).await?.items.into_iter().find(|it| it.name == name)
+        && let Some(pause) = schedule.paused.filter(|pause| Some(pause.at) != previewed.paused_at)
+    {
+        let text = format!("schedule {name} has changed since the preview: {} has paused it again", pause.by);
+        return Err(sprag_api::Error::Conflict(text).into());
+    }
+    Ok(Json(context.schedules.set_schedule_paused(&name, false, Reason { reason }, &context.caller).await?))
 }

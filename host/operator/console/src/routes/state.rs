@@ -28,7 +28,7 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
 async fn list(context: Context, mut query: ListQuery<StateFilter>) -> JsonResult<Listing<StateEntry>> {
     query.filter.endpoint = context.access.scope_endpoint(query.filter.endpoint)?;
     let mut listing = context.operations.state.list_state(query.filter, query.page).await?;
-    if !context.access.role.includes(Role::Operator) {
+    if !context.sees_values() {
         for entry in &mut listing.items {
             entry.preview = None;
         }

@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sprag_api::{
     Caller, HandlerFilter,
-    view::{BackupDone, Listing},
+    view::{BackupDone, Done, Listing},
 };
 use sprag_core::ids::{EndpointName, EntityName, HandlerName};
 use sprag_server::{
@@ -44,6 +44,9 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
             // Sign-in links must work during a database outage.
             .key_policy(KeyPolicy::SaveLocally)
             .doc("createLink", "Create a one-time console sign-in link for the caller"),
+        route(Method::POST, "/session/end", Role::Reader, sign_out)
+            .key_policy(KeyPolicy::SaveLocally)
+            .doc("signOut", "End the caller's session if it is that of a sign-in link"),
         route(Method::POST, "/backup", Role::Owner, backup)
             .doc("backup", "Back up the embedded database to a file on the host"),
     ]
@@ -216,6 +219,16 @@ async fn link(context: Context) -> (Extension<NotSaved>, Json<Link>) {
     let url = sign_in_url(context.address, &ticket);
     let audit_error = noted_meanwhile(context, "link-create", name).await;
     (Extension(NotSaved), Json(Link { url, audit_error }))
+}
+
+/// A token that was pasted into the console stays valid, because other callers may use it too.
+async fn sign_out(context: Context) -> Result<(Extension<NotSaved>, Json<Done>), Problem> {
+    let mut done = Done { count: 0, audit_error: None };
+    if let Some(link) = context.access.link.clone() {
+        context.tokens.sign_out(&link).await?;
+        done = Done { count: 1, audit_error: noted_meanwhile(context, "link-end", link).await };
+    }
+    Ok((Extension(NotSaved), Json(done)))
 }
 
 #[derive(Deserialize)]

@@ -55,7 +55,7 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
 fn viewer(context: &Context) -> Viewer {
     Viewer {
         endpoint: context.access.endpoint.clone(),
-        sees_values: context.access.role.includes(Role::Operator),
+        sees_values: context.sees_values(),
         sees_unmasked_errors: !context.masks_errors(),
     }
 }

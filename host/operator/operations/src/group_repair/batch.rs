@@ -1,6 +1,9 @@
 //! Accepts the actions of one batch of a group.
 
-use std::{collections::HashMap, mem::take};
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    mem::take,
+};
 
 use serde::{Deserialize, Serialize};
 use sprag_api::{
@@ -10,6 +13,7 @@ use sprag_api::{
 use sprag_core::{
     action::ActionKind,
     ids::{ActionId, EndpointName, EventId},
+    outcome::Outcome,
     seal::Seal,
     time::Timestamp,
 };
@@ -18,9 +22,11 @@ use sprag_store::{
     ActionTarget, NewAction,
     query::{AuditEntry, EventRow, FailureGroup},
 };
+use tokio::sync::OnceCell;
 
 use crate::{
     draft::{Draft, idempotency_key, not_kept},
+    event_letters::{EventLetters, LetterIndex},
     outcome_rules::check_state,
     race::RaceGuard,
 };
@@ -66,6 +72,8 @@ pub(super) struct BatchWriter<'a> {
     /// Has an idempotency key.
     pub(super) caller: &'a Caller,
     pub(super) entry: AuditEntry,
+    /// Read once for the job, before it resubmits its first dead-lettered event.
+    pub(super) letters: &'a OnceCell<LetterIndex>,
 }
 
 impl BatchWriter<'_> {
@@ -80,7 +88,9 @@ impl BatchWriter<'_> {
         let mut targets: HashMap<_, _> = targets.into_iter().map(|it| (it.row.outcome.event_id.clone(), it)).collect();
         // After the events, so that the effect of this job's own action is never taken for another operator's.
         let known = endpoint.store.actions_of_keys(&keys).await?;
+        let mut letters = self.find_letters(&targets).await?;
 
+        let mut accepted = HashSet::new();
         let mut drafts = Vec::new();
         let mut bytes = 0;
         for (event, known) in planned.into_iter().zip(known) {
@@ -97,11 +107,26 @@ impl BatchWriter<'_> {
                 Err(error) => batch.refused.push(refusal(event.id, error)?),
             }
             if bytes >= TRANSACTION_BYTES {
-                self.write(take(&mut drafts), batch, audit).await?;
+                accepted.extend(self.write(take(&mut drafts), batch, audit).await?);
                 bytes = 0;
             }
         }
-        self.write(drafts, batch, audit).await
+        accepted.extend(self.write(drafts, batch, audit).await?);
+        letters.retain(|event| accepted.contains(event));
+        letters.remove(endpoint).await;
+        Ok(())
+    }
+
+    async fn find_letters(&self, targets: &HashMap<EventId, ActionTarget>) -> Result<EventLetters> {
+        let dead =
+            targets.values().map(|target| &target.row.outcome).filter(|event| event.outcome == Outcome::DeadLettered);
+        let events = Vec::from_iter(dead.map(|event| (event.event_id.clone(), event.source_id.clone())));
+        if events.is_empty() {
+            return Ok(EventLetters::default());
+        }
+        let endpoint = self.guard.endpoint;
+        let index = self.letters.get_or_try_init(|| LetterIndex::read(endpoint, self.seal)).await?;
+        index.letters_of(endpoint, self.seal, &events, &BTreeSet::new()).await
     }
 
     async fn draft(&self, event: &PlannedEvent, target: Option<ActionTarget>) -> Result<NewAction> {
@@ -127,22 +152,32 @@ impl BatchWriter<'_> {
         draft.complete(&*guard.endpoint.records).await
     }
 
-    async fn write(&self, drafts: Vec<(EventId, NewAction)>, batch: &mut Batch, audit: &mut Option<i64>) -> Result<()> {
+    /// Returns the events whose actions were accepted.
+    async fn write(
+        &self,
+        drafts: Vec<(EventId, NewAction)>,
+        batch: &mut Batch,
+        audit: &mut Option<i64>,
+    ) -> Result<Vec<EventId>> {
         if drafts.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let (events, actions): (Vec<_>, Vec<_>) = drafts.into_iter().unzip();
         let endpoint = self.guard.endpoint;
         let accepted = endpoint.store.append_actions(actions, self.entry.clone(), *audit).await?;
         endpoint.outbox.send_replace(());
         *audit = Some(accepted.audit);
+        let mut resubmitted = Vec::new();
         for (event, result) in events.into_iter().zip(accepted.results) {
             match self.guard.public_result(result) {
-                Ok(id) => batch.actions.push(id),
+                Ok(id) => {
+                    batch.actions.push(id);
+                    resubmitted.push(event);
+                }
                 Err(error) => batch.refused.push(refusal(event, error)?),
             }
         }
-        Ok(())
+        Ok(resubmitted)
     }
 }
 

@@ -98,7 +98,7 @@ async fn find_session<'h>(
         Some((_, line, _)) if sessions::is_unreadable(&line) => Err(Error::Conflict(format!(
             "the state of session {name:?} cannot be read; run `sprag repair-session` first"
         ))),
-        Some(found) => Ok(found),
+        Some((endpoint, line, info)) => Ok((endpoint, line, info.active)),
     }
 }
 

@@ -3,9 +3,10 @@
 use sprag_api::{
     Result, Viewer,
     mask::errors::ErrorMasks as _,
-    view::{Event, SessionWait, WaitKind, WorkflowLine},
+    view::{Event, SessionDetail, SessionWait, WaitKind, WorkflowLine},
 };
 use sprag_core::{
+    effect::HistoryKind,
     ids::SessionId,
     outcome::Outcome,
     workflow::{Wait, Workflow},
@@ -73,6 +74,31 @@ impl<'a> FailureReader<'a> {
         Ok(SessionFailures { stored, lines, failures, note })
     }
 
+    /// Adds a wait for each pending event, and gives every backoff the error of its event's last try.
+    pub(super) async fn add_transient_errors(&self, detail: &mut SessionDetail) -> Result<()> {
+        for event in detail.events.items.iter().filter(|event| event.outcome == Outcome::Pending) {
+            let text = "An event has had a transient error, and waits for its next delivery".to_owned();
+            let wait = new_wait(WaitKind::Backoff, text, &event.endpoint, &detail.session);
+            let event_id = Some(event.event_id.clone());
+            detail.waiting.push(SessionWait { since: Some(event.enqueued_at), event_id, ..wait });
+        }
+        for wait in detail.waiting.iter_mut().filter(|wait| wait.kind == WaitKind::Backoff) {
+            let (Some(event), Ok(endpoint)) = (&wait.event_id, self.directory.endpoint(&wait.endpoint)) else {
+                continue;
+            };
+            let history = endpoint.records.history(&endpoint.name, event).await?;
+            let last_try = history.into_iter().rfind(|line| line.kind == HistoryKind::Transient);
+            let Some(mut error) = last_try.and_then(|line| line.error) else { continue };
+            if self.error_masks.has_masks() && !self.viewer.sees_unmasked_errors {
+                self.error_masks.event_mask(&endpoint.name, event).await?.apply(&mut error.text);
+            }
+            wait.error_summary = Some(error.summary());
+            wait.error = Some(error);
+        }
+        detail.waiting.retain(|wait| wait.kind != WaitKind::Backoff || wait.error.is_some() || wait.until.is_some());
+        Ok(())
+    }
+
     pub(super) async fn mask(&self, events: &mut [Event]) -> Result<()> {
         if self.error_masks.has_masks() && !self.viewer.sees_unmasked_errors {
             self.error_masks.mask_events(Vec::from_iter(events)).await?;
@@ -109,6 +135,7 @@ impl<'a> FailureReader<'a> {
         // Only its workflow has the values with which the error of a turn can be masked.
         let error = workflow.map_or(event.error, |workflow| workflow.error.clone());
         Ok(SessionWait {
+            is_awaited: event.outcome == Outcome::Failed,
             since: Some(since.into()),
             until: retry_at.map(Into::into),
             event_id: Some(event.event_id),

@@ -17,6 +17,7 @@ use crate::sessions;
 pub(super) fn new_wait(kind: WaitKind, text: String, endpoint: &EndpointName, session: &SessionId) -> SessionWait {
     SessionWait {
         kind,
+        is_awaited: true,
         text,
         endpoint: endpoint.clone(),
         session: session.clone(),

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use sprag_api::{
     Actions as _, Caller, Error, EventAction, Result,
-    view::{WorkflowActionItem, WorkflowActionResult, WorkflowRef},
+    outcomes::Receipt,
+    view::{WorkflowActionItem, WorkflowActionResult, WorkflowRef, WorkflowTarget},
     workflows::{SignalWorkflows, WorkflowAction, WorkflowFilter},
 };
 use sprag_core::{
     action::ActionKind,
-    ids::{ActionId, Digest, EventId, MessageId},
+    ids::{Digest, EventId, MessageId},
     message::Message,
     time::Timestamp,
     workflow::{
@@ -53,6 +54,13 @@ struct Target<'a> {
     description: String,
 }
 
+impl Target<'_> {
+    fn version(&self) -> String {
+        let identity = json!([self.started_at.0, self.description]).to_string();
+        Digest::of(identity.as_bytes()).to_string()[..16].to_owned()
+    }
+}
+
 pub(super) struct ActionRunner<'a> {
     pub(super) directory: &'a EndpointDirectory,
     pub(super) audit: &'a AuditWriter,
@@ -68,9 +76,19 @@ impl<'a> ActionRunner<'a> {
         self.check()?;
         let now = self.directory.now().into();
         let cut_off = selection.filter.until.map_or(now, |until| until.min(now));
-        let targets = self.find_targets().await?;
-        let mut result =
-            WorkflowActionResult { applied: selection.confirm, cut_off, count: 0, refused: 0, items: Vec::new() };
+        let targets = match &selection.previewed {
+            Some(previewed) => self.find_previewed(previewed).await?,
+            None => self.find_targets(&selection.filter).await?,
+        };
+        let mut result = WorkflowActionResult {
+            applied: selection.confirm,
+            cut_off,
+            count: 0,
+            refused: 0,
+            items: Vec::new(),
+            targets: Vec::new(),
+            receipts: Vec::new(),
+        };
         if selection.confirm {
             self.write_audit(&targets).await?;
         }
@@ -80,18 +98,26 @@ impl<'a> ActionRunner<'a> {
         };
         for mut target in targets {
             let mut action = None;
-            if let Some(effect) = target.effect.as_ref().ok().filter(|_| selection.confirm) {
-                match self.apply(&target, effect, &nonce).await {
-                    Ok(applied) => action = applied,
+            match &target.effect {
+                Err(_) => {}
+                Ok(_) if !selection.confirm => {
+                    let version = target.version();
+                    result.targets.push(WorkflowTarget { id: target.id.clone(), status: target.status, version });
+                }
+                Ok(effect) => match self.apply(&target, effect, &nonce).await {
+                    Ok(receipt) => {
+                        action = receipt.action;
+                        result.receipts.extend(selection.previewed.is_some().then_some(receipt));
+                    }
                     Err(Error::Conflict(why) | Error::NotFound(why)) => target.effect = Err(why),
                     Err(error) => return Err(interrupted(&error, result.count)),
-                }
+                },
             }
             let Target { effect, id, status, description, .. } = target;
             let refused = effect.is_err();
             let count = if refused { &mut result.refused } else { &mut result.count };
             *count += 1;
-            if *count <= MAX_ITEMS {
+            if *count <= MAX_ITEMS || (refused && selection.previewed.is_some()) {
                 let text = effect.err().unwrap_or(description);
                 result.items.push(WorkflowActionItem { id, status, refused, text, action });
             }
@@ -115,8 +141,46 @@ impl<'a> ActionRunner<'a> {
         Ok(())
     }
 
-    async fn find_targets(&self) -> Result<Vec<Target<'a>>> {
+    /// Each previewed workflow, with a refusal if the action would no longer do what its preview said.
+    async fn find_previewed(&self, previewed: &[WorkflowTarget]) -> Result<Vec<Target<'a>>> {
         let filter = &self.action.selection().filter;
+        let mut targets = Vec::new();
+        for WorkflowTarget { id, status, version } in previewed {
+            if filter.endpoint.as_ref().is_some_and(|endpoint| *endpoint != id.endpoint) {
+                return Err(Error::Invalid(format!("the filter excludes the previewed endpoint {}", id.endpoint)));
+            }
+            let itself = WorkflowFilter {
+                endpoint: Some(id.endpoint.clone()),
+                session: Some(id.session.clone()),
+                event_type: Some(id.event_type.clone()),
+                masks_names: filter.masks_names,
+                ..WorkflowFilter::default()
+            };
+            let WorkflowFilter { status: wanted, waiting_for, digest, until, .. } = filter.clone();
+            let if_matching = WorkflowFilter { status: wanted, waiting_for, digest, until, ..itself.clone() };
+            targets.push(match self.find_targets(&if_matching).await?.pop() {
+                Some(target) if target.effect.is_err() || target.version() == *version => target,
+                Some(target) => {
+                    let why = format!("it has changed since the preview; now {}", target.description);
+                    Target { effect: Err(why), ..target }
+                }
+                None => match self.find_targets(&itself).await?.pop() {
+                    Some(target) => Target { effect: Err("it no longer matches the filter".to_owned()), ..target },
+                    None => Target {
+                        endpoint: self.directory.endpoint(&id.endpoint)?,
+                        effect: Err("it no longer exists".to_owned()),
+                        id: id.clone(),
+                        status: *status,
+                        started_at: Timestamp::default(),
+                        description: String::new(),
+                    },
+                },
+            });
+        }
+        Ok(targets)
+    }
+
+    async fn find_targets(&self, filter: &WorkflowFilter) -> Result<Vec<Target<'a>>> {
         let mut scan = WorkflowScan::new(self.directory, self.masking, filter)?;
         if filter.session.is_none() {
             // A week's ended workflows would hide the refusals that matter.
@@ -231,7 +295,7 @@ impl<'a> ActionRunner<'a> {
     }
 
     /// `nonce` is the same for a repeated request, whose messages are then duplicates.
-    async fn apply(&self, target: &Target<'_>, effect: &Effect, nonce: &str) -> Result<Option<ActionId>> {
+    async fn apply(&self, target: &Target<'_>, effect: &Effect, nonce: &str) -> Result<Receipt> {
         let Target { endpoint, id: workflow, started_at, .. } = target;
         let reason = self.action.selection().reason.clone();
         let hash = Digest::of(json!([nonce, workflow]).to_string().as_bytes()).to_string();
@@ -248,7 +312,10 @@ impl<'a> ActionRunner<'a> {
                     steps: steps.to_vec(),
                     ..EventAction::new(*kind, event.as_str(), &endpoint.name)
                 };
-                return Ok(Some(self.actions.act(action, self.caller).await?.id));
+                return Ok(Receipt {
+                    action: Some(self.actions.act(action, self.caller).await?.id),
+                    ..Receipt::default()
+                });
             }
             (Effect::RetryNow { wake }, _) => {
                 control::retry_message(&workflow.session, &workflow.event_type, wake.clone(), hash)
@@ -263,8 +330,9 @@ impl<'a> ActionRunner<'a> {
                 message(CANCEL_TYPE, Some(document(JSON, body.to_string())))
             }
         };
+        let event_id = message.message_id.as_ref().map(|id| id.as_str().into());
         endpoint.transport.enqueue(&endpoint.source, message).await?;
-        Ok(None)
+        Ok(Receipt { workflow: Some(workflow.clone()), event_id, ..Receipt::default() })
     }
 }
 

@@ -3,7 +3,7 @@
 use sprag_api::view::Remedy;
 use sprag_core::{ids::EndpointName, shell::quote, workflow::Workflow};
 
-pub(super) fn list(endpoint: &EndpointName, workflow: &Workflow) -> Vec<Remedy> {
+pub(super) fn list(endpoint: &EndpointName, workflow: &Workflow, has_repaired_call: bool) -> Vec<Remedy> {
     let mut remedies = Vec::new();
     if workflow.failure.is_none() {
         return remedies;
@@ -19,7 +19,8 @@ pub(super) fn list(endpoint: &EndpointName, workflow: &Workflow) -> Vec<Remedy> 
     }
     let selection =
         format!("--session {} --type {}", quote(workflow.session.as_str()), quote(workflow.event_type.as_str()));
-    add("Retry after a fix", format!("workflows retry {selection}"));
+    let retry = if has_repaired_call { "Continue after the repair" } else { "Retry after a fix" };
+    add(retry, format!("workflows retry {selection}"));
     if workflow.can_be_interrupted() && workflow.upgrade_hold().is_none() {
         add("Cancel with compensation", format!("workflows cancel {selection} --reason TEXT"));
     } else {

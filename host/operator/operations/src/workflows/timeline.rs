@@ -11,8 +11,7 @@ use sprag_api::{
 };
 use sprag_core::{
     effect::HistoryLine,
-    format,
-    message::Body,
+    ids::EventType,
     outcome::Failure,
     time::Timestamp,
     workflow::{
@@ -23,7 +22,7 @@ use sprag_core::{
 use sprag_endpoints::{DataMask, EndpointDirectory, journal};
 use sprag_worker::EndpointConfig;
 
-use super::{line, remedies};
+use super::{line, related, remedies};
 
 const PAGE_SIZE: u32 = 1_000;
 const MAX_RESULT_BYTES: usize = 4 << 10;
@@ -61,6 +60,10 @@ pub(super) async fn describe(
         None => Vec::new(),
     };
     builder.add_unfinished(workflow, &failed_runs);
+    builder.operations.sort_by_key(|operation| operation.position);
+    related::add_callees(directory, &mut builder.operations).await?;
+    related::add_repaired_tries(endpoint, workflow, &mut builder.operations).await?;
+    let has_repaired_call = builder.operations.iter().any(|it| it.call.as_ref().is_some_and(|call| call.is_repaired));
 
     let mut line = line::describe(endpoint, workflow);
     if !viewer.sees_unmasked_errors {
@@ -80,8 +83,9 @@ pub(super) async fn describe(
         custom_status: builder.value(workflow.status.as_ref(), MAX_DOCUMENT_BYTES),
         called_by: builder.caller_of(workflow),
         receives: workflow.version.as_ref().map(|version| version.receives.clone()).unwrap_or_default(),
+        awaits: awaited_signals(workflow),
         kept_signals: workflow.kept_signals(),
-        remedies: remedies::list(&endpoint.name, workflow),
+        remedies: remedies::list(&endpoint.name, workflow, has_repaired_call),
         cancellations: std::mem::take(&mut builder.cancellations),
         timeline: builder.finish(),
         earlier: (first > 1).then_some(first),
@@ -285,7 +289,6 @@ impl TimelineBuilder<'_> {
 
     fn finish(mut self) -> Vec<WorkflowOperation> {
         let now = self.directory.now_at(self.endpoint);
-        self.operations.sort_by_key(|operation| operation.position);
         for operation in &mut self.operations {
             operation.duration_ms = millis(operation.ended_at.map_or(now, |at| at.0).since(operation.opened_at.0));
             if !self.viewer.sees_unmasked_errors {
@@ -310,15 +313,13 @@ impl TimelineBuilder<'_> {
 
     /// The body of a start message or a signal, without its envelope.
     fn payload(&self, stored: &StoredMessage, max_bytes: usize) -> Result<Option<Content>> {
-        let message = journal::decode(stored)?;
-        let body = if let Body::Data(body) = &message.body { Some(body.clone()) } else { None };
-        let payload = format::decode(&message, &self.endpoint.formats).payload.or(body);
-        Ok(payload.filter(|payload| !payload.is_empty()).map(|payload| self.mask.content(payload, max_bytes)))
+        let payload = journal::payload(self.endpoint, stored)?.filter(|_| self.viewer.sees_values);
+        Ok(payload.map(|payload| self.mask.content(payload, max_bytes)))
     }
 
     fn callee(&self, SentCall { id, entity, session, event_type, .. }: SentCall) -> CalledWorkflow {
         let endpoint = self.directory.reader_of(&entity).map(|it| it.name.clone()).filter(|it| self.viewer.can_see(it));
-        CalledWorkflow { entity, endpoint, session, event_type, message_id: id }
+        CalledWorkflow { entity, endpoint, session, event_type, message_id: id, status: None, is_repaired: false }
     }
 
     fn caller_of(&self, workflow: &Workflow) -> Option<WorkflowRef> {
@@ -326,6 +327,17 @@ impl TimelineBuilder<'_> {
         let endpoint = self.directory.reader_of(source).filter(|endpoint| self.viewer.can_see(&endpoint.name))?;
         Some(WorkflowRef { endpoint: endpoint.name.clone(), session: session.clone(), event_type: event_type.clone() })
     }
+}
+
+fn awaited_signals(workflow: &Workflow) -> Vec<EventType> {
+    let mut types = Vec::new();
+    for operation in workflow.current_operations() {
+        if let Wait::Receive { event_types, .. } = &operation.wait {
+            let new = Vec::from_iter(event_types.iter().filter(|it| !types.contains(*it)).cloned());
+            types.extend(new);
+        }
+    }
+    types
 }
 
 fn kind_of(name: &str) -> OperationKind {
@@ -380,17 +392,10 @@ fn mark_failed(operation: &mut WorkflowOperation, workflow: &Workflow, history: 
     operation.error =
         if let Phase::Failed(failure) = &workflow.phase { Some(failure.clone()) } else { workflow.failure.clone() };
     operation.event_id = line::failed_event(workflow);
-    let prefix = format!("{}: ", operation.name);
     for run in history {
-        let (Some(started_at), Some(error)) = (run.started_at, &run.error) else { continue };
-        let text = error.text.strip_prefix(&prefix).unwrap_or(&error.text);
-        operation.tries.push(view::StepTry {
-            number: operation.tries.last().map_or(1, |last| last.number + 1),
-            started_at: started_at.into(),
-            took_ms: millis(run.took.unwrap_or_default()),
-            event_id: run.event_id.clone(),
-            error: Some(format!("{}: {text}", error.kind)),
-        });
+        let number = operation.tries.last().map_or(1, |last| last.number + 1);
+        let failed = related::failed_try(&operation.name, run);
+        operation.tries.extend(failed.map(|failed| view::StepTry { number, ..failed }));
     }
 }
 

@@ -4,25 +4,19 @@
 //! can be refused before its resubmission runs. Neither is a failed handoff, whose run has committed, or an event that
 //! an operator has dealt with.
 
-use std::collections::BTreeSet;
-
-use sprag_api::{Cancellation, Result};
+use sprag_api::Result;
 use sprag_core::{
     call::Ticket,
     effect::HistoryKind,
-    ids::{EndpointName, EventId, HandlerName},
+    ids::{EndpointName, HandlerName},
     message::Message,
     outcome::{Outcome, kind},
-    seal::Seal,
     time::Timestamp,
     workflow::control::Control,
 };
-use sprag_endpoints::{
-    EndpointDirectory,
-    dead_letters::{DROP_VERB, DeadLetterQueue, DeadLetterSelection},
-};
-use sprag_store::query::{AuditFilter, EventFilter, EventRow, Page};
-use sprag_worker::{EndpointConfig, dead_letters};
+use sprag_endpoints::EndpointDirectory;
+use sprag_store::query::{EventFilter, EventRow, Page};
+use sprag_worker::EndpointConfig;
 
 use crate::record::StoredVersion;
 
@@ -89,52 +83,4 @@ async fn has_operator_acted(config: &EndpointConfig, row: &EventRow) -> Result<b
     let history = config.records.history(&config.name, &row.outcome.event_id).await?;
     let last = history.iter().rfind(|line| line.kind == HistoryKind::Action || line.outcome.is_some());
     Ok(last.is_some_and(|line| line.kind == HistoryKind::Action))
-}
-
-/// Removes the events whose dead letters an operator has dropped.
-pub(crate) async fn remove_dropped(
-    config: &EndpointConfig,
-    seal: &Seal,
-    version: &StoredVersion,
-    rows: &mut Vec<EventRow>,
-) -> Result<()> {
-    let endpoint = &config.name;
-    // Without a drop, a letter can also be missing because its queue forwards dead letters.
-    let drops = AuditFilter {
-        endpoint: Some(endpoint.clone()),
-        verb: Some(DROP_VERB.to_owned()),
-        since: version.canary_since,
-        ..AuditFilter::default()
-    };
-    if !config.store.audit(&drops, &Page { after: None, limit: 1 }).await?.items.is_empty() {
-        let remaining = events_with_letters(config, seal).await?;
-        let before = rows.len();
-        rows.retain(|row| {
-            row.outcome.outcome != Outcome::DeadLettered || remaining.items.contains(&row.outcome.event_id)
-        });
-        if !remaining.is_complete && rows.len() < before {
-            tracing::warn!(
-                %endpoint,
-                count = before - rows.len(),
-                limit = sprag_transport::SEARCH_LIMIT,
-                "dead-lettered events of a withdrawn version are not resubmitted, because the search for their dead \
-                 letters stopped at its limit; run `sprag dead-letters replay`"
-            );
-        }
-    }
-    Ok(())
-}
-
-/// The events that have a message in the endpoint's dead-letter queue.
-async fn events_with_letters(endpoint: &EndpointConfig, seal: &Seal) -> Result<DeadLetterSelection<EventId>> {
-    let cancellation = &Cancellation::default();
-    let queue = DeadLetterQueue { transport: &*endpoint.transport, entity: &endpoint.source, cancellation };
-    let mut numbers = queue.select(&[]).await?;
-    let mut items = BTreeSet::new();
-    while let Some(letters) = queue.next(&mut numbers.items).await? {
-        for letter in letters {
-            items.insert(dead_letters::identify(endpoint, seal, &letter).await?.event_id);
-        }
-    }
-    Ok(DeadLetterSelection { items, is_complete: numbers.is_complete })
 }

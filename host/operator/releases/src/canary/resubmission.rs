@@ -9,7 +9,6 @@ use sprag_api::{Actions, Caller, Error, EventAction, Result, shared::SharedState
 use sprag_core::{
     action::ActionKind,
     ids::{EndpointName, EventType, HandlerName},
-    seal::Seal,
     time::Timestamp,
 };
 use sprag_endpoints::{AuditWriter, EndpointDirectory};
@@ -44,7 +43,6 @@ pub(crate) struct Resubmitter {
     pub(crate) state: SharedState,
     pub(crate) status: Arc<StatusBoard>,
     pub(crate) directory: EndpointDirectory,
-    pub(crate) seal: Seal,
     pub(crate) audit: AuditWriter,
     pub(crate) unchecked: UncheckedChanges,
     pub(crate) errors: Arc<StepErrors>,
@@ -87,10 +85,8 @@ impl Resubmitter {
             }
             let after = self.registry.event_types(&endpoint);
             let caller = automatic(format!("it failed on version {number} of {name}, which was withdrawn"));
-            let CanaryFailures { mut messages, calls } =
-                failures::find(&self.directory, &endpoint, name, version).await?;
+            let CanaryFailures { messages, calls } = failures::find(&self.directory, &endpoint, name, version).await?;
             let config = self.directory.endpoint(&endpoint)?;
-            failures::remove_dropped(config, &self.seal, version, &mut messages).await?;
             let messages = workflows::remove_unrepairable(config, &*self.router, messages).await?;
             let handled = self.types_after_withdrawal(&id, &after).await?;
             resubmit(actions, messages, version, &handled, &caller).await?;

@@ -177,13 +177,7 @@ impl HandlerFile<'_> {
         let serves = self.what_serves();
         let canary = choice.trial.filter(|trial| !trial.is_shadow);
         if self.serving == Some(digest) {
-            return canary.map(|canary| {
-                format!(
-                    "{file} is not served to all sessions, because version {} is a canary for {} of them; to end the \
-                     trial, run `sprag promote {name}` or `sprag rollback {name}`",
-                    canary.version, canary.percent
-                )
-            });
+            return None;
         }
         let cause = match choice.file? {
             FileRole::Candidate(trial) => {

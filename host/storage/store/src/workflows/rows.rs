@@ -45,7 +45,8 @@ pub fn current_waits(workflow: &Workflow) -> Vec<(WaitName, Timestamp)> {
             Wait::Receive { event_types, .. } => event_types.clone(),
             _ => Vec::new(),
         };
-        waits.push((WaitName { name: operation.name.clone(), signals }, operation.opened_at));
+        let since = if workflow.failure.is_some() { workflow.status_since } else { operation.opened_at };
+        waits.push((WaitName { name: operation.name.clone(), signals }, since));
     }
     waits.sort_by_key(|(_, opened_at)| *opened_at);
     waits

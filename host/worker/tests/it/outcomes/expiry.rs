@@ -94,7 +94,7 @@ async fn an_expired_copy_does_not_end_a_retry_or_a_handoff(bench: Bench) {
 }
 
 async fn a_resolved_dead_letter_is_not_replayed_after_its_ids_have_expired(bench: Bench) {
-    let setup = Setup { inbox: false, ..Setup::default() };
+    let setup = Setup { inbox: false, sessions: false, ..Setup::default() };
     let world = start(bench, setup.clone(), |_, number| {
         ready(if number == 1 { End::DeadLetter { reason: "refused".into(), text: String::new() } } else { End::Done })
     })
@@ -105,11 +105,18 @@ async fn a_resolved_dead_letter_is_not_replayed_after_its_ids_have_expired(bench
     tokio::time::sleep(2 * age).await;
     world.act_and_wait(ActionKind::Resubmit, "E1").await;
     world.until_outcome("E1", Outcome::Completed).await;
+    // The resubmission has removed its dead letter. One remains if that removal fails.
+    world.stop().await;
+    world.send(vec![message(&setup, "E1")]).await;
+    let copy = world.transport.receive(&SOURCE.into(), 1, HANG_GUARD).await.unwrap().remove(0);
+    let refused = Settlement::DeadLetter { reason: "refused".into(), description: String::new() };
+    world.transport.settle(&SOURCE.into(), copy.lock, refused).await.unwrap();
     let keep = Retention { now: world.store.now().await.unwrap(), bodies: age, outcomes: age, audit: age };
     while world.store.purge_tracking(&keep, 100).await.unwrap() > 0 {}
 
     let refusal = world.replay().await.unwrap_err().to_string();
     assert!(refusal.contains("has been resubmitted and is completed"), "{refusal}");
+    world.go().await;
     world.until_idle().await;
     assert_eq!(effects(&world, "E1").await, [2]);
     world.end().await;

@@ -45,8 +45,7 @@ async fn a_resubmitted_dead_letter_gets_all_its_retries(bench: Bench) {
         world.until_outcome("E1", Outcome::Completed).await;
         assert_answer(&mut call, "run 4").await;
 
-        // The first message is still among the dead letters.
-        assert_eq!(world.replay().await.expect("it goes back"), 1);
+        assert_eq!(world.replay().await.expect("the request is valid"), 0, "the dead letter is removed");
         world.until_idle().await;
         assert_eq!(effects(&world, "E1").await, [4]);
         assert_eq!(world.script.attempts("E1"), [1, 2, 3, 4]);

@@ -96,7 +96,7 @@ async fn act(
     }
     let status = Some(WorkflowStatus::Failed);
     let filter = WorkflowFilter { session: Some(id.into()), status, ..WorkflowFilter::default() };
-    let selection = WorkflowSelection { filter, reason: Some("planned".to_owned()), confirm: true };
+    let selection = WorkflowSelection { filter, reason: Some("planned".to_owned()), confirm: true, previewed: None };
     let cancels = session.case.remedy == Remedy::Cancel;
     let (name, action) = if final_failure.is_some_and(|workflow| !cancels || workflow.cancellation.is_some()) {
         session.record.lock().is_forced = true;

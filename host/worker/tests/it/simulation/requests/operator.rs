@@ -189,7 +189,8 @@ async fn request(
         Action::CompleteHandoff => ActionKind::HandoffComplete,
         Action::FailHandoff => ActionKind::HandoffFail,
         Action::Replay => {
-            let replay = ReplayDeadLetters { entity, sequence_numbers: numbers, all: false, reason: None };
+            let replay =
+                ReplayDeadLetters { entity, sequence_numbers: numbers, all: false, ..crate::world::all_dead_letters() };
             return operations.dead_letters.replay_dead_letters(replay, &caller).await.map(|_| None);
         }
         Action::Cancel => {
@@ -197,7 +198,7 @@ async fn request(
             return operations.scheduled.cancel_scheduled(cancel, &caller).await.map(|_| None);
         }
         Action::SkipSession => {
-            let skip = SkipSession { endpoint: None, reason: "planned".to_owned(), dry_run: false };
+            let skip = SkipSession { endpoint: None, reason: "planned".to_owned(), dry_run: false, previewed: None };
             return operations.sessions.skip_session(&session.into(), skip, &caller).await.map(|_| None);
         }
     };

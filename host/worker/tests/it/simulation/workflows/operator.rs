@@ -61,8 +61,12 @@ pub(super) async fn resolve(scenario: &Workflows, cluster: &Cluster) {
 
 /// A retry races the resubmissions above, and the wakes of the steps that it hastens.
 async fn act_on_workflows(scenario: &Workflows, cluster: &Cluster) {
-    let mut selection =
-        WorkflowSelection { filter: WorkflowFilter::default(), reason: Some("planned".to_owned()), confirm: true };
+    let mut selection = WorkflowSelection {
+        filter: WorkflowFilter::default(),
+        reason: Some("planned".to_owned()),
+        confirm: true,
+        previewed: None,
+    };
     let (name, action) = if one_in(3) {
         selection.filter.event_type = Some(SHIPMENT.into());
         (GROUP_CANCELLATION, WorkflowAction::Cancel(CancelWorkflows { force: false, selection }))
@@ -105,7 +109,7 @@ async fn request(host: &Host, action: Action, event: &str, session: &SessionId) 
         Action::Resubmit => ActionKind::Resubmit,
         Action::Skip => ActionKind::Skip,
         Action::SkipSession => {
-            let skip = SkipSession { endpoint: None, reason: "planned".to_owned(), dry_run: false };
+            let skip = SkipSession { endpoint: None, reason: "planned".to_owned(), dry_run: false, previewed: None };
             return host.operations.sessions.skip_session(session, skip, &caller).await.map(drop);
         }
     };
