@@ -19,6 +19,10 @@ const cancellation = /** @type {HTMLFormElement} */ (element("cancellation"));
 
 // The id changes only once an order is stored, so that trying again after an error cannot place a second one.
 let nextOrderId = crypto.randomUUID();
+/** An order that may be stored although its response was lost. @type {object | undefined} */
+let unconfirmedOrder;
+/** The order that this page has placed last. It has no status until its workflow starts. @type {string | undefined} */
+let placedOrderId;
 /** @type {EventSource | undefined} */
 let events;
 
@@ -32,30 +36,38 @@ function currentOrderId() {
 }
 
 /**
- * Disables `controls`, and enables them again if the request fails. Returns whether it succeeded.
+ * Disables `controls`, and enables them again if the request fails.
  * @param {HTMLElement} controls @param {string} path @param {object} body
+ * @returns {Promise<"stored" | "refused" | "unknown">}
  */
 async function submit(controls, path, body) {
   controls.inert = true;
   element("error").textContent = "";
+  let isRefused = false;
   try {
     const headers = { "content-type": "application/json" };
     const response = await fetch(path, { method: "POST", headers, body: JSON.stringify(body) });
+    isRefused = response.status < 500;
     if (!response.ok) throw new Error((await response.json()).error);
-    return true;
+    return "stored";
   } catch (error) {
     element("error").textContent = /** @type {Error} */ (error).message;
     controls.inert = false;
-    return false;
+    return isRefused ? "refused" : "unknown";
   }
 }
 
 async function place() {
   const fields = new FormData(checkout);
   const items = fields.getAll("item").filter((item) => String(item).trim());
-  const order = { items, card: fields.get("card"), country: fields.get("country") };
-  if (await submit(checkout, `/orders/${nextOrderId}/place`, order)) {
-    location.hash = nextOrderId;
+  const order = unconfirmedOrder ?? { items, card: fields.get("card"), country: fields.get("country") };
+  const result = await submit(checkout, `/orders/${nextOrderId}/place`, order);
+  // Another basket under the same id would be ignored if the first one was stored.
+  unconfirmedOrder = result === "unknown" ? order : undefined;
+  element("unconfirmed").hidden = !unconfirmedOrder;
+  for (const field of checkout.querySelectorAll("input, select")) field.toggleAttribute("disabled", !!unconfirmedOrder);
+  if (result === "stored") {
+    location.hash = placedOrderId = nextOrderId;
     nextOrderId = crypto.randomUUID();
   }
 }
@@ -73,6 +85,10 @@ function cancel() {
 /** @param {OrderView} order */
 function describe({ phase, stage = "", reason }) {
   if (phase === "cancelled") return "Cancelled.";
+  if (phase === "stopped") return "The shop has stopped this order. Please contact us about any payment.";
+  if (phase === "unknown" && currentOrderId() !== placedOrderId) {
+    return "We have no order with this id. An order that was just placed appears here once it starts.";
+  }
   if (phase === "failed") return "The order is delayed by a problem on our side.";
   if (reason) return `Not completed: ${reason}`;
   return STAGE_TEXTS[stage] ?? "Waiting for the order…";
@@ -111,7 +127,7 @@ function follow(id) {
     element("offline").hidden = true;
     render(order);
     // A failed order continues after its repair.
-    if (order.phase === "completed" || order.phase === "cancelled") source.close();
+    if (["completed", "cancelled", "stopped"].includes(order.phase)) source.close();
   });
   source.addEventListener("error", () => (element("offline").hidden = false));
   return source;
@@ -128,7 +144,7 @@ function showPage() {
   checkout.hidden = id !== undefined;
   if (id === undefined) return;
   element("order-id").textContent = id;
-  render({ phase: undefined, stage: undefined, missing: [], tracking: [], reason: undefined });
+  render({ phase: "loading", stage: undefined, missing: [], tracking: [], reason: undefined });
   element("order-title").focus();
   events = follow(id);
 }

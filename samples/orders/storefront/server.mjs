@@ -14,6 +14,7 @@ import { RequestError, readCancellation, readDecision, readOrder } from "./reque
  * @typedef {object} Progress The reply to `OrderStatus`.
  * @property {"running" | "completed" | "cancelled" | "failed"} phase
  * @property {{ stage: string, missing?: string[] }} [status]
+ * @property {{ kind: string }} [error]
  * @property {{ tracking?: string[], kind?: string, reason?: string }} [output]
  *
  * @typedef {ReturnType<typeof toView>} OrderView
@@ -72,7 +73,8 @@ async function follow(id, response) {
 /** Omits a failed workflow's error, which is for operators. @param {Progress | null} progress */
 function toView(progress) {
   return {
-    phase: progress?.phase,
+    // An operator has ended a skipped workflow, so it will not be repaired.
+    phase: progress?.error?.kind === "skipped" ? "stopped" : (progress?.phase ?? "unknown"),
     stage: progress?.status?.stage,
     missing: progress?.status?.missing ?? [],
     tracking: progress?.output?.tracking ?? [],
