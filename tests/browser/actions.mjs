@@ -44,7 +44,7 @@ export function actions(world) {
     await host.outcome("r2", "deferred");
     const page = await event(world, "r1");
     const keys = [];
-    page.on("request", (request) => { if (request.method() === "POST") keys.push(request.headers()["idempotency-key"]); });
+    page.on("request", (request) => { if (request.url().endsWith("/resubmit")) keys.push(request.headers()["idempotency-key"]); });
     await press(page, "Resubmit");
     await confirm(page, "Resubmit", { reason: "" });
     await page.getByRole("dialog").getByText("Reason is required").waitFor();
@@ -53,7 +53,7 @@ export function actions(world) {
     await page.locator("dialog").waitFor({ state: "detached" });
     await press(page, "Resubmit");
     await confirm(page, "Resubmit", { reason: "mended it" });
-    await toast(page, "resubmit");
+    await toast(page, "Resubmit: completed");
     await page.locator("main .facts").getByText("completed").waitFor();
     await host.outcome("r1", "completed");
     await host.outcome("r2", "completed");
@@ -117,13 +117,12 @@ export function actions(world) {
     const page = await event(world, "d1");
     await press(page, "Copy to endpoint");
     await confirm(page, "Send a copy", { Endpoint: "other" });
-    await toast(page, "A copy was sent");
+    await toast(page, "Copy to endpoint: failed");
     const copy = await until("the copy has run there", async () => (await host.get("events?endpoint=other&outcome=failed")).items.find((it) => it.session === "dora"));
     await host.outcome("d1", "failed");
     await go(page, host, `events/${copy.event_id}?endpoint=other`);
-    await page.getByText("Caused by").waitFor();
-    await page.locator("main").getByRole("link", { name: "d1", exact: true }).first().click();
-    await loaded(page, /events\?id=d1/);
+    await page.locator("main .facts").getByRole("link", { name: "work", exact: true }).click();
+    await loaded(page, /events\/d1\?endpoint=work/);
     await close(page);
   });
 
@@ -161,6 +160,7 @@ export function actions(world) {
     await page.getByRole("button", { name: "Import…" }).click();
     await page.getByRole("dialog").getByLabel("File").setInputFiles(path);
     await page.getByRole("dialog").getByRole("button", { name: "Send" }).click();
+    await toast(page, "Import: completed");
     const link = page.locator("#notes .toast").getByRole("link");
     const id = await link.locator("code").getAttribute("title");
     await host.outcome(id, "completed");
@@ -217,7 +217,6 @@ export function actions(world) {
     await first.getByText(`Action ${id} is open`).waitFor();
     assert.deepEqual(await offered(first), ["Copy to endpoint", "Export"]);
     await host.post("endpoints/work/resume", {});
-    await toast(first, "skip:");
     await first.locator("main .facts").getByText("skipped", { exact: true }).first().waitFor();
     await second.locator("main .facts").getByText("completed", { exact: true }).first().waitFor();
     await close(first);
@@ -306,8 +305,7 @@ export function actions(world) {
     assert.equal((await host.get("events/s2?endpoint=work")).outcome, "deferred", "the dry run changes nothing");
     await confirm(page, "Skip 3 messages", { reason: "customer is gone" });
     for (const id of ["s1", "s2", "s3"]) await host.outcome(id, "skipped");
-    await toast(page, "Skipping sven");
-    await toast(page, "skip-session:");
+    await toast(page, "Skip the session sven: completed");
     await close(page);
   });
 
@@ -322,11 +320,10 @@ export function actions(world) {
     const page = await tab(browser, host);
     await go(page, host, "groups");
     await page.locator("tbody tr", { hasText: "Grouped" }).getByRole("button", { name: /^Resubmit/ }).click();
-    await page.getByRole("dialog").getByText("A dry run found 3 events").waitFor();
+    await page.getByRole("dialog").getByText("Resubmit 3 events?").waitFor();
     for (const id of ids) assert.equal((await host.get(`events/${id}?endpoint=work`)).outcome, "failed", "the dry run changes nothing");
     await confirm(page, "Resubmit 3 events", { reason: "mended" });
-    await toast(page, "3 of 3 accepted");
-    await toast(page, "3 applied");
+    await toast(page, "Resubmit 3 events: 3 completed");
     for (const id of ids) await host.outcome(id, "completed");
     await page.locator("tbody tr", { hasText: "Hopeless" }).getByRole("button", { name: /^Skip/ }).click();
     await confirm(page, "Skip 3 events", { reason: "hopeless" });
@@ -360,7 +357,7 @@ export function actions(world) {
     await page.keyboard.press("Escape");
     await page.getByRole("button", { name: "Cancel t1" }).click();
     await confirm(page, "Cancel message", { reason: null });
-    await toast(page, "Cancelled: 1 message");
+    await toast(page, "The message is cancelled.");
     await page.getByRole("button", { name: "Cancel t1" }).waitFor({ state: "detached" });
     assert.equal((await host.get("scheduled")).items.some((it) => it.event_id === "t1"), false);
     await close(page);
@@ -379,25 +376,26 @@ export function actions(world) {
     await page.getByRole("dialog").locator("pre").getByText("no such form").waitFor();
     await page.keyboard.press("Escape");
     await page.getByRole("button", { name: "Drop l2" }).click();
-    await confirm(page, "Drop", { reason: "a copy of another" });
-    await toast(page, "Dropped: 1 message");
+    await confirm(page, "Drop 1 dead letter", { reason: "a copy of another" });
+    await toast(page, "Drop 1 dead letter: completed");
     assert.deepEqual((await host.get("dead-letters")).items.map((it) => it.event_id).toSorted(), ["l1", "l3"]);
     await page.getByRole("button", { name: "Replay l1" }).click();
-    await page.getByRole("dialog").getByText("it runs again").waitFor();
-    await confirm(page, "Replay", { reason: null });
-    await toast(page, "Replayed: 1 message");
+    await page.getByRole("dialog").getByText("runs again").waitFor();
+    await confirm(page, "Replay 1 dead letter", { reason: null });
+    await toast(page, "Replay 1 dead letter: failed again");
     const runs = async () => (await host.get("events/l1?endpoint=jobs")).history.filter((it) => it.kind === "run").length;
     await until("it has run again, as the dialog said", async () => await runs() === 2);
     await until("the audit has it", async () => (await host.get("audit")).items.some((it) => it.verb.includes("replay") && it.count === 1));
-    // One whose event has an open action stays.
+    // Another operator's resubmission takes a letter away while the dialog is open.
     await until("it is dead again", async () => (await host.get("dead-letters")).items.length === 2);
     const paused = await host.post("endpoints/jobs/pause", { reason: "so that the action stays open" });
     assert.equal(paused.status, 200, JSON.stringify(paused));
+    await page.getByRole("button", { name: "Replay matching in jobs…" }).click();
+    await page.getByText("Replay 2 dead letters?").waitFor();
     const open = await host.post("events/l3/resubmit", { endpoint: "jobs" });
     assert.equal(open.status, 202, JSON.stringify(open));
-    await page.getByRole("button", { name: /^Replay all of jobs/ }).click();
-    await confirm(page, "Replay", { reason: null });
-    await toast(page, "Not replayed: 1 message");
+    await confirm(page, "Replay 2 dead letters", { reason: null });
+    await toast(page, "Replay 2 dead letters: 1 refused, 1 still open");
     await host.post("endpoints/jobs/resume", {});
     await close(page);
   });
@@ -443,7 +441,7 @@ export function actions(world) {
     const { host, browser } = world;
     const page = await tab(browser, host);
     const real = await host.get("endpoints");
-    const states = { work: ["circuit-open", "the circuit is open: 5 of 10 runs failed"], other: ["paused", "handler ledger is missing"] };
+    const states = { work: ["circuit-open", "the circuit is open: 5 of 10 runs failed"], other: ["waiting", "handler ledger is missing"] };
     await page.route("**/api/endpoints", (route) => route.fulfill({ json: { ...real, items: real.items.map((it) => (states[it.endpoint] ? { ...it, state: states[it.endpoint][0], reasons: [states[it.endpoint][1]] } : it)) } }));
     const asked = [];
     await page.route("**/api/endpoints/work/*", (route) => { asked.push(new URL(route.request().url()).pathname); return route.fulfill({ json: { ...real.items[0], state: "running", reasons: [], audit_error: null } }); });

@@ -28,6 +28,9 @@ export function call(world) {
     assert.equal(await answer.getByLabel("Reply").textContent(), "<img src=x>");
     assert.equal(await answer.getByRole("link").getAttribute("href"), "#/events/form%2F2?endpoint=jobs");
 
+    await submit("Call", reply("another body"), "form/2");
+    await page.getByText("That request had another body, and yours was ignored.").waitFor();
+
     await page.getByLabel("Mode").selectOption("query");
     await submit("Query", reply("read"));
     await answer.getByText("read", { exact: true }).waitFor();

@@ -87,14 +87,21 @@ export class Host {
     return this;
   }
 
-  async stop() {
+  async stop({ keepFolder = false } = {}) {
     if (!this.process) return null;
     this.process.kill("SIGTERM");
     const guard = setTimeout(() => this.process.kill("SIGKILL"), PATIENCE);
     const code = await this.ended;
     clearTimeout(guard);
-    rmSync(this.folder, { recursive: true, force: true });
+    if (!keepFolder) rmSync(this.folder, { recursive: true, force: true });
     return code;
+  }
+
+  // Returns the secret of a new named token.
+  createToken(name, role, ...options) {
+    const created = this.sprag("token", "create", name, "--role", role, ...options);
+    if (created.code !== 0) throw new Error(created.stderr);
+    return created.stdout.trim();
   }
 
   sprag(...args) {

@@ -86,12 +86,13 @@ export function orders(world) {
     await page.getByRole("button", { name: "Retry the workflow…" }).click();
     await page.getByRole("list", { name: "Included" }).getByText(parcel).waitFor();
     await confirm(page, "Retry 1 workflow", { reason: "the carrier has recovered" });
-    await toast(page, "Requested a retry of 1 workflow.");
+    await toast(page, "Retry 1 workflow: still open");
     assert.equal(await status.textContent(), "Booking the shipment…");
     await carrier("recover");
     assert.equal((await host.post("endpoints/orders/resume", {})).status, 200);
 
     await status.getByText("Shipped.").waitFor();
+    await toast(page, "Retry 1 workflow: completed");
     assert.equal(await storefront.locator("#tracking").innerText(), `track-${parcel}`);
     assert.deepEqual(orderRequests, ["place", "events"], "one stream follows the order, without polling");
     await until("the retry is audited", async () =>
@@ -104,5 +105,37 @@ export function orders(world) {
     assert.match(await step.innerText(), /step book parcel.*track-.*completed\s+\d+ tries/s);
     await close(page);
     await close(storefront);
+  });
+
+  test("order sample: the storefront says what became of a lost, a stopped and an unknown order", async (t) => {
+    const { host, stop } = await startOrderSample();
+    t.after(stop);
+    const environment = storefrontEnvironment(host, "ORDERS_TOKEN");
+    const backend = await startServer(join(sample, "storefront/server.mjs"), environment);
+    t.after(() => backend.stop());
+    const page = await tab(world.browser, host, { token: null });
+    const status = page.getByRole("status", { name: "Order status" });
+    await page.goto(`${backend.address}/#00000000-0000-4000-8000-000000000000`);
+    await status.getByText("We have no order with this id").waitFor();
+
+    await page.getByRole("link", { name: "Place another order" }).click();
+    await page.getByLabel("Piano").check();
+    const loseResponse = (route) => route.fetch().then(() => route.abort());
+    await page.route("**/place", loseResponse, { times: 1 });
+    await page.getByRole("button", { name: "Place order" }).click();
+    await page.getByText("We do not know whether this order was placed").waitFor();
+    assert.ok(await page.getByLabel("Lamp", { exact: false }).first().isDisabled());
+    await page.getByRole("button", { name: "Place order" }).click();
+    await status.getByText("Some items are not in stock").waitFor();
+    assert.equal((await host.get("workflows/counts?type=PlaceOrder")).total, 1);
+
+    // The function does not expect this decision, and fails.
+    const order = await page.locator("#order-id").textContent();
+    await host.send("orders", { session: order, type: "CustomerDecided", body: "null" });
+    await status.getByText("The order is delayed").waitFor();
+    const cancelled = host.sprag("workflows", "cancel", "--session", order, "--force", "--reason", "test", "--yes");
+    assert.equal(cancelled.code, 0, cancelled.stderr);
+    await status.getByText("The shop has stopped this order").waitFor();
+    await close(page);
   });
 }

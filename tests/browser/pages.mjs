@@ -98,7 +98,7 @@ export function pages(world) {
       await go(page, host, path);
       for (const text of texts) await page.locator("main :not(option)").getByText(text).filter({ visible: true }).first().waitFor();
     };
-    await shows("overview", "The last hour", "work", "ledger", "conformance", "Ready");
+    await shows("overview", "Throughput since", "work", "ledger", "conformance", "Ready");
     const chart = page.getByRole("img", { name: /In the last 60 minutes: .* completed, .* failed/ });
     await chart.waitFor();
     await page.locator(".tile", { hasText: "Sessions blocked" }).getByText("1", { exact: true }).waitFor();
@@ -303,7 +303,7 @@ export function pages(world) {
     await host.send("work", message("fresh", "fresh", "never"));
     await host.outcome("fresh", "failed");
     await page.locator(".tile", { hasText: "Failures open" }).getByText(String(before + 1), { exact: true }).waitFor();
-    assert.equal(await page.evaluate(() => document.activeElement.getAttribute("href")), "#/groups");
+    assert.equal(await page.evaluate(() => document.activeElement.getAttribute("href")), "#/groups?outcome=failed%2Cunsupported");
     await close(page);
   });
 
@@ -359,7 +359,7 @@ export function pages(world) {
     await page.locator("tbody tr").first().waitFor();
     await page.getByRole("link", { name: "Overview" }).click();
     await loaded(page, /overview/);
-    await page.locator("tbody tr", { hasText: "from" }).or(page.locator("tbody tr", { hasText: "work" })).first().getByRole("img", { name: /In the last hour: \d+ completed/ }).waitFor();
+    await page.locator("tbody tr", { hasText: "from" }).or(page.locator("tbody tr", { hasText: "work" })).first().getByRole("img", { name: /In the last \d+ minutes?: \d+ completed/ }).waitFor();
     await close(page);
   });
 

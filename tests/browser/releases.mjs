@@ -67,9 +67,8 @@ export function releases(world) {
     const timer = host.sprag("send", "work", "--type", "Reminder", "--at", "1d");
     assert.equal(timer.code, 0, timer.stderr);
     await page.getByRole("button", { name: "Roll back to 1" }).press("Enter");
-    await confirm(page, "Roll back", { reason: "wrong totals" });
     await page.getByRole("dialog").getByText("Reminder").waitFor();
-    await confirm(page, "Roll back anyway", { reason: null });
+    await confirm(page, "Roll back anyway", { reason: "wrong totals" });
     await toast(page, "pay: version 1 is live");
     const audit = (await host.get("audit")).items;
     assert.equal(audit.find((entry) => entry.verb === "rollback").reason, "wrong totals");

@@ -107,13 +107,13 @@ export function repair(world) {
     const progressShown = await holdJob(page, { done: 35, total: 70 }, "35 of 70 events");
     await confirm(page, "Resubmit 70 events");
     await progressShown();
-    await toast(page, "70 applied");
+    await toast(page, "70 failed again");
     await page
       .locator("tr", { has: page.getByText("New", { exact: true }) })
       .getByRole("button", { name: "Skip group" })
       .click();
     await confirm(page, "Skip 69 events");
-    await toast(page, "69 applied");
+    await toast(page, "69 completed");
     await go(page, host, "overview");
     await page.getByText("the engine is nearly full").waitFor();
     await page.getByRole("button", { name: "Free space" }).click();

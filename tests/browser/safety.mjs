@@ -83,6 +83,41 @@ export function safety(world) {
     await page.context().close();
   });
 
+  test("a bad link or token names its own fault, and does not sign a tab out", async () => {
+    const { host, browser } = world;
+    const page = await tab(browser, host, { token: null });
+    await page.goto(`${host.address}/#ticket=abc%`);
+    await page.getByText("This link was already used").waitFor();
+    await page.getByLabel("Token").fill("sprag_…");
+    await page.keyboard.press("Enter");
+    await page.getByText("a character that no token has").waitFor();
+    await page.getByLabel("Token").fill(host.token);
+    await page.keyboard.press("Enter");
+    await page.getByRole("heading", { name: "Overview" }).waitFor();
+    await page.goto(`${host.address}/#ticket=used`);
+    await page.locator("#notes").getByText("This link was already used").waitFor();
+    await go(page, host, "events");
+    await page.getByRole("button", { name: "Sign out" }).click();
+    await page.getByLabel("Token").waitFor();
+    await page.goBack();
+    assert.equal(await page.getByRole("alert").count(), 0);
+    await close(page);
+  });
+
+  test("the ids `.` and `..` can be opened", async () => {
+    const { host, browser } = world;
+    await host.send("other", { id: "..", session: ".", type: "Work", body: "never" });
+    await host.outcome('".."', "failed", "other");
+    const page = await tab(browser, host);
+    await go(page, host, "sessions?session=.");
+    await page.getByRole("link", { name: "..", exact: true }).click();
+    await page.getByRole("heading", { level: 1, name: "Work · ." }).waitFor();
+    await page.locator("main .facts").getByRole("link", { name: ".", exact: true }).click();
+    await page.getByRole("heading", { level: 1, name: "Session .", exact: true }).waitFor();
+    await page.getByRole("region", { name: "Waiting for" }).waitFor();
+    await close(page);
+  });
+
   test("a token that is over leads to the sign-in page and is forgotten", async () => {
     const { host, browser } = world;
     const page = await tab(browser, host);
@@ -96,7 +131,7 @@ export function safety(world) {
   });
 
   // What the host says is made up here, so that it is tested on hosts with one token too.
-  test("403 says which role is needed; a reader is not offered what it may not do", async () => {
+  test("403 shows the host's reason; a reader is not offered what it may not do", async () => {
     const { host, browser } = world;
     await host.send("work", { id: "q1", session: "quinn", type: "Work", body: "never" });
     await host.outcome("q1", "failed");
@@ -108,12 +143,11 @@ export function safety(world) {
     await page.getByRole("button", { name: "Skip" }).click();
     await page.getByRole("dialog").getByLabel("Reason").fill("no right");
     await page.getByRole("dialog").getByRole("button", { name: "Skip" }).click();
-    await page.getByRole("dialog").getByText("Your role does not allow this").waitFor();
-    await page.getByRole("dialog").getByText(/requires the operator or owner role/).waitFor();
+    await page.getByRole("dialog").getByText("not for you", { exact: true }).waitFor();
     me.role = "reader";
     await page.reload();
     await page.getByText("actions require the operator role").waitFor();
-    assert.deepEqual(await page.getByRole("group", { name: "Actions" }).getByRole("button", { disabled: false }).allInnerTexts(), ["Export"]);
+    assert.deepEqual(await page.getByRole("group", { name: "Actions" }).getByRole("button", { disabled: false }).allInnerTexts(), []);
     await close(page);
   });
 
@@ -125,7 +159,8 @@ export function safety(world) {
     const page = await tab(browser, host, { token });
     await go(page, host, "events/q1?endpoint=work");
     await page.getByText("actions require the operator role").waitFor();
-    assert.deepEqual(await page.getByRole("group", { name: "Actions" }).getByRole("button", { disabled: false }).allInnerTexts(), ["Export"]);
+    assert.deepEqual(await page.getByRole("group", { name: "Actions" }).getByRole("button", { disabled: false }).allInnerTexts(), []);
+    await page.getByText("the headers' values require the operator role").waitFor();
     // The host itself refuses, whatever a page offers.
     const answer = await fetch(`${host.address}/api/events/q1/skip`, { method: "POST", body: "{\"reason\":\"no\"}", headers: { authorization: `Bearer ${token}`, "content-type": "application/json" } });
     assert.equal(answer.status, 403);

@@ -47,6 +47,13 @@ export function schedules(world) {
     await page.getByRole("dialog").getByRole("button", { name: "Pause" }).click();
     await row.getByText("<i>stocktaking</i>").waitFor();
     await row.getByRole("button", { name: "Resume leap-day" }).press("Enter");
+    await host.post("schedules/leap-day/resume", {});
+    await host.post("schedules/leap-day/pause", { reason: "a colleague's" });
+    await page.getByRole("dialog").getByRole("button", { name: "Resume" }).click();
+    await page.getByRole("dialog").getByText("has paused it again").waitFor();
+    await page.keyboard.press("Escape");
+    await row.getByText("a colleague's").waitFor();
+    await row.getByRole("button", { name: "Resume leap-day" }).press("Enter");
     await page.getByRole("dialog").getByRole("button", { name: "Resume" }).click();
     await row.getByText("-02-29 02:30:00").waitFor();
     await row.getByRole("button", { name: "Trigger leap-day" }).press("Enter");

@@ -25,7 +25,7 @@ export function state(world) {
     await confirm(page, "Save", { Value: "stale" });
     await page.getByRole("alert").getByText("nothing was changed").waitFor();
     assert.equal((await stored()).value, "newer");
-    await click("Cancel");
+    await click("Close");
 
     await click(`Edit ${key}`);
     await confirm(page, "Save", { Value: "/wA=", Encoding: "base64" });

@@ -6,7 +6,7 @@ import { close, confirm, toast } from "./actions.mjs";
 import { Host, QUICK_REFRESH, go, loaded, tab, test, until } from "./host.mjs";
 import { LISTENERS } from "./samples.mjs";
 
-const CONFIG = `${LISTENERS}
+export const WORKFLOW_CONFIG = `${LISTENERS}
 [[endpoint]]
 name = "work"
 handlers = ["script"]
@@ -35,7 +35,7 @@ const script = (session, body, type = "Script") => ({ session, type, body });
 const awaitGo = (session) => script(session, { receive: ["Go"] });
 const column = (scope, title) => scope.locator(`td[data-title="${title}"]`).allInnerTexts();
 
-function reached(host, filter, count) {
+export function reached(host, filter, count) {
   const path = `workflows/counts?${new URLSearchParams(filter)}`;
   return until(`${count} workflows match ${path}`, async () => (await host.get(path)).total === count);
 }
@@ -69,7 +69,7 @@ async function populate(host) {
 export function workflows(world) {
   test("sessions and workflows", async (t) => {
     const handlers = { script: "guests/out/workflows-rust.wasm", conformance: "guests/out/conformance-rust.wasm" };
-    const host = new Host(CONFIG, handlers);
+    const host = new Host(WORKFLOW_CONFIG, handlers);
     t.after(() => host.stop());
     await host.start();
     await populate(host);
@@ -189,7 +189,7 @@ export function workflows(world) {
       await host.send("work", awaitGo("late"));
       await reached(host, { waiting_for: "Go" }, 4);
       await confirm(page, "Signal 3 workflows");
-      await toast(page, "Sent the signal to 3 workflows.");
+      await toast(page, "Signal 3 workflows: 3 completed");
       await reached(host, { waiting_for: "Go" }, 1);
       assert.equal((await host.get("workflows/detail?session=a")).output.text, '"approved"');
     });
@@ -202,7 +202,7 @@ export function workflows(world) {
       await confirm(page, "Cancel 1 workflow", { reason: null });
       await page.getByText("Reason is required for the audit log.").waitFor();
       await confirm(page, "Cancel 1 workflow", { reason: "ordered twice" });
-      await toast(page, "Requested the cancellation of 1 workflow.");
+      await toast(page, "Cancel 1 workflow: completed");
       await reached(host, { session: "late", status: "cancelled" }, 1);
       await go(page, host, "audit");
       assert.match(await page.getByRole("row", { name: /ordered twice/ }).innerText(), /cancel/);
@@ -232,8 +232,46 @@ export function workflows(world) {
       await go(page, host, `events/${wake}`);
       assert.match(await notice.getByRole("link").getAttribute("href"), /second-approval/);
       await notice.getByRole("button", { name: "Correct the signal…" }).click();
+      assert.equal(await page.getByRole("dialog").getByLabel("Body").inputValue(), "{}");
+      await confirm(page, "Correct the signal", { Body: '{"still":"wrong"}' });
+      await toast(page, "Correct the signal: failed again");
+
+      await go(page, host, "events/second-approval");
+      assert.equal(await page.getByRole("button", { name: /^Run/ }).count(), 0);
+      await notice.getByRole("button", { name: "Correct the signal…" }).click();
+      assert.equal(await page.getByRole("dialog").getByLabel("Body").inputValue(), '{"still":"wrong"}');
+      const colleague = host.sprag("resubmit", "second-approval", "--body", '{"also":"wrong"}');
+      assert.equal(colleague.code, 1, colleague.stderr);
       await confirm(page, "Correct the signal", { Body: '{"by":"legal"}' });
+      await page.getByRole("dialog").getByText("has run since the preview").waitFor();
+      await page.getByRole("button", { name: "Close" }).click();
+      await notice.getByRole("button", { name: "Correct the signal…" }).click();
+      await confirm(page, "Correct the signal", { Body: '{"by":"legal"}' });
+      await toast(page, "Correct the signal: completed");
       await reached(host, { session: "approval", status: "completed" }, 1);
+    });
+
+    await t.test("the awaited signal is preselected, and a named step can be retried", async () => {
+      await host.send("work", script("item", { receive: ["Item"] }));
+      await reached(host, { session: "item", status: "waiting" }, 1);
+      await go(page, host, "workflows/item");
+      await page.getByRole("button", { name: "Signal…" }).click();
+      assert.equal(await page.getByRole("dialog").getByLabel("Signal", { exact: true }).inputValue(), "Item");
+      await go(page, host, "workflows/broken");
+      await page.getByRole("button", { name: "Retry a step…" }).click();
+      await confirm(page, "Preview", { reason: null, Step: "2 step pay" });
+      await page.getByRole("heading", { name: "Included (1)" }).waitFor();
+      await confirm(page, "Retry 1 workflow");
+      await toast(page, "Retry 1 workflow: failed again");
+    });
+
+    await t.test("a refused signal that is replayed fails again", async () => {
+      await host.send("work", script("item", "not JSON", "Item"));
+      await until("it is a dead letter", async () => (await host.get("dead-letters?session=item")).items[0]);
+      await go(page, host, "dead-letters?session=item");
+      await page.getByRole("button", { name: "Replay matching in work…" }).click();
+      await confirm(page, "Replay 1 dead letter");
+      await toast(page, /Replay 1 dead letter: failed again.*the signal has become a dead letter: bad-body/);
     });
 
     await t.test("the pages fit a narrow window", async () => {
@@ -254,7 +292,7 @@ export function workflows(world) {
       assert.equal(await reader.locator("code.result").count(), 0);
       await go(reader, host, "workflows/broken");
       const actions = reader.getByRole("group", { name: "Actions" }).getByRole("button", { disabled: true });
-      assert.deepEqual(await actions.allInnerTexts(), ["Retry…", "Signal…", "Cancel…"]);
+      assert.deepEqual(await actions.allInnerTexts(), ["Retry…", "Retry a step…", "Signal…", "Cancel…"]);
 
       await reader.clock.install();
       let counts = 0;
@@ -273,7 +311,7 @@ export function workflows(world) {
 
   test("the timeline shows each cancellation and the scope that it ended", async (t) => {
     const handlers = { script: "guests/out/workflows-rust.wasm", conformance: "guests/out/conformance-rust.wasm" };
-    const host = new Host(CONFIG, handlers);
+    const host = new Host(WORKFLOW_CONFIG, handlers);
     t.after(() => host.stop());
     await host.start();
     const deadline = { try: { scope: { sleep: HOUR }, timeout: 100 }, only: "timed-out", catch: { receive: ["Go"] } };

@@ -2,20 +2,18 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
-import { generateKeyPairSync } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, beforeEach, test } from "node:test";
 import { setTimeout as pass } from "node:timers/promises";
 
-import Provider from "oidc-provider";
+import { RESOURCES, issuer, startProvider, stopProvider, token } from "./issuer.mjs";
 
 const PATIENCE = 60_000;
 const folder = mkdtempSync(join(tmpdir(), "sprag-oidc-"));
-let issuer, server, host, address;
+let host, address;
 
 let guard;
 function watch(step) {
@@ -27,39 +25,6 @@ function watch(step) {
   }, 2 * PATIENCE).unref();
 }
 beforeEach((t) => watch(`"${t.name}"`));
-
-const key = (kid, alg, type, options) => ({ ...generateKeyPairSync(type, options).privateKey.export({ format: "jwk" }), kid, alg, use: "sig" });
-
-// What a token is for: its audience, and how it is signed.
-const RESOURCES = {
-  "urn:sprag": { audience: "sprag", sign: { alg: "RS256" } },
-  "urn:sprag:curve": { audience: "sprag", sign: { alg: "ES256" } },
-  "urn:sprag:pss": { audience: "sprag", sign: { alg: "PS256" } },
-  "urn:shop": { audience: "shop", sign: { alg: "RS256" } },
-};
-
-async function startProvider() {
-  server = createServer();
-  await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
-  issuer = `http://127.0.0.1:${server.address().port}`;
-  const provider = new Provider(issuer, {
-    clients: ["ann", "bob"].map((client_id) => ({ client_id, client_secret: "secret", grant_types: ["client_credentials"], redirect_uris: [], response_types: [] })),
-    cookies: { keys: ["a"] },
-    jwks: { keys: [key("rsa", "RS256", "rsa", { modulusLength: 2048 }), key("pss", "PS256", "rsa", { modulusLength: 2048 }), key("curve", "ES256", "ec", { namedCurve: "P-256" })] },
-    features: {
-      devInteractions: { enabled: false },
-      clientCredentials: { enabled: true },
-      resourceIndicators: {
-        enabled: true,
-        getResourceServerInfo: (_, resource) => {
-          const { audience, sign } = RESOURCES[resource];
-          return { audience, scope: "look act order", accessTokenFormat: "jwt", accessTokenTTL: 3_600, jwt: { sign } };
-        },
-      },
-    },
-  });
-  server.on("request", provider.callback());
-}
 
 async function startHost() {
   writeFileSync(join(folder, "sprag.toml"), `
@@ -105,21 +70,9 @@ before(async () => {
 after(async () => {
   watch("the shutdown");
   if (host.kill("SIGTERM")) await once(host, "exit");
-  server.close();
-  server.closeAllConnections();
+  stopProvider();
   rmSync(folder, { recursive: true, force: true });
 });
-
-async function token(client, resource, scope) {
-  const answer = await fetch(`${issuer}/token`, {
-    method: "POST",
-    headers: { authorization: `Basic ${btoa(`${client}:secret`)}` },
-    body: new URLSearchParams({ grant_type: "client_credentials", resource, scope }),
-  });
-  const json = await answer.json();
-  assert.equal(answer.status, 200, JSON.stringify(json));
-  return json.access_token;
-}
 
 async function ask(token, path, options = {}) {
   const answer = await fetch(`${address}/api/${path}`, { ...options, headers: { authorization: `Bearer ${token}` } });

@@ -1,73 +1,84 @@
-// What operators do, told in the same way everywhere: who may, what came of it, and what is still open.
+// The button behind every action: it previews, asks for confirmation, sends, and reports the outcome.
 
-import { find, get, may } from "./api.js";
-import { notify } from "./dialog.js";
+import { may } from "./api.js";
+import { ask, notify, show } from "./dialog.js";
+import { button, h } from "./dom.js";
 
-const AGAIN = 1_000;
-const pause = () => new Promise((resolve) => { setTimeout(resolve, AGAIN); });
+/** @import { Field, Values } from "./dialog.js" */
+/**
+ * What an action would do. `send` carries the preview back to the host, which applies the action to nothing else.
+ * @typedef {object} Plan
+ * @property {string} title
+ * @property {string} verb
+ * @property {unknown} [about]
+ * @property {boolean} [danger]
+ * @property {Field[]} [fields]
+ * @property {(values: Values) => Promise<any>} send
+ * @property {(answer: any, values: Values) => unknown} report Shows what has come of it.
+ */
 
 // For a button that changes something.
 export const operator = () => (may("operator") ? {} : { disabled: true, title: "Requires the operator role" });
 
 export const failed = (error) => notify("bad", `${error.title ?? "Request failed"}: ${error.message}`);
 
-// What takes effect at once.
-export function tellDone({ audit_error: unaudited }, ...words) {
-  if (unaudited) notify("bad", `The action succeeded, but its audit entry could not be written: ${unaudited}`);
-  else notify("good", ...words);
+/** Makes the current page load its data again. */
+export const refresh = () => dispatchEvent(new Event("sprag-changed"));
+
+/**
+ * Reports an action that takes effect at once.
+ * @param {{ audit_error?: string | null }} answer
+ * @param {...unknown} words
+ */
+export function tellDone(answer, ...words) {
+  if (!tellUnaudited(answer)) notify("good", ...words);
 }
 
-// What a session's loop applies: done, still open, or lost to somebody else's.
-export function tellAction(action) {
-  if (action.state === "applied") notify(action.failed ? "bad" : "good", `${action.kind}: ${action.text ?? "applied"}`);
-  else if (action.state === "conflict") notify("bad", `Conflict, ${action.kind} was not applied: ${action.text}`);
-  else notify("plain", `${action.kind} is queued and will be applied when its session is next processed (action ${action.id}).`);
-}
-
-// An action when it has ended, however long that takes.
-export async function ended(id, signal) {
-  for (;;) {
-    const action = await get(`actions/${id}`, { wait: "30s" }, { signal });
-    if (action.state !== "open") return action;
-    // A host that is about to stop does not wait.
-    await pause();
-  }
+/** @param {{ audit_error?: string | null }} answer */
+export function tellUnaudited({ audit_error: error }) {
+  return error && notify("bad", `The action succeeded, but its audit entry could not be written: ${error}`);
 }
 
 /**
- * Waits for a request that starts the job `id`, and reports the job's progress meanwhile. If the request fails but the
- * job goes on, as after a proxy's timeout, this returns the job's result.
- * @param {string} id
- * @param {Promise<object>} request
- * @param {(job: object) => void} report
+ * Takes the place of a plan whose preview has found no target.
+ * @param {string} verb
+ * @param {...unknown} why
+ * @returns {undefined}
  */
-export async function jobResult(id, request, report) {
-  const settled = request.then((result) => ({ result }), (error) => ({ error }));
-  for (;;) {
-    const response = await Promise.race([settled, pause()]);
-    if (response?.result) return response.result;
-    // The request reports any problem with the host.
-    const job = await find(`jobs/${id}`, { result: true }).catch(() => null);
-    if (job?.result) return job.result;
-    if (job) report(job);
-    if (response) {
-      if (!job || job.error) throw response.error;
-      await pause();
-    }
+export function nothingTo(verb, ...why) {
+  show(`Nothing to ${verb.toLowerCase()}`, h("div", { class: "about" }, ...why));
+}
+
+// A preview can take a while, and a second click meanwhile would open a second dialog.
+/** @type {string | null} */
+let planningPage = null;
+
+/** @param {HTMLElement} element @param {() => Plan | undefined | Promise<Plan | undefined>} makePlan */
+async function perform(element, makePlan) {
+  const page = location.hash;
+  if (planningPage === page || document.querySelector("dialog[open]")) return;
+  planningPage = page;
+  // `disabled` would take the focus away, to which the dialog returns.
+  element.setAttribute("aria-busy", "true");
+  let plan;
+  try {
+    plan = await makePlan();
+  } finally {
+    if (planningPage === page) planningPage = null;
+    element.removeAttribute("aria-busy");
   }
+  if (!plan || location.hash !== page) return;
+  const { send, report } = plan;
+  await ask({ ...plan, run: async (values) => report(await send(values), values) });
 }
 
 /**
- * Reports the counts of a job's actions until none is open. Returns null if the host does not have them.
- * @param {string} id
- * @param {(actions: { open: number, applied: number, conflict: number, failed: number }) => void} report
+ * @param {string} label
+ * @param {() => Plan | undefined | Promise<Plan | undefined>} makePlan Runs on the click, so it sees the page's filter.
+ * @param {Record<string, unknown>} [attributes] By default, the button requires the operator role.
+ * @returns {HTMLElement}
  */
-export async function groupEnded(id, report) {
-  for (;;) {
-    const actions = (await find(`jobs/${id}`))?.actions;
-    if (!actions) return null;
-    report(actions);
-    if (actions.open === 0) return actions;
-    await pause();
-  }
+export function actionButton(label, makePlan, attributes) {
+  const element = button(label, () => perform(element, makePlan).catch(failed).finally(refresh), { ...operator(), ...attributes });
+  return element;
 }

@@ -38,20 +38,19 @@ export const onSignedOut = (listener) => signedOut.addEventListener("out", liste
 export let me = { name: null, role: null, endpoint: null };
 export const may = (role) => role === "reader" || role === me.role || me.role === "owner";
 
+// The title of an empty list, which says nothing about the endpoints that the token cannot see.
+export const inScope = (title) => (me.endpoint ? `${title} at ${me.endpoint}` : title);
+
 export async function whoAmI() {
   me = await get("me");
   return me;
 }
 
-function forbidden(problem) {
-  const own = me.role ? ` Your token has the role ${me.role}.` : "";
-  const needed = /role|operator|owner/.test(problem.detail ?? "") ? "" : " It requires the operator or owner role.";
-  return { ...problem, title: "Your role does not allow this", detail: `${problem.detail ?? ""}${needed}${own} An owner can create another token: sprag token create.` };
-}
-
 export async function ask(path, options = {}) {
   const held = options.token === undefined ? token.get() : options.token;
   const headers = { accept: "application/json", ...options.headers };
+  // A header cannot carry other characters, and no token has them.
+  if (/[^ -~]/.test(held ?? "")) throw new ApiError(401, { detail: "It contains a character that no token has. Copy it again." });
   if (held) headers.authorization = `Bearer ${held}`;
   let response;
   try {
@@ -63,13 +62,12 @@ export async function ask(path, options = {}) {
   if (response.ok) return response;
   let problem = {};
   try { problem = await response.json(); } catch { problem = { title: response.statusText }; }
-  if (response.status === 401 && options.token === undefined) {
+  if (response.status === 401 && options.token === undefined && held === token.get()) {
     token.set(null);
     signedOut.dispatchEvent(new Event("out"));
   }
-  if (response.status === 403) problem = forbidden(problem);
   if (problem.code === UNDER_WAY) problem = { ...problem, title: "Request already in progress", detail: "The first request has not finished. Try again shortly to get its result." };
-  throw new ApiError(response.status, problem);
+  throw Object.assign(new ApiError(response.status, problem), { headers: response.headers });
 }
 
 export function search(query) {
@@ -95,7 +93,11 @@ export function randomKey() {
 
 // A mutation. As long as no answer came, a repeat of the same request has the same key, so it happens once however often it is sent.
 const unanswered = new Map();
-// A `body` that is a string is JSON already.
+/**
+ * @param {string} path
+ * @param {object | string} body A string is JSON already.
+ * @param {object} [query]
+ */
 export async function post(path, body = {}, query = undefined, parse = parseJson) {
   const address = path + search(query);
   const text = typeof body === "string" ? body : JSON.stringify(body);
@@ -121,6 +123,12 @@ export async function redeem(ticket) {
     method: "POST", token: null, body: JSON.stringify({ ticket }), headers: { "content-type": "application/json", "idempotency-key": randomKey() },
   });
   token.set((await response.json()).token);
+}
+
+// Ends a link's session on the host. Other tokens stay valid, and are only forgotten.
+export async function signOut() {
+  await post("session/end");
+  token.set(null);
 }
 
 // Server-sent events, read by fetch because EventSource cannot send the header. Ends when the host closes it.

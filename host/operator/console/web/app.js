@@ -1,7 +1,10 @@
 // The console: signing in, the frame around the pages, and which page the address means. Start reading at `begin`.
 
-import { me, onSignedOut, redeem, token, whoAmI } from "./api.js";
-import { address, button, clock, h, icon, problem, tick } from "./dom.js";
+import { failed } from "./actions.js";
+import { me, onSignedOut, redeem, signOut, token, whoAmI } from "./api.js";
+import { closeDialogs } from "./dialog.js";
+import { address, button, clock, h, icon, problem, readSegment, redraw, tick } from "./dom.js";
+import { currentQuery } from "./filters.js";
 import { keys } from "./keys.js";
 import { call } from "./pages/call.js";
 import { event } from "./pages/event.js";
@@ -55,6 +58,7 @@ const EVERY = 5_000;
 class Life {
   #stop = new AbortController();
   #loading = Promise.resolve();
+  #hasLoaded = false;
   // Set by the page: loads what it shows, and throws when that fails. A page without one needs none.
   refresh = null;
   // Set by a page whose refresh is expensive for the host. It then refreshes only on request.
@@ -69,9 +73,12 @@ class Life {
       if (!this.refresh || this.over) return;
       try {
         await this.refresh();
-        if (!this.over) fresh(this);
+        this.#hasLoaded = true;
+        if (!this.over) fresh();
       } catch (error) {
-        if (!this.over) document.querySelector("#stale").replaceChildren(problem({ title: `Refresh failed; showing data from ${document.querySelector("#fresh").textContent}`, message: error.message }, this.again));
+        if (this.over) return;
+        const stale = { title: `Refresh failed; showing data from ${document.querySelector("#fresh").textContent}`, message: error.message };
+        redraw(document.querySelector("#stale"), problem(this.#hasLoaded ? stale : error, this.again));
       }
     });
     return this.#loading;
@@ -80,7 +87,7 @@ class Life {
   // By itself, while somebody looks: not behind an open question, nor while text is marked or a button pressed. A host that takes long is asked less often.
   async follow() {
     let pause = EVERY;
-    while (!this.over) {
+    while (!this.over && !(this.manual && this.#hasLoaded)) {
       await new Promise((resolve) => { setTimeout(resolve, pause); });
       if (document.hidden || document.querySelector("dialog[open], main :active") || !getSelection().isCollapsed) continue;
       const began = Date.now();
@@ -90,22 +97,25 @@ class Life {
   }
 }
 
-function fresh({ refresh }) {
+function fresh() {
   document.querySelector("#stale").replaceChildren();
-  document.querySelector("#refresh").disabled = !refresh;
-  document.querySelector("#fresh").textContent = refresh ? clock(Date.now(), { hour: "2-digit", minute: "2-digit", second: "2-digit" }) : "";
+  document.querySelector("#fresh").textContent = clock(Date.now(), { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 }
+
+const scopeNotice = () => (me.endpoint
+  ? h("p", { id: "scope", class: "standing info" }, "Your token is restricted to the endpoint ", h("b", {}, me.endpoint), ". You cannot see other endpoints, or their queues and schedules.")
+  : "");
 
 let life = new Life();
 
 function route() {
-  const [path, search] = location.hash.replace(/^#\/?/, "").split(/\?(.*)/s);
-  const query = Object.fromEntries(new URLSearchParams(search ?? ""));
+  const [path] = location.hash.replace(/^#\/?/, "").split("?");
+  const query = currentQuery();
   const [name, ...rest] = path.split("/");
   if (DETAIL_PAGES.has(name) && rest.length) {
     const page = { path: name, render: DETAIL_PAGES.get(name) };
     let id = rest.join("/");
-    try { id = decodeURIComponent(id); } catch { /* as it is */ }
+    try { id = readSegment(id); } catch { /* as it is */ }
     return { page, query, id };
   }
   if (name === "search") return { page: { path: name, title: "Search", render: searchPage }, query };
@@ -113,7 +123,7 @@ function route() {
 }
 
 async function render() {
-  const main = document.querySelector("main");
+  const main = document.querySelector("main#main");
   if (!main) return;
   life.end();
   const mine = new Life();
@@ -128,8 +138,8 @@ async function render() {
   // A page writes into an element of its own, so that a slow one cannot write below the next.
   const place = h("div", { class: "stack" });
   const field = document.activeElement?.closest("main .filters") && document.activeElement.id;
-  main.replaceChildren(h("div", { id: "stale" }), place);
   main.dataset.route = location.hash;
+  main.replaceChildren(h("div", { id: "stale" }), scopeNotice(), place);
   main.setAttribute("aria-busy", "true");
   try {
     if (!page) {
@@ -140,11 +150,12 @@ async function render() {
     scrollTo(0, 0);
     // Who filters goes on in the same field. Else what is read aloud, and where Tab goes on, is the new page.
     if (field) document.getElementById(field)?.focus();
-    await mine.refresh?.();
+    document.querySelector("#refresh").disabled = !mine.refresh;
+    document.querySelector("#fresh").textContent = "";
+    await mine.again();
     if (mine.over) return;
-    fresh(mine);
     if (!document.activeElement?.closest("main, dialog, header")) place.querySelector("h1")?.focus({ preventScroll: true });
-    if (mine.refresh && !mine.manual) mine.follow();
+    if (mine.refresh) mine.follow();
   } catch (error) {
     if (!mine.over) place.append(problem(error, render));
   } finally {
@@ -192,8 +203,8 @@ function frame() {
         button(icon("M13.5 2v4.5H9l1.7-1.7A4 4 0 1 0 12 8h2a6 6 0 1 1-1.9-4.4z"), () => life.again(), { class: "quiet", id: "refresh", "aria-label": "Refresh this page", title: "Refresh (r)" }),
         me.name && h("span", { id: "me" }, me.name, me.role && h("span", { class: "badge plain" }, me.role), me.endpoint && h("span", { class: "hint" }, ` at ${me.endpoint}`)),
         button(icon("M8 1a7 7 0 1 0 0 14A7 7 0 0 0 8 1zm0 2v10A5 5 0 0 1 8 3z"), switchTheme, { class: "quiet", "aria-label": "Switch between dark and light", title: "Dark or light", id: "theme" }),
-        button("Sign out", () => { token.set(null); signIn(); }, { class: "quiet" }))),
-    h("nav", { id: "pages", "aria-label": "Pages" }, h("ul", {}, list), h("p", { class: "hint" }, h("kbd", {}, "?"), " shows shortcuts")),
+        button("Sign out", () => signOut().then(() => signIn(), failed), { class: "quiet" }))),
+    h("nav", { id: "pages", "aria-label": "Pages" }, h("div", {}, h("ul", {}, list), h("p", { class: "hint" }, h("kbd", {}, "?"), " shortcuts"))),
     h("main", { id: "main", tabindex: "-1" }),
     h("div", { id: "notes", role: "status", "aria-live": "polite" }));
 }
@@ -217,7 +228,7 @@ function signIn(error) {
       }
     },
   }, h("div", { class: "field" }, h("label", { for: "token" }, "Token"), input), h("button", { type: "submit", class: "primary" }, "Sign in"));
-  document.querySelectorAll("dialog").forEach((dialog) => dialog.remove());
+  closeDialogs();
   document.body.replaceChildren(h("main", { class: "sign-in" }, h("h1", {}, "Sprag"), note, form,
     h("p", { class: "hint" }, "The token of the host on this machine is in ", h("code", {}, ".sprag/host.json"), ", next to its sprag.toml. It is kept for this tab only.")),
   h("div", { id: "notes", role: "status", "aria-live": "polite" }));
@@ -235,29 +246,44 @@ function ticket() {
   const found = /^#ticket=(.*)$/s.exec(location.hash);
   if (!found) return null;
   history.replaceState(null, "", "/#/overview");
-  return decodeURIComponent(found[1]);
+  return new URLSearchParams(found[0].slice(1)).get("ticket");
 }
 
-async function begin() {
+// A link that no longer works leaves a tab that is signed in as it is.
+async function start() {
+  const once = ticket();
+  let refusal;
+  try {
+    if (once !== null) await redeem(once);
+  } catch (error) {
+    if (error.status !== 0) error.title = "This link was already used or has expired";
+    refusal = error;
+  }
+  if (!token.get()) return signIn(refusal);
+  try {
+    await enter();
+    if (refusal) failed(refusal);
+  } catch (error) {
+    signIn(error);
+    // The token is still there if the host could not check it.
+    if (token.get()) setTimeout(() => token.get() && !document.querySelector("main#main") && start(), EVERY);
+  }
+}
+
+function begin() {
   theme(stored(THEME));
   addEventListener("hashchange", () => {
-    const late = ticket();
-    if (late) redeem(late).then(enter, signIn);
+    closeDialogs();
+    if (location.hash.startsWith("#ticket=")) start();
     else render();
   });
+  addEventListener("sprag-filtered", () => document.querySelector("main").dataset.route === location.hash || render());
+  addEventListener("sprag-changed", () => life.again());
   onSignedOut(() => signIn({ title: "Signed out", message: "The token has expired or was revoked, or the host has restarted. Sign in again." }));
   keys(PAGES, { search: () => document.querySelector("#search")?.focus(), refresh: () => life.again() });
   setInterval(tick, TICK);
   document.addEventListener("visibilitychange", () => document.hidden || life.manual || life.again());
-  const once = ticket();
-  try {
-    if (once) await redeem(once);
-    if (token.get()) await enter();
-    else signIn();
-  } catch (error) {
-    if (once && error.status !== 0) error.title = "This link was already used or has expired";
-    signIn(error);
-  }
+  start();
 }
 
 begin();

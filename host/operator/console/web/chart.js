@@ -60,7 +60,8 @@ export function rates(minutes, loads) {
 export function spark(line) {
   const minutes = Array.from({ length: 60 }, (_, n) => Object.fromEntries(SERIES.map((name) => [name, line[name].at(n - 60) ?? 0])));
   const words = SERIES.map((name) => `${number(sum(line[name]))} ${name}`).join(", ");
-  return h("span", { class: "spark", title: `In the last hour: ${words}` }, bars(minutes, most(minutes), `In the last hour: ${words}`));
+  const period = `In the last ${plural(line.completed.length, "minute")}`;
+  return h("span", { class: "spark", title: `${period}: ${words}` }, bars(minutes, most(minutes), `${period}: ${words}`));
 }
 
 // When something began and ended, on an axis that all lines of a table share.

@@ -2,6 +2,8 @@
 
 import { button, h, problem } from "./dom.js";
 
+const CONFLICT = "SPR0203";
+
 function field(spec, id) {
   const attributes = { id, name: spec.name, required: spec.required, maxlength: spec.max, placeholder: spec.placeholder, spellcheck: "false", autocomplete: "off" };
   if (spec.type === "text-area") return h("textarea", { ...attributes, rows: spec.rows ?? 10, value: spec.value ?? "" });
@@ -12,10 +14,37 @@ function field(spec, id) {
   return h("input", { ...attributes, type: "text", value: spec.value ?? "" });
 }
 
-// Asks, then runs `run(values)`, and stays open while it fails. Resolves with what `run` gave, or undefined when it was closed.
+/**
+ * @typedef {object} Field
+ * @property {string} name
+ * @property {string} label
+ * @property {string} [type] `text-area`, `choice` or `file`. By default, one line of text.
+ * @property {string} [value]
+ * @property {string[]} [choices]
+ * @property {boolean} [required]
+ * @property {number} [max]
+ * @property {number} [rows]
+ * @property {string} [placeholder]
+ * @property {string | null} [hint]
+ */
+/** @typedef {Record<string, string>} Values */
+
+/**
+ * Asks, then calls `run`, and stays open while that fails. Resolves with its result, or with undefined if the operator
+ * closes the dialog. A request cannot be taken back, so the dialog cannot be closed while `run` is under way.
+ * @param {{ title: string, about?: unknown, fields?: Field[], verb: string, danger?: boolean,
+ *   run: (values: Values) => Promise<any> }} question
+ * @returns {Promise<any>}
+ */
 export function ask({ title, about, fields = [], verb, danger = false, run }) {
   return new Promise((resolve) => {
-    let result;
+    let isSending = false;
+    const leave = button("Close", () => dialog.close());
+    const setSending = (value) => {
+      isSending = go.disabled = value;
+      leave.hidden = value;
+      value ? go.setAttribute("aria-busy", "true") : go.removeAttribute("aria-busy");
+    };
     const note = h("div", { class: "note", "aria-live": "assertive" });
     const go = h("button", { type: "submit", class: danger ? "danger" : "primary" }, verb);
     const inputs = fields.map((spec, n) => [spec, field(spec, `field-${n}`)]);
@@ -29,29 +58,37 @@ export function ask({ title, about, fields = [], verb, danger = false, run }) {
           missing[1].focus();
           return;
         }
-        go.disabled = true;
-        go.setAttribute("aria-busy", "true");
+        setSending(true);
         note.replaceChildren();
         try {
           const values = Object.fromEntries(inputs.map(([spec, input]) => [spec.name, spec.type === "file" ? input.files[0] : input.value]));
-          result = await run(values);
+          resolve(await run(values));
           dialog.close();
         } catch (error) {
-          note.replaceChildren(problem(error));
-        } finally {
-          go.disabled = false;
-          go.removeAttribute("aria-busy");
+          if (error.code === CONFLICT) error.title = "Conflict: your action had no effect";
+          if (dialog.open) note.replaceChildren(problem(error));
+          else {
+            notify("bad", h("p", { class: "what" }, `${verb}: ${error.title ?? "Request failed"}`), error.message);
+            resolve(undefined);
+          }
         }
+        setSending(false);
+        if (dialog.open) go.focus();
       },
     },
     h("h2", { id: "dialog-title" }, title),
     about && h("div", { class: "about" }, about),
     inputs.map(([spec, input]) => h("div", { class: "field" }, h("label", { for: input.id }, spec.label), input, spec.hint && h("p", { class: "hint" }, spec.hint))),
     note,
-    h("div", { class: "buttons" }, button("Cancel", () => dialog.close()), go));
+    h("div", { class: "buttons" }, leave, go));
     const dialog = h("dialog", {
       "aria-labelledby": "dialog-title",
-      onclose: () => { dialog.remove(); resolve(result); },
+      oncancel: (event) => isSending && event.preventDefault(),
+      // Navigation, or a second Escape, closes it anyway. The result is then still reported.
+      onclose: () => {
+        dialog.remove();
+        if (!isSending) resolve(undefined);
+      },
     }, form);
     document.body.append(dialog);
     dialog.showModal();
@@ -62,10 +99,10 @@ export function ask({ title, about, fields = [], verb, danger = false, run }) {
 export const REASON = { name: "reason", label: "Reason", placeholder: "Reason for the audit log", required: true, max: 500 };
 export const MAY_SAY_WHY = { ...REASON, required: false };
 
+export const closeDialogs = () => document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
+
 export function show(title, ...content) {
-  // A link in the dialog leads to another page, which the dialog would cover.
-  const closeOnLink = (event) => event.target.closest("a[href]") && dialog.close();
-  const dialog = h("dialog", { "aria-labelledby": "dialog-title", onclose: () => dialog.remove(), onclick: closeOnLink },
+  const dialog = h("dialog", { "aria-labelledby": "dialog-title", onclose: () => dialog.remove() },
     h("h2", { id: "dialog-title" }, title), content, h("div", { class: "buttons" }, button("Close", () => dialog.close())));
   document.body.append(dialog);
   dialog.showModal();

@@ -29,13 +29,18 @@ const name = (element) => `${element.tagName} ${element.getAttribute("aria-label
 export function redraw(place, ...content) {
   const at = place.contains(document.activeElement) ? document.activeElement : null;
   const was = at && name(at);
+  const controls = () => [...place.querySelectorAll("a, button, summary, [tabindex]")];
+  const position = at && controls().indexOf(at);
   const children = content.flat(2).filter(Boolean).map((child) => (child instanceof Node ? child : new Text(child)));
   // An element that stays is not detached, because that would reset its scroll position.
   for (const child of [...place.childNodes]) if (!children.includes(child)) child.remove();
   children.forEach((child, index) => {
     if (place.childNodes[index] !== child) place.insertBefore(child, place.childNodes[index] ?? null);
   });
-  if (at) (at.isConnected ? at : [...place.querySelectorAll("a, button, summary, [tabindex]")].find((it) => name(it) === was))?.focus({ preventScroll: true });
+  if (!at) return;
+  const now = controls();
+  const successor = now.find((it) => name(it) === was) ?? now[position] ?? now.at(-1) ?? document.querySelector("main h1");
+  (at.isConnected ? at : successor)?.focus({ preventScroll: true });
 }
 
 // Parts that are made anew only when what they show has changed: what somebody has opened or marked in one stays.
@@ -118,14 +123,31 @@ const TONES = {
   live: "good", current: "good", shadow: "info", canary: "info", switching: "warn", withdrawn: "bad",
   fixed: "good", "still-fails": "bad", "gets-further": "warn", diverges: "warn", "needs-stub": "warn", broken: "bad",
   timer: "info", reply: "info", handoff: "info", "handed-off": "info", retrying: "info", pending: "info", retry: "info", "in-progress": "info",
-  failing: "bad", "try failed": "bad", waiting: "info", cancelling: "warn", "timed-out": "warn",
+  failing: "bad", "try failed": "bad", waiting: "info", degraded: "bad", expired: "bad", "not served": "bad", "failed again": "bad", "still open": "warn", cancelling: "warn", "timed-out": "warn",
 };
 export const badge = (word) => (word ? h("span", { class: `badge ${TONES[word] ?? "plain"}` }, word) : text(null));
 
 // The event of a step's failed try is `completed`, because the failure was committed.
 export const outcomeWord = (event) => (event.failed_try ? "try failed" : event.outcome);
 
-export const segment = encodeURIComponent;
+// A browser removes `.` and `..` from a path, so the API takes these ids as JSON strings. An id that looks like such a
+// string is quoted again.
+function needsQuotes(id) {
+  if (id === "." || id === "..") return true;
+  try {
+    return id.startsWith('"') && needsQuotes(JSON.parse(id));
+  } catch {
+    return false;
+  }
+}
+
+// An id in the path of a request or of a page.
+export const segment = (id) => encodeURIComponent(needsQuotes(id) ? JSON.stringify(id) : id);
+
+export function readSegment(text) {
+  const id = decodeURIComponent(text);
+  return id.startsWith('"') && needsQuotes(id) ? JSON.parse(id) : id;
+}
 
 export function link(path, query, ...children) {
   return h("a", { href: address(path, query) }, ...children);

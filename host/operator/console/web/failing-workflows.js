@@ -4,6 +4,9 @@ import { h, link, plural } from "./dom.js";
 
 /** @typedef {{ items: { endpoint: string, count: number }[] }} FailingWorkflows */
 
+/** The outcomes that count as open failures. Dead letters have their own count. */
+export const OPEN_FAILURES = { outcome: "failed,unsupported" };
+
 /**
  * @param {FailingWorkflows | undefined} failing Undefined while the count is not known.
  * @param {string} [endpoint] By default, all endpoints.
@@ -22,7 +25,7 @@ export function failingCount(failing, endpoint) {
  */
 export function failurePage(events, workflows, endpoint) {
   if (events === 0 && workflows > 0) return ["workflows", { status: "failing", endpoint }];
-  return ["groups", { endpoint }];
+  return ["groups", { ...OPEN_FAILURES, endpoint }];
 }
 
 /** @param {FailingWorkflows} failing @param {string} [endpoint] */

@@ -2,18 +2,10 @@
 
 import { get } from "./api.js";
 import { address, button, h } from "./dom.js";
+import { moment } from "./times.js";
 
-const UNITS = { s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
-
-// `1h` is an hour before now, `14:30` is today's. What is no time at all goes to the host as it is, which says so.
-export function moment(text) {
-  const [, count, unit] = /^(\d+)\s*([smhd])$/.exec(text ?? "") ?? [];
-  if (unit) return new Date(Date.now() - Number(count) * UNITS[unit]).toISOString();
-  // Without a day it is today, without an hour the day's first.
-  const whole = /^\d\d?:\d\d/.test(text) ? `${new Date().toDateString()} ${text}` : /^\d{4}-\d\d-\d\d$/.test(text) ? `${text} 00:00` : text;
-  const at = new Date(/:\d\d/.test(whole) ? whole : NaN);
-  return Number.isNaN(at.getTime()) ? text : at.toISOString();
-}
+// The filter in the address. It changes as soon as a field does, even before the page shows the new list.
+export const currentQuery = () => Object.fromEntries(new URLSearchParams(location.hash.split(/\?(.*)/s)[1] ?? ""));
 
 // The query of an address as the host takes it.
 export const asked = (query) => ({ ...query, since: moment(query.since), until: moment(query.until) });
@@ -32,6 +24,28 @@ export const TIMES = [FIELD.since, FIELD.until];
 // What a link may filter by although there is no field for it.
 const OTHERS = { group: "one group of failures", digest: "version", blocked: "only blocked", session: "session", endpoint: "endpoint", id: "id" };
 
+/**
+ * Names the filter that an action applies.
+ * @param {Record<string, string | undefined>} filter
+ */
+export function filterLine(filter) {
+  const terms = Object.entries(filter).filter(([, value]) => value).map(([name, value], index) => [index > 0 && ", ", `${name.replace("_", " ")} `, h("b", {}, value)]);
+  return h("p", { class: "break" }, "Filter: ", terms.length ? terms : "none");
+}
+
+// Leaving a field by a click changes the filter when the mouse button goes down. The page is replaced only after that
+// click, which would otherwise lose its target.
+let isPressed = false;
+addEventListener("mousedown", ({ target }) => { isPressed = !target.closest?.("select"); }, true);
+for (const name of ["mouseup", "dragend", "contextmenu"]) addEventListener(name, () => { isPressed = false; showFilter(); }, true);
+
+let isStale = false;
+function showFilter() {
+  if (!isStale || isPressed) return;
+  isStale = false;
+  setTimeout(() => dispatchEvent(new Event("sprag-filtered")));
+}
+
 const option = ([value, title], now) => h("option", { value, selected: value === now }, title);
 
 function control({ name, hint, choices, suggestions }, now) {
@@ -49,9 +63,15 @@ function control({ name, hint, choices, suggestions }, now) {
 
 // `fields`: `name`, `label`, and `choices` where there is only so much to choose from.
 export function filters(page, query, fields) {
+  const shownAt = location.hash;
   const go = (changes = {}) => {
     const values = [...new FormData(form)].map(([name, value]) => [name, value.trim()]);
-    location.hash = address(page, { ...query, ...Object.fromEntries(values), ...changes });
+    const next = address(page, { ...query, ...Object.fromEntries(values), ...changes });
+    // A field that is removed with its page also reports its change.
+    if (next === location.hash || document.querySelector("main").dataset.route !== shownAt) return;
+    history.pushState(null, "", next);
+    isStale = true;
+    showFilter();
   };
   const others = Object.entries(query).filter(([name, value]) => value && !fields.some((field) => field.name === name));
   const form = h("form", {

@@ -2,11 +2,13 @@
 
 import { get, may, post } from "./api.js";
 import { show } from "./dialog.js";
-import { button, code, facts, h, idCode, link, plural, problem, segment, sessionLink, text, time } from "./dom.js";
+import { button, code, facts, h, link, plural, problem, segment, sessionLink, text, time } from "./dom.js";
 import { indentJson } from "./json.js";
 import { eventTitle } from "./names.js";
 
 const payload = (label, body) => h("pre", { tabindex: "0", "aria-label": label }, indentJson(body));
+
+export const unmasked = async (event) => (await post(`events/${segment(event.event_id)}/export`, { endpoint: event.endpoint, unmasked: true })).message;
 
 // An owner may ask for what is hidden, which the audit notes. `event`: whose message it is, if that is known.
 function hidden(event, view) {
@@ -16,7 +18,7 @@ function hidden(event, view) {
   const whole = h("div", {});
   const reveal = button("Show unmasked", async () => {
     try {
-      const { message } = await post(`events/${segment(event.event_id)}/export`, { endpoint: event.endpoint, unmasked: true });
+      const message = await unmasked(event);
       whole.replaceChildren(payload("Unmasked payload", message.body ?? message.body_base64 ?? JSON.stringify(message.body_value)));
     } catch (error) {
       whole.replaceChildren(problem(error));
@@ -35,18 +37,15 @@ function content(event, view) {
   ];
 }
 
-const CAUSES = [["Caused by", "ParentMessageId"], ["Originating message", "OriginatingMessageId"]];
-
 export function message(event, view) {
   const body = h("div", { class: "payload" });
   const ask = button(`Show the payload (${plural(view.body_bytes, "byte")})`, () => {
     body.replaceChildren(h("div", { class: "payload" }, content(event, view), button("Hide", () => body.replaceChildren(ask))));
   });
-  body.append(ask);
+  body.append(may("operator") ? ask : h("p", { class: "hint" }, `The body (${plural(view.body_bytes, "byte")}) and the headers' values require the operator role.`));
   return h("div", {}, facts([
     ["Message id", code(view.message_id)], ["Subject", text(view.subject)], ["Content type", text(view.content_type)],
     ["Correlation", view.correlation_id ? link("events", { correlation: view.correlation_id }, code(view.correlation_id)) : text(null)], ["Reply to", text(view.reply_to)],
-    ...CAUSES.map(([title, name]) => typeof view.headers[name] === "string" && [title, link("events", { id: view.headers[name] }, idCode(view.headers[name]))]),
   ]), body);
 }
 

@@ -1,55 +1,79 @@
-// Names the signal that may have failed a workflow, with the buttons that correct or drop it.
+// A signal of a failed workflow, with the buttons that correct or drop it.
 
-import { operator, tellAction } from "./actions.js";
-import { post } from "./api.js";
-import { REASON, ask } from "./dialog.js";
-import { button, eventLink, h, segment } from "./dom.js";
+import { actionButton } from "./actions.js";
+import { get, post } from "./api.js";
+import { contentBlock } from "./content.js";
+import { REASON } from "./dialog.js";
+import { eventLink, h, segment } from "./dom.js";
+import { followReceipts } from "./outcomes.js";
 
+/** @import { Plan } from "./actions.js" */
+/** @import { Content } from "./content.js" */
 /** @import { WorkflowLine } from "./workflow-table.js" */
-/** @typedef {{ path: string, verb: string, about: string, fields: object[], danger: boolean }} Repair */
 
-/** @type {(options: object) => Promise<any>} */
-const prompt = /** @type {any} */ (ask);
-
-/** @type {Repair[]} */
-const REPAIRS = [
-  {
-    path: "resubmit",
-    verb: "Correct the signal",
-    about: "The workflow continues with this body in place of the signal's payload.",
-    fields: [{ name: "body", label: "Body", type: "text-area", required: true }, REASON],
-    danger: false,
-  },
-  {
-    path: "skip",
-    verb: "Drop the signal",
-    about: "The signal becomes a dead letter, and the workflow waits for another.",
-    fields: [REASON],
-    danger: true,
-  },
-];
-
-/** @param {Repair} repair @param {string} signal @param {string} endpoint @param {() => Promise<void>} refresh */
-function repairButton({ path, ...dialog }, signal, endpoint, refresh) {
-  /** @param {Record<string, string>} fields */
-  const run = (fields) => post(`events/${segment(signal)}/${path}?wait=10s`, { endpoint, ...fields });
-  const click = async () => {
-    const action = await prompt({ title: `${dialog.verb}?`, ...dialog, run });
-    if (action === undefined) return;
-    tellAction(action);
-    await refresh();
-  };
-  return button(`${dialog.verb}…`, click, { class: dialog.danger && "danger", ...operator() });
+/**
+ * @param {string} signal
+ * @param {string} endpoint
+ * @returns {Promise<{ payload: Content | null, failure: string }>}
+ */
+async function storedSignal(signal, endpoint) {
+  const event = await get(`events/${segment(signal)}`, { endpoint });
+  if (event.signal) return event.signal;
+  throw Object.assign(new Error("The signal's workflow is no longer failed."), { title: "Conflict" });
 }
 
-/** @param {WorkflowLine} workflow @param {() => Promise<void>} refresh */
-export function suspectSignalNotice({ suspect_signal: signal, endpoint }, refresh) {
-  if (!signal) return null;
-  const buttons = REPAIRS.map((repair) => repairButton(repair, signal, endpoint, refresh));
+/** @param {string} signal @param {string} endpoint @returns {Promise<Plan>} */
+async function correction(signal, endpoint) {
+  const { payload, failure } = await storedSignal(signal, endpoint);
+  // A masked payload would be sent with its placeholders.
+  const isWhole = payload === null || (payload.text !== null && payload.masked.length === 0 && !payload.truncated);
+  const body = isWhole ? { value: payload?.text ?? "" } : { hint: "Enter the complete body." };
+  return {
+    title: "Correct the signal?",
+    verb: "Correct the signal",
+    about: [
+      h("p", {}, "The workflow continues with this body in place of the signal's payload."),
+      !isWhole && contentBlock("Stored payload", payload),
+    ],
+    fields: [{ name: "body", label: "Body", type: "text-area", required: true, ...body }, REASON],
+    send: (values) => post(`events/${segment(signal)}/resubmit`, { endpoint, seen_failure: failure, ...values }),
+    report: ({ id }) => followReceipts("Correct the signal", [{ action: id, event_id: signal }]),
+  };
+}
+
+/** @param {string} signal @param {string} endpoint @returns {Promise<Plan>} */
+async function removal(signal, endpoint) {
+  const { payload, failure } = await storedSignal(signal, endpoint);
+  return {
+    title: "Drop the signal?",
+    verb: "Drop the signal",
+    danger: true,
+    about: [
+      h("p", {}, "The signal becomes a dead letter, and the workflow waits for another."),
+      payload && contentBlock("Stored payload", payload),
+    ],
+    fields: [REASON],
+    send: (values) => post(`events/${segment(signal)}/skip`, { endpoint, seen_failure: failure, ...values }),
+    report: ({ id }) => followReceipts("Drop the signal", [{ action: id }]),
+  };
+}
+
+/** @param {string} signal @param {string} endpoint @param {unknown} sentence */
+export function signalNotice(signal, endpoint, sentence) {
+  const buttons = [
+    actionButton("Correct the signal…", () => correction(signal, endpoint)),
+    actionButton("Drop the signal…", () => removal(signal, endpoint), { class: "danger" }),
+  ];
   return h(
     "div",
     { class: "standing wait warn", role: "group", "aria-label": "Suspect signal" },
-    h("p", {}, "The signal ", eventLink(signal, endpoint), " may have caused the failure."),
+    h("p", {}, sentence),
     h("div", { class: "tools" }, buttons),
   );
+}
+
+/** @param {WorkflowLine} workflow */
+export function suspectSignalNotice({ suspect_signal: signal, endpoint }) {
+  if (!signal) return null;
+  return signalNotice(signal, endpoint, ["The signal ", eventLink(signal, endpoint), " may have caused the failure."]);
 }

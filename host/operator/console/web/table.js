@@ -17,8 +17,8 @@ export const omitColumn = (columns, title) => columns.filter((column) => column[
 
 // Shows `path` a page at a time in `place`. `render(items)` makes a page's element. What it gives loads the page again, and fails when that does.
 export function listing(place, { path, query, limit = 100, render, none }) {
-  // The cursors that led here: the last one is this page's.
-  let cursors = [null];
+  // The cursors that led here: the last one is this page's. The browser's history keeps them for Back.
+  let cursors = history.state?.cursors ?? [null];
   let asked = 0;
   let shown = "";
 
@@ -58,6 +58,7 @@ export function listing(place, { path, query, limit = 100, render, none }) {
 
   const turn = (cursor) => () => {
     cursor === null ? cursors.pop() : cursors.push(cursor);
+    history.replaceState({ cursors }, "");
     return show();
   };
   const pager = (first, next) => h("nav", { class: "pager", "aria-label": "Pagination" },

@@ -2,13 +2,14 @@
 
 import { disclosure } from "./content.js";
 import { breakable, dotted, h, link, number, redraw, segment, sessionLink, time, timestampAndAge } from "./dom.js";
-import { RETRY, actionButton, oneWorkflow } from "./workflow-actions.js";
+import { RETRY, workflowButton, oneWorkflow } from "./workflow-actions.js";
 import { errorLine, workflowAddress } from "./workflow-table.js";
 
 /** @import { Failure } from "./workflow-table.js" */
 /**
  * @typedef {object} SessionWait
  * @property {string} kind
+ * @property {boolean} is_awaited
  * @property {string} text
  * @property {string} endpoint
  * @property {string} session
@@ -35,8 +36,8 @@ export function causeLink({ kind, event_id: event, endpoint, session }) {
   return event && link(`events/${segment(event)}`, { endpoint }, EVENT_LABELS[kind] ?? "See the event");
 }
 
-/** @param {SessionWait} wait @param {string} shownSession @param {() => Promise<void>} refresh */
-function waitItem(wait, shownSession, refresh) {
+/** @param {SessionWait} wait @param {string} shownSession */
+function waitItem(wait, shownSession) {
   const { kind, endpoint, session, since, until, called_session: called } = wait;
   const isFailure = FAILURES.includes(kind);
   const workflow = wait.workflow === null ? null : { endpoint, session, type: wait.workflow };
@@ -63,7 +64,7 @@ function waitItem(wait, shownSession, refresh) {
       { class: "tools" },
       causeLink(wait),
       workflow && h("a", { href: workflowAddress(workflow) }, "Timeline"),
-      workflow && isFailure && actionButton(RETRY, oneWorkflow(workflow, refresh), retry),
+      workflow && isFailure && workflowButton(RETRY, oneWorkflow(workflow), retry),
     ),
   );
 }
@@ -71,9 +72,8 @@ function waitItem(wait, shownSession, refresh) {
 /**
  * The list's element, and the function that shows new waits in it. A refresh does not fold it again.
  * @param {string} shownSession
- * @param {() => Promise<void>} refresh
  */
-export function waitList(shownSession, refresh) {
+export function waitList(shownSession) {
   const first = h("ul", { class: "waits" });
   const rest = h("ul", { class: "waits" });
   const count = h("span", {});
@@ -85,7 +85,7 @@ export function waitList(shownSession, refresh) {
   function update(waits) {
     if (JSON.stringify(waits) === shown) return;
     shown = JSON.stringify(waits);
-    const items = waits.map((wait) => waitItem(wait, shownSession, refresh));
+    const items = waits.map((wait) => waitItem(wait, shownSession));
     redraw(first, items.slice(0, UNFOLDED_WAITS));
     redraw(rest, items.slice(UNFOLDED_WAITS));
     count.textContent = `${number(rest.children.length)} more`;

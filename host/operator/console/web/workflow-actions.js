@@ -1,35 +1,38 @@
 // Signals, cancels or retries the workflows that match a filter. Each action is previewed before it is confirmed.
 
-import { failed, operator, tellDone } from "./actions.js";
+import { actionButton, nothingTo } from "./actions.js";
 import { post } from "./api.js";
-import { MAY_SAY_WHY, REASON, ask, show } from "./dialog.js";
-import { badge, button, h, longName, number, plural } from "./dom.js";
+import { MAY_SAY_WHY, REASON, ask } from "./dialog.js";
+import { badge, h, longName, number, plural } from "./dom.js";
+import { asked, filterLine } from "./filters.js";
+import { followReceipts } from "./outcomes.js";
 
+/** @import { Plan } from "./actions.js" */
+/** @import { Field, Values } from "./dialog.js" */
+/** @import { Outcome, Receipt } from "./outcomes.js" */
 /** @import { WorkflowRef } from "./workflow-table.js" */
 /** @typedef {Record<string, string | undefined>} Filter */
-/** @typedef {Record<string, string>} Fields */
 /** @typedef {WorkflowRef & { status: string, refused: boolean, text: string }} ActionItem */
-/** @typedef {{ cut_off: string, count: number, refused: number, items: ActionItem[] }} ActionResult */
-/** @typedef {{ request: { filter: Filter }, result: ActionResult }} Preview */
+/**
+ * @typedef {{ count: number, refused: number, items: ActionItem[], targets: object[], receipts: Receipt[] }} ActionResult
+ */
+/** @typedef {{ request: { body?: string }, result: ActionResult }} Preview */
 /**
  * @typedef {object} Action
  * @property {string} path
  * @property {string} verb
- * @property {string} done
  * @property {string} about
  * @property {boolean} [isDestructive]
- * @property {(signals: string[]) => object[]} [fields] What the preview needs besides the filter.
- * @property {(fields: Fields) => object} [parameters]
+ * @property {(target: Target) => Field[]} [fields] What the preview needs besides the filter.
+ * @property {(values: Values) => object} [parameters]
  */
 /**
  * @typedef {object} Target
- * @property {() => Filter} filter Called on a click, so that a relative time counts from then.
+ * @property {() => Filter} filter Called on a click, so that it includes what was just typed.
  * @property {string[]} [signals] The types that the workflows receive, if these are known.
- * @property {() => Promise<void>} refresh
+ * @property {string} [awaited] The one to preselect.
+ * @property {string[]} [failedSteps] Each has its number and its name.
  */
-
-/** @type {(options: object) => Promise<any>} */
-const prompt = /** @type {any} */ (ask);
 
 const GRACEFUL = "Let the function compensate";
 const FORCED = "End at once, without compensation";
@@ -38,22 +41,28 @@ const FORCED = "End at once, without compensation";
 export const RETRY = {
   path: "workflows/retry",
   verb: "Retry",
-  done: "Requested a retry of",
   about: "A step that waits for its next try is tried now. A failed workflow continues, as do its failed children.",
+};
+
+/** @type {Action} */
+export const RETRY_STEP = {
+  ...RETRY,
+  about: "The workflow continues, and this failed step is tried again even if the workflow's error does not name it.",
+  fields: ({ failedSteps = [] }) => [{ name: "step", label: "Step", type: "choice", choices: failedSteps }],
+  parameters: ({ step }) => ({ steps: [step.split(" ")[0]] }),
 };
 
 /** @type {Action} */
 export const SIGNAL = {
   path: "workflows/signal",
   verb: "Signal",
-  done: "Sent the signal to",
   about: "The signal is a message to the workflow's session. A workflow keeps it until it receives that type.",
-  fields: (signals) => [
+  fields: ({ signals = [], awaited }) => [
     {
       name: "signal",
       label: "Signal",
       required: true,
-      ...(signals.length > 0 && { type: "choice", choices: signals }),
+      ...(signals.length > 0 && { type: "choice", choices: signals, value: awaited }),
     },
     { name: "body", label: "Body", type: "text-area", rows: 4, hint: "Optional." },
     { name: "contentType", label: "Content type", placeholder: "application/json" },
@@ -69,7 +78,6 @@ export const SIGNAL = {
 export const CANCEL = {
   path: "workflows/cancel",
   verb: "Cancel",
-  done: "Requested the cancellation of",
   about: "A cancellation cannot be undone. It also reaches the workflows that a cancelled one has called.",
   isDestructive: true,
   fields: () => [{ name: "mode", label: "Mode", type: "choice", choices: [GRACEFUL, FORCED] }],
@@ -100,51 +108,51 @@ function affectedWorkflows({ count, refused, items }) {
  * Asks for the action's parameters if it has any. Resolves with undefined if the operator closes that dialog.
  * @param {Action} action
  * @param {Target} target
+ * @param {Filter} filter
  * @returns {Promise<Preview | undefined>}
  */
-function requestPreview(action, target) {
-  /** @param {Fields} fields */
-  const run = async (fields) => {
-    const request = { filter: target.filter(), ...action.parameters?.(fields) };
+function requestPreview(action, target, filter) {
+  /** @param {Values} values */
+  const run = async (values) => {
+    /** @type {object} */
+    const request = { filter: asked(filter), ...action.parameters?.(values) };
     return { request, result: await post(action.path, { ...request, confirm: false }) };
   };
   if (!action.fields) return run({});
-  const fields = action.fields(target.signals ?? []);
-  return prompt({ title: `${action.verb} workflows`, about: action.about, verb: "Preview", fields, run });
+  const about = [h("p", {}, action.about), filterLine(filter)];
+  return ask({ title: `${action.verb} workflows`, about, verb: "Preview", fields: action.fields(target), run });
 }
 
-/**
- * Narrows a filter so that it leaves out the workflows that match only after the preview.
- * @param {Preview} preview
- */
-function previewedFilter({ request: { filter }, result }) {
-  return { ...filter, until: result.cut_off };
-}
+/** @param {ActionItem} item @returns {Outcome} */
+const refusal = ({ text, ...workflow }) => ({ state: "refused", text, workflow });
 
-/** @param {Action} action @param {Target} target */
-async function perform(action, target) {
-  const preview = await requestPreview(action, target);
+/** @param {Action} action @param {Target} target @returns {Promise<Plan | undefined>} */
+async function plan(action, target) {
+  const filter = target.filter();
+  const preview = await requestPreview(action, target, filter);
   if (preview === undefined) return;
-  const { count, refused } = preview.result;
-  if (count === 0) {
-    const why = refused > 0 ? affectedWorkflows(preview.result) : h("p", {}, "No workflow matches the filter.");
-    show(`Nothing to ${action.verb.toLowerCase()}`, why);
-    return;
-  }
+  const { count, refused, targets } = preview.result;
+  const selection = [filterLine(filter), affectedWorkflows(preview.result)];
+  if (count === 0) return nothingTo(action.verb, selection, refused === 0 && h("p", {}, "No workflow matches."));
   const verb = `${action.verb} ${plural(count, "workflow")}`;
-  const request = { ...preview.request, filter: previewedFilter(preview), confirm: true };
-  const result = await prompt({
+  const { body } = preview.request;
+  const request = { ...preview.request, previewed: targets, confirm: true };
+  return {
     title: `${verb}?`,
     verb,
     danger: action.isDestructive,
-    about: [h("p", {}, action.about), affectedWorkflows(preview.result)],
+    about: [
+      h("p", {}, action.about),
+      body && h("pre", { tabindex: "0", "aria-label": "Signal body" }, body),
+      selection,
+    ],
     fields: [action.isDestructive ? REASON : MAY_SAY_WHY],
-    run: (/** @type {Fields} */ { reason }) => post(action.path, { ...request, reason: reason.trim() || undefined }),
-  });
-  if (result === undefined) return;
-  const change = result.count === count ? "" : ` The preview had ${number(count)}; workflows have changed since.`;
-  tellDone(result, `${action.done} ${plural(result.count, "workflow")}.${change}`);
-  await target.refresh();
+    send: ({ reason }) => post(action.path, { ...request, reason: reason.trim() || undefined }),
+    report: (/** @type {ActionResult} */ { receipts, items }) => {
+      const known = items.filter((item) => item.refused).map(refusal);
+      followReceipts(verb, receipts, { known, isRepair: action.path === RETRY.path });
+    },
+  };
 }
 
 /**
@@ -152,23 +160,11 @@ async function perform(action, target) {
  * @param {Target} target
  * @param {{ label?: string } & Record<string, unknown>} [options] The label, and the button's attributes.
  */
-export function actionButton(action, target, { label = `${action.verb}…`, ...attributes } = {}) {
-  const click = async () => {
-    // A preview can read every workflow. `disabled` would take the focus away, to which the dialog returns.
-    if (element.hasAttribute("aria-busy")) return;
-    element.setAttribute("aria-busy", "true");
-    await perform(action, target).catch(failed);
-    element.removeAttribute("aria-busy");
-  };
-  const element = button(label, click, { class: action.isDestructive && "danger", ...attributes, ...operator() });
-  return element;
+export function workflowButton(action, target, { label = `${action.verb}…`, ...attributes } = {}) {
+  return actionButton(label, () => plan(action, target), { class: action.isDestructive && "danger", ...attributes });
 }
 
-/**
- * @param {WorkflowRef} workflow
- * @param {() => Promise<void>} refresh
- * @returns {Target}
- */
-export function oneWorkflow({ endpoint, session, type }, refresh) {
-  return { filter: () => ({ endpoint, session, type }), refresh };
+/** @param {WorkflowRef} workflow @returns {Target} */
+export function oneWorkflow({ endpoint, session, type }) {
+  return { filter: () => ({ endpoint, session, type }) };
 }

@@ -1,7 +1,7 @@
 // What an event's page says about the workflow that the event has continued.
 
 import { badge, h } from "./dom.js";
-import { RETRY, actionButton, oneWorkflow } from "./workflow-actions.js";
+import { RETRY, workflowButton, oneWorkflow } from "./workflow-actions.js";
 import { workflowAddress } from "./workflow-table.js";
 
 /** @import { WorkflowLine } from "./workflow-table.js" */
@@ -14,9 +14,8 @@ const hasStepToRetry = ({ status, waiting_for: operations }) =>
  * Explains a failed try, whose event is `completed` because the failure was committed.
  * @param {{ reason: string }} event
  * @param {WorkflowLine | undefined} workflow Undefined until it is loaded, and after it is deleted.
- * @param {() => Promise<void>} refresh
  */
-export function failedTryNotice({ reason }, workflow, refresh) {
+export function failedTryNotice({ reason }, workflow) {
   const canRetry = workflow !== undefined && hasStepToRetry(workflow);
   const retry = { label: "Retry the workflow…", class: "primary" };
   return h(
@@ -33,7 +32,7 @@ export function failedTryNotice({ reason }, workflow, refresh) {
       "div",
       { class: "tools" },
       workflow && h("a", { href: workflowAddress(workflow) }, "Timeline"),
-      canRetry && actionButton(RETRY, oneWorkflow(workflow, refresh), retry),
+      canRetry && workflowButton(RETRY, oneWorkflow(workflow), retry),
     ),
   );
 }

@@ -20,13 +20,23 @@ import {
 } from "./dom.js";
 import { shortSession } from "./names.js";
 import { table } from "./table.js";
+import { workflowAddress } from "./workflow-table.js";
 
 /** @import { Content } from "./content.js" */
 /** @import { Failure } from "./workflow-table.js" */
 /**
  * @typedef {{ number: number, started_at: string, took_ms: number, event_id: string, error: string | null }} StepTry
  */
-/** @typedef {{ entity: string, endpoint: string | null, session: string, type: string, message_id: string }} Callee */
+/**
+ * @typedef {object} Callee
+ * @property {string} entity
+ * @property {string | null} endpoint
+ * @property {string} session
+ * @property {string} type
+ * @property {string} message_id
+ * @property {string | null} status
+ * @property {boolean} is_repaired
+ */
 /**
  * @typedef {object} Operation
  * @property {number} position
@@ -88,11 +98,12 @@ function track({ kind, state, opened_at: openedAt, ended_at: endedAt, duration_m
 function resultPreview({ state, error, signal, result, call, unshielded }) {
   if (unshielded)
     return h("span", { class: "result bad-text" }, "unshielded after the cancellation, so it did not run");
+  if (call?.is_repaired) return h("span", { class: "result" }, "failed, and has succeeded since");
   if (error && state === "completed") return h("span", { class: "result" }, excerpt(`then cancelled: ${error.text}`));
   if (error) return h("span", { class: "result bad-text" }, excerpt(`${error.kind}: ${error.text}`));
   if (signal) return h("span", { class: "result" }, `received ${signal}`);
   if (result?.text) return h("code", { class: "result" }, excerpt(result.text));
-  return call && h("span", { class: "result whole" }, `in session ${shortSession(call.session)}`);
+  return call && h("span", { class: "result whole" }, `${call.status ?? ""} in session ${shortSession(call.session)}`);
 }
 
 /** @param {Operation} operation @param {number} origin */
@@ -138,8 +149,20 @@ export function cancellationTable(cancellations) {
 }
 
 /** @param {Callee} callee */
-function calleeFacts({ session, endpoint, message_id: id, type }) {
+export function calleeLink({ endpoint, session, type }) {
+  return h(
+    "a",
+    { href: workflowAddress({ endpoint: endpoint ?? "", session, type }) },
+    longName(type),
+    ` · ${session}`,
+  );
+}
+
+/** @param {Callee} callee */
+function calleeFacts(callee) {
+  const { session, endpoint, message_id: id, type, status } = callee;
   return [
+    status && ["Called workflow", [calleeLink(callee), " ", badge(status)]],
     ["Called session", sessionLink(session)],
     ["Call's event", link("events", { id, endpoint }, longName(type))],
   ];
@@ -154,7 +177,7 @@ function rowDetails(operation, endpoint) {
       ["Opened", timestamp(operation.opened_at)],
       endedAt && ["Ended", timestamp(endedAt)],
       dueAt && [DUE_LABELS[operation.kind] ?? "Due", time(dueAt)],
-      event && !isTryEvent && ["Event", eventLink(event, endpoint)],
+      event && !isTryEvent && ["Event", eventLink(event, call?.endpoint ?? endpoint)],
       ...operation.retracted_signals.map((signal) => ["Retracted signal", eventLink(signal, endpoint)]),
       ...(call ? calleeFacts(call) : []),
     ]),

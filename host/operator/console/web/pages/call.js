@@ -29,6 +29,15 @@ const field = (label, name, tag, attributes, ...children) =>
     h(tag, { id: `call-${name}`, name, spellcheck: "false", autocomplete: "off", ...attributes }, ...children),
   );
 
+/** Says so if the answer belongs to an earlier request with the same id. @param {Headers | undefined} headers */
+function repeatNotice(headers) {
+  if (!headers?.has("sprag-repeated")) return "";
+  const differs = headers.get("sprag-body-differs") === "true";
+  const body = differs ? " That request had another body, and yours was ignored." : "";
+  const sentence = `This id was used before, so nothing ran. This is the answer to the earlier request.${body}`;
+  return h("p", { class: `standing ${differs ? "bad" : "warn"}` }, sentence);
+}
+
 /** @param {string} body */
 function isJson(body) {
   try {
@@ -98,13 +107,15 @@ export function call(main, { query }, life) {
     let isLost = false;
     try {
       const response = await ask(path, { ...options, signal: life.signal });
-      result.replaceChildren(await showResponse(response, sent, (location) => send(location, {}, sent)));
+      const answer = await showResponse(response, sent, (location) => send(location, {}, sent));
+      result.replaceChildren(repeatNotice(response.headers), answer);
     } catch (/** @type {any} */ error) {
       if (life.over) return;
       isLost = !(error.status > 0 && error.status < 500);
       if (error.code === HANDLER_FAILED) {
         const { outcome, kind, text: cause } = error.problem;
-        result.replaceChildren(card(outcome, sent, [["Kind", code(kind)]], block("Failure", cause, "error")));
+        const answer = card(outcome, sent, [["Kind", code(kind)]], block("Failure", cause, "error"));
+        result.replaceChildren(repeatNotice(error.headers), answer);
       } else {
         result.replaceChildren(problem(error));
       }

@@ -1,23 +1,22 @@
 // One event at one endpoint: what happened to it, who waits for it, what it carries, and what an operator can do.
 
 import { get, may, me, post } from "../api.js";
-import { ended, failed, operator, tellAction, tellDone } from "../actions.js";
-import { REASON, ask, notify } from "../dialog.js";
+import { actionButton, tellDone } from "../actions.js";
+import { REASON } from "../dialog.js";
 import { badge, button, code, digest, empty, eventLink, facts, h, heading, idCode, link, longName, outcomeWord, parts, plural, problem, redraw, segment, sessionLink, text, time } from "../dom.js";
+import { eventActions } from "../event-actions.js";
+import { contentDisclosure } from "../content.js";
 import { withCopyButton } from "../copy.js";
 import { flowSection } from "../flow.js";
-import { indentJson } from "../json.js";
 import { message } from "../message.js";
 import { eventTitle } from "../names.js";
 import { preview } from "../preview.js";
 import { recordingSection } from "../recording.js";
-import { suspectSignalNotice } from "../suspect-signal.js";
+import { signalNotice, suspectSignalNotice } from "../suspect-signal.js";
 import { table } from "../table.js";
 import { became, timeline } from "../timeline.js";
 import { failedTryNotice } from "../workflow-event.js";
 import { workflowLink } from "../workflow-table.js";
-
-const WAIT = "10s";
 
 // What decides between skipping and resubmitting: whether the session stands still for this event, and how much of it.
 // `session`: undefined until its answer comes, null when nothing is in it.
@@ -42,114 +41,16 @@ function standing(event, session) {
   return h("p", { class: "hint" }, session?.blocked === null ? "The session is locked, so its state is unknown." : "This event does not block its session.");
 }
 
-// What the host takes now. The rest it would only answer with a conflict.
-function possible({ outcome, error, open_action: open, message, failed_try: isFailedTry }, blocks) {
-  const none = open !== null;
-  const over = ["completed", "skipped"].includes(outcome);
-  const resolved = over || ["dead-lettered", "unsupported"].includes(outcome);
-  return {
-    complete: !none && (outcome === "handoff" || (outcome === "failed" && error?.kind === "handoff-expired")),
-    fail: !none && outcome === "handoff",
-    // One that has ended and blocks all the same lost its session while it ended: either of the two unblocks it.
-    resubmit: !none && (["failed", "dead-lettered", "unsupported"].includes(outcome) || (over && blocks)),
-    again: !none && over && !blocks && !isFailedTry,
-    skip: !none && (["failed", "handoff", "deferred", "unsupported", "pending"].includes(outcome) || (resolved && blocks)),
-    // One that waits in its queue is found there.
-    export: message !== null || !resolved,
-  };
-}
-
-const HEADERS = { name: "headers", label: "Headers to add or change", type: "text-area", rows: 2, hint: "One NAME=VALUE per line. Other headers are kept." };
-const pairs = (lines) => Object.fromEntries(lines.split("\n").filter((line) => line.trim()).map((line) => {
-  const [, name, value] = /^\s*([^=]+?)\s*=(.*)$/.exec(line) ?? [];
-  if (!name) throw new Error(`${line} is not a valid header; use NAME=VALUE.`);
-  return [name, value.trim()];
-}));
-
-// Somebody else was faster, so nothing came of this one.
-function lost(error) {
-  if (error.code === "SPR0203") error.title = "Conflict: your action had no effect";
-  throw error;
-}
-
-function actions(event, { blocks, mayBackOff }, endpoints, reload) {
-  const path = `events/${segment(event.event_id)}`;
-  const act = (label, spec) => button(label, async () => {
-    const answer = await ask({
-      title: `${label}?`, verb: spec.verb ?? label, danger: spec.danger,
-      about: h("div", {}, h("p", {}, h("code", {}, event.event_id), ` at ${event.endpoint}, now `, badge(event.outcome)), spec.about && h("p", {}, spec.about)),
-      fields: [...(spec.fields ?? []), REASON],
-      run: ({ reason, ...values }) => post(`${path}/${spec.path}`, { endpoint: event.endpoint, seen_attempts: event.attempts, reason, ...spec.body?.(values) }, { wait: WAIT }).catch(lost),
-    });
-    if (answer === undefined) return;
-    if (answer.state) tellAction(answer);
-    else tellDone(answer, `A copy was sent${answer.message_id ? ` with the id ${answer.message_id}` : ""}.`);
-    await reload();
-  }, { ...operator(), class: spec.danger ? "danger" : spec.first ? "primary" : null });
-
-  const can = possible(event, blocks);
-  // Without the message the body must come from the operator; one that is not text cannot be edited here, and one with hidden parts would be sent with
-  // what stands in their place.
-  const kept = event.message !== null;
-  const editable = !kept || (event.message.body !== null && event.message.masked.length === 0);
-  const body = { name: "body", label: "Body", type: "text-area", value: event.message?.body ?? "", hint: kept ? null : "The message is no longer stored. Enter a body." };
-  // A text area normalises line ends, so an untouched body is not sent back.
-  const edited = (value) => !(kept && value === body.value.replace(/\r\n?/g, "\n")) && { body: value };
-  const others = endpoints.filter((name) => name !== event.endpoint);
-  return h("div", { class: "actions", role: "group", "aria-label": "Actions" },
-    can.complete && act("Complete handoff", { path: "handoff/complete", first: true, about: event.outcome === "handoff" ? "Marks the external work as done and unblocks the session." : "Marks the overdue external work as done and unblocks the session." }),
-    can.fail && act("Fail handoff", { path: "handoff/fail", danger: true, about: "Marks the external work as failed. The session stays blocked." }),
-    can.resubmit && kept && act("Resubmit", { path: "resubmit", first: true, about: "Runs the event again with the same message." }),
-    mayBackOff && event.open_action === null && act("Try now", { path: "resubmit", first: true, about: "Ends the delay after a transient error." }),
-    can.resubmit && editable && act("Edit and resubmit", {
-      path: "resubmit", verb: "Resubmit with this body", fields: [body, HEADERS],
-      body: ({ body: text, headers }) => ({ ...edited(text), ...(headers.trim() && { headers: pairs(headers) }) }),
-    }),
-    (can.resubmit || can.again) && event.original && act("Resubmit the original", {
-      path: "resubmit", about: "Runs the event again with the original, unedited message.",
-      body: () => ({ original: true, ...(can.again && { again: true }) }),
-    }),
-    can.again && act(kept ? "Run again" : "Run with a new body", {
-      path: "resubmit", verb: "Run again", about: "This event is already resolved. Running it again repeats the handler's effects.",
-      fields: editable ? [body] : [],
-      body: (values) => ({ again: true, ...(editable && edited(values.body)) }),
-    }),
-    kept && !waits(event) && !event.failed_try && others.length > 0 && act("Copy to endpoint", {
-      path: "resubmit", verb: "Send a copy", about: "The other endpoint gets a copy of the message; nothing changes here.",
-      fields: [{ name: "to", label: "Endpoint", type: "choice", choices: others, value: others[0] }],
-      body: ({ to }) => ({ to }),
-    }),
-    can.skip && act("Skip", { path: "skip", danger: true, about: "The event will not be processed, and its session continues." }),
-    can.export && button("Export", () => save(event), { title: "Download the message for import elsewhere" }));
-}
-
-async function save(event) {
-  try {
-    const json = await post(`events/${segment(event.event_id)}/export`, { endpoint: event.endpoint }, undefined, indentJson);
-    const file = JSON.parse(json);
-    if (file.masked.length) notify("plain", `Hidden in the file: ${file.masked.join(", ")}. It cannot be imported.`);
-    const address = URL.createObjectURL(new Blob([`${json}\n`], { type: "application/json" }));
-    h("a", { href: address, download: `${event.event_id.replace(/[^\w.-]+/g, "_")}.json` }).click();
-    URL.revokeObjectURL(address);
-  } catch (error) {
-    failed(error);
-  }
-}
-
 // A deferred event whose message may be missing: what is recorded, and what the broker has. Neither proves the other.
-function recovery(event, reload) {
+function recovery(event) {
   const place = h("div", { class: "stack" });
   const path = `parked/${segment(event.event_id)}`;
-  const skip = async () => {
-    const answer = await ask({
-      title: "Skip the tracking record?", verb: "Skip the record", danger: true, fields: [REASON],
-      about: h("p", {}, "The host searches for the message again, then marks the event as skipped. If the message reappears, it does not run."),
-      run: ({ reason }) => post(`${path}/skip-record`, { endpoint: event.endpoint, reason }),
-    });
-    if (answer === undefined) return;
-    tellDone(answer, "The record is skipped.");
-    await reload();
-  };
+  const skip = () => ({
+    title: "Skip the tracking record?", verb: "Skip the record", danger: true, fields: [REASON],
+    about: h("p", {}, "The host searches for the message again, then marks the event as skipped. If the message reappears, it does not run."),
+    send: ({ reason }) => post(`${path}/skip-record`, { endpoint: event.endpoint, reason }),
+    report: (answer) => tellDone(answer, "The record is skipped."),
+  });
   const check = button("Check deferred message", async () => {
     check.disabled = true;
     place.replaceChildren(h("p", { class: "hint" }, "Searching for up to 20 seconds…"));
@@ -166,7 +67,7 @@ function recovery(event, reload) {
           ["Result", (it) => (it.found !== null ? `found as ${it.found}` : it.unknown ?? "not found"), "wide"],
         ], found.places),
         h("p", {}, found.can_skip ? "The message was not found. This does not prove that it was processed." : `The record cannot be skipped: ${found.why_not}.`),
-        found.can_skip ? button("Skip tracking record", skip, { ...operator(), class: "danger" }) : "");
+        found.can_skip ? actionButton("Skip tracking record", skip, { class: "danger" }) : "");
     } catch (error) {
       place.replaceChildren(problem(error));
     } finally {
@@ -212,19 +113,6 @@ export function event(main, { id, query }, life) {
   let endpoints = [];
   let session;
   let workflow;
-  // The open action whose end is waited for.
-  let awaited = null;
-  const follow = async (action) => {
-    if (action === null || action === awaited) return;
-    awaited = action;
-    try {
-      tellAction(await ended(action, life.signal));
-      await life.again();
-    } catch (error) {
-      awaited = null;
-      if (!life.over) failed(error);
-    }
-  };
   const flow = flowSection();
   const title = h("span", {}, "Event");
   main.append(heading(title, h("span", { class: "break" }, link("events", {}, "Events"), query.endpoint && ` at ${query.endpoint}`)), place);
@@ -245,7 +133,6 @@ export function event(main, { id, query }, life) {
     document.title = `${eventTitle(found)} · Sprag`;
     const draw = () => !life.over && redraw(place, content(found));
     draw();
-    follow(found.open_action);
     await Promise.all([
       flow.load(found),
       get("endpoints").then(({ items }) => { endpoints = items.map((it) => it.endpoint); }, () => {}).then(draw),
@@ -260,12 +147,13 @@ export function event(main, { id, query }, life) {
     const hasFailed = found.failed_try || found.error !== null;
     const recording = keep("recording", [found.recording, found.why_no_recording, hasFailed], () => recordingSection(found, hasFailed));
     return [
-      found.failed_try && keep("try", [found.reason, workflow?.status, workflow?.waiting_for], () => failedTryNotice(found, workflow, life.again)),
+      found.failed_try && keep("try", [found.reason, workflow?.status, workflow?.waiting_for], () => failedTryNotice(found, workflow)),
       keep("standing", [found, session === undefined, session], () => standing(found, session)),
-      found.outcome === "failed" && workflow && keep("suspect", workflow.suspect_signal, () => suspectSignalNotice(workflow, life.again)),
+      found.outcome === "failed" && workflow && keep("suspect", workflow.suspect_signal, () => suspectSignalNotice(workflow)),
+      found.signal && keep("signal", found.signal, () => signalNotice(found.event_id, found.endpoint, ["This is a signal of the failed workflow ", workflowLink({ endpoint: found.endpoint, session: found.session, type: found.signal.workflow }), "."])),
       open !== null && keep("open", open, () => h("p", { class: "standing warn", role: "status" }, `Action ${open} is open and will be applied when the session is next processed.`)),
       !may("operator") && keep("role", null, () => h("p", { class: "hint" }, `Your role is ${me.role}: actions require the operator role.`)),
-      keep("actions", [found, blocks, mayBackOff, endpoints], () => actions(found, { blocks, mayBackOff }, endpoints, life.again)),
+      keep("actions", [found, blocks, mayBackOff, endpoints], () => eventActions(found, { blocks, mayBackOff }, endpoints)),
       found.error && keep("error", found.error, () => errorText(found)),
       hasFailed && recording,
       ["failed", "dead-lettered"].includes(found.outcome) && keep("preview", found.attempts, () => preview(found)),
@@ -273,9 +161,9 @@ export function event(main, { id, query }, life) {
       flow.element,
       keep("timeline", found.history, () => h("section", {}, h("h2", {}, "Timeline"), timeline(found.history, found.failed_try))),
       !hasFailed && recording,
-      keep("message", [found.message, found.outcome], () => h("section", {}, h("h2", {}, "Message"), found.message ? message(found, found.message) : unkept(found))),
+      keep("message", [found.message, found.outcome, found.signal], () => h("section", {}, h("h2", {}, "Message"), found.message ? message(found, found.message) : found.signal?.payload ? contentDisclosure("The signal's payload", found.signal.payload) : unkept(found))),
       found.original && keep("original", found.original, () => h("section", {}, h("h2", {}, "Original message"), message(null, found.original))),
-      found.outcome === "deferred" && keep("recovery", found.event_id, () => recovery(found, life.again)),
+      found.outcome === "deferred" && keep("recovery", found.event_id, () => recovery(found)),
     ];
   };
 }

@@ -1,12 +1,12 @@
 // All events, the newest change first.
 
-import { get, post } from "../api.js";
-import { operator, tellDone } from "../actions.js";
-import { ask } from "../dialog.js";
-import { badge, button, empty, eventLink, h, heading, outcomeWord, sessionLink, short, text, time } from "../dom.js";
+import { inScope, post } from "../api.js";
+import { actionButton, tellUnaudited } from "../actions.js";
+import { badge, empty, eventLink, h, heading, outcomeWord, sessionLink, short, text, time } from "../dom.js";
 import { shortHashes } from "../names.js";
 import { FIELD, TIMES, asked, filters } from "../filters.js";
 import { readJsonFile } from "../json.js";
+import { followReceipts } from "../outcomes.js";
 import { listing, table } from "../table.js";
 
 const OUTCOMES = ["pending", "completed", "failed", "deferred", "skipped", "dead-lettered", "unsupported", "handoff"];
@@ -30,17 +30,18 @@ export const eventTable = (items) => table("Events", eventColumns, items);
 
 const AS_IN_FILE = "as in the file";
 
-async function bring(done) {
-  const names = await get("endpoints").then(({ items }) => items.map((it) => it.endpoint), () => []);
-  const answer = await ask({
+async function importPlan() {
+  const names = await FIELD.endpoint.choices();
+  return {
     title: "Import a message", verb: "Send",
     about: h("p", {}, "Choose a file from Export or ", h("code", {}, "sprag export"), ". It is sent as a new event, which names the original as its cause."),
     fields: [{ name: "file", label: "File", type: "file", required: true }, { name: "to", label: "Endpoint", type: "choice", choices: [AS_IN_FILE, ...names], value: AS_IN_FILE }],
-    run: async ({ file, to }) => post("import", `{"file":${await readJsonFile(file)},"to":${JSON.stringify(to === AS_IN_FILE ? null : to)}}`),
-  });
-  if (answer === undefined) return;
-  tellDone(answer, `Sent to ${answer.endpoint} as the event `, eventLink(answer.event_id, answer.endpoint));
-  done();
+    send: async ({ file, to }) => post("import", `{"file":${await readJsonFile(file)},"to":${JSON.stringify(to === AS_IN_FILE ? null : to)}}`),
+    report: (answer) => {
+      tellUnaudited(answer);
+      followReceipts("Import", [{ endpoint: answer.endpoint, event_id: answer.event_id }], { isRepair: false });
+    },
+  };
 }
 
 export function events(main, { query }, life) {
@@ -51,7 +52,7 @@ export function events(main, { query }, life) {
     render: eventTable,
     none: () => (Object.values(query).some(Boolean)
       ? empty("No matching events", h("span", {}, "Remove a filter, or ", h("a", { href: "#/events" }, "see all events"), "."))
-      : empty("No events yet", h("span", {}, "Send one: ", h("code", {}, "sprag send QUEUE --session S --type T --body TEXT")))),
+      : empty(inScope("No events yet"), h("span", {}, "Send one: ", h("code", {}, "sprag send QUEUE --session S --type T --body TEXT")))),
   });
-  main.append(heading("Events", "The outcome of each message, most recently changed first.", button("Import…", () => bring(life.again), operator())), filters("events", query, FIELDS), place);
+  main.append(heading("Events", "The outcome of each message, most recently changed first.", actionButton("Import…", importPlan)), filters("events", query, FIELDS), place);
 }

@@ -1,20 +1,21 @@
 // One handler: its versions, hosts, trial and shadow report, with rollback and promotion.
 
-import { tellDone } from "../actions.js";
+import { actionButton, tellDone } from "../actions.js";
 import { ApiError, get, may, me, post } from "../api.js";
-import { MAY_SAY_WHY, ask, notify } from "../dialog.js";
+import { MAY_SAY_WHY, notify } from "../dialog.js";
 import {
   badge,
-  button,
   digest,
   empty,
   eventLink,
   facts,
   h,
   heading,
+  link,
   number,
   plural,
   redraw,
+  section,
   segment,
   text,
   time,
@@ -59,20 +60,16 @@ import { table } from "../table.js";
 /**
  * @typedef {object} Change
  * @property {"rollback" | "promote"} action
+ * @property {string} verb
  * @property {string} title
  * @property {unknown} about
  * @property {number} [to]
+ * @property {boolean} [danger]
  */
 /** @typedef {(label: string, change: Change) => HTMLElement} ChangeButton */
 
-// `ask` has no type annotations, and its inferred type allows no fields.
-const prompt = /** @type {(options: object) => Promise<any>} */ (ask);
-
 /** @param {...unknown} content */
 const hint = (...content) => h("div", { class: "hint break" }, ...content);
-
-/** @param {string} title @param {...unknown} content */
-const section = (title, ...content) => h("section", { "aria-label": title }, h("h2", {}, title), ...content);
 
 /** @param {Counts} counts */
 function failureRate({ runs, failures }) {
@@ -82,40 +79,34 @@ function failureRate({ runs, failures }) {
 }
 
 /**
- * Confirms and sends a change. After a refusal, a second dialog shows the cause and offers to force it.
+ * The dry run finds the problems that would refuse the change. If it has any, the dialog offers to override them.
  * @param {string} name
  * @param {Change} change
+ * @param {{ live: number | null, trial: number | null }} previewed The versions that the page shows.
+ * @returns {Promise<import("../actions.js").Plan>}
  */
-async function confirmChange(name, { action, title, about, to }) {
-  const verb = action === "promote" ? "Promote" : "Roll back";
-  /** @param {string} reason @param {boolean} force */
-  const send = (reason, force) => post(`handlers/${segment(name)}/${action}`, { to, force, reason: reason || null });
-  const first = await prompt({
+async function changePlan(name, { action, verb, title, about, to, danger }, previewed) {
+  const path = `handlers/${segment(name)}/${action}`;
+  /** @type {{ warnings: string[] }} */
+  const { warnings } = await post(path, { to, previewed, dry_run: true });
+  const force = warnings.length > 0;
+  return {
     title,
-    about,
-    verb,
+    about: [h("p", {}, about), warnings.map((warning) => h("p", { class: "standing warn break" }, warning))],
+    verb: force ? `${verb} anyway` : verb,
+    danger: danger || force,
     fields: [MAY_SAY_WHY],
-    run: (/** @type {{ reason: string }} */ { reason }) =>
-      send(reason, false).catch((error) => {
-        if (error instanceof ApiError && error.status === 409) return { refusal: error.message, reason };
-        throw error;
-      }),
-  });
-  if (!first?.refusal) return first;
-  return prompt({
-    title: "The change was refused",
-    about: [h("pre", {}, first.refusal), hint("Forcing overrides the checks for waiting messages and migrations.")],
-    verb: `${verb} anyway`,
-    danger: true,
-    fields: [{ ...MAY_SAY_WHY, value: first.reason }],
-    run: (/** @type {{ reason: string }} */ { reason }) => send(reason, true),
-  });
+    send: ({ reason }) => post(path, { to, previewed, force, reason: reason || null }),
+    report: (released) => {
+      tellDone(released, `${name}: version ${released.handlers[0].version} is live`);
+      for (const warning of released.warnings) if (!warnings.includes(warning)) notify("bad", warning);
+    },
+  };
 }
 
-/** @param {Trial} trial @param {Version[]} versions @param {ChangeButton} changeButton */
+/** @param {Trial} trial @param {ChangeButton} changeButton */
 function trialCard(
   { version, state, percent, started_at: started, is_active: isActive, live, candidate },
-  versions,
   changeButton,
 ) {
   const isCanary = state === "canary";
@@ -140,13 +131,13 @@ function trialCard(
       { class: "actions" },
       changeButton("Promote", {
         action: "promote",
+        verb: "Promote",
         title: `Promote version ${version}?`,
         about: "It becomes the live version on all hosts, for all sessions.",
       }),
       changeButton("Roll back", {
         action: "rollback",
-        // Without `to`, the live version would be rolled back if the trial ended while the dialog was open.
-        to: versions.find((it) => it.state === "live")?.number,
+        verb: "Roll back",
         title: `Withdraw version ${version}?`,
         about: isCanary
           ? "Its sessions return to the live version, and its failed events are resubmitted, except for calls."
@@ -156,17 +147,53 @@ function trialCard(
   );
 }
 
-/** @param {Version[]} versions @param {Trial | null} trial @param {ChangeButton} changeButton */
-function versionTable(versions, trial, changeButton) {
+/**
+ * How a version becomes the one that serves. Null if it already is, or is on trial.
+ * @param {Version} version
+ * @param {boolean} isServed
+ * @returns {{ label: string, verb: string, title: string, warning?: string } | null}
+ */
+function activation(version, isServed) {
+  const { number: to, state, runs, withdrawn_because: why } = version;
+  if (state === "inactive")
+    return { label: `Roll back to ${to}`, verb: "Roll back", title: `Roll back to version ${to}?` };
+  if (state === "live" && !isServed)
+    return { label: `Restore ${to}`, verb: "Restore", title: `Restore version ${to}?` };
+  if (state !== "withdrawn") return null;
+  const warning = `Its trial was withdrawn (${why}). Failed: ${failureRate(version)} of ${plural(runs, "run")}.`;
+  return { label: `Make ${to} live`, verb: "Make it live", title: `Make the withdrawn version ${to} live?`, warning };
+}
+
+/** @param {{ versions: Version[], trial: Trial | null, hosts: Host[] }} history @param {ChangeButton} changeButton */
+function versionTable({ versions, trial, hosts }, changeButton) {
   /** @param {Version} version */
-  const rollBack = ({ number: to, state }) =>
-    ["inactive", "withdrawn"].includes(state) &&
-    changeButton(`Roll back to ${to}`, {
-      action: "rollback",
-      to,
-      title: `Roll back to version ${to}?`,
-      about: ["All hosts switch to it. State and tables stay as they are.", trial && " The current trial ends."],
-    });
+  const servers = (version) => hosts.filter((host) => host.version === version.number).length;
+  /** @param {Version} version */
+  const activate = (version) => {
+    const offer = activation(version, servers(version) === hosts.filter((host) => host.is_current).length);
+    if (offer === null) return null;
+    const { label, warning, ...dialog } = offer;
+    const about = [
+      warning && h("b", {}, warning, " "),
+      "All hosts switch to it. State and tables stay as they are.",
+      trial && " The current trial ends.",
+    ];
+    return changeButton(label, { action: "rollback", to: version.number, about, danger: Boolean(warning), ...dialog });
+  };
+  /** @param {Version} version */
+  const stateCell = (version) => {
+    const count = servers(version);
+    const isUnserved = version.state === "live" && count === 0;
+    return h(
+      "div",
+      {},
+      badge(isUnserved ? "not served" : version.state),
+      isUnserved && hint("It is the live version, but no host serves it."),
+      count > 0 && hint(`Served by ${number(count)} of ${plural(hosts.length, "host")}.`),
+      version.withdrawn_because && hint(version.withdrawn_because),
+      keptCalls(version),
+    );
+  };
   /** @param {Version} version */
   const keptCalls = ({ calls_not_resubmitted: count }) =>
     count > 0 && hint(`Not resubmitted: ${plural(count, "failed call")}.`);
@@ -174,13 +201,13 @@ function versionTable(versions, trial, changeButton) {
   const columns = [
     ["Version", (it) => h("b", {}, it.number)],
     ["Digest", (it) => digest(it.digest)],
-    ["State", (it) => h("div", {}, badge(it.state), it.withdrawn_because && hint(it.withdrawn_because), keptCalls(it))],
+    ["State", stateCell],
     ["Label", (it) => (it.label ? h("span", { class: "break" }, it.label) : text(null))],
     ["By", (it) => (it.by ? h("span", { class: "break" }, it.by) : hint("handlers folder"))],
     ["When", (it) => time(it.at)],
     ["Runs", (it) => number(it.runs), "count"],
     ["Failed", failureRate, "count when"],
-    ["", rollBack, "act"],
+    ["", activate, "act"],
   ];
   return table("Versions", columns, versions);
 }
@@ -267,32 +294,36 @@ export function handler(main, { id: name }, life) {
   const content = h("div", { class: "stack" });
   const mayDeploy = ["owner", "deployer"].includes(String(me.role));
   const mayReadReport = mayDeploy || may("operator");
-  const access = mayDeploy ? {} : { disabled: true, title: "Requires the deployer or owner role" };
-  /** @type {ChangeButton} */
-  const changeButton = (label, change) => {
-    const run = async () => {
-      const released = await confirmChange(name, change);
-      if (released === undefined) return;
-      tellDone(released, `${name}: version ${released.handlers[0].version} is live`);
-      for (const warning of released.warnings) notify("bad", warning);
-      await life.again();
-    };
-    return button(label, run, access);
-  };
+  const access = mayDeploy
+    ? { disabled: false, title: null }
+    : { disabled: true, title: "Requires the deployer or owner role" };
   /** @param {unknown} error */
   const unlessNotFound = (error) => {
     if (!(error instanceof ApiError && error.status === 404)) throw error;
   };
   life.refresh = async () => {
     const path = `handlers/${segment(name)}`;
-    const [{ versions, trial, hosts }, report] = await Promise.all([
-      get(`${path}/history`),
+    const [history, report] = await Promise.all([
+      get(`${path}/history`).catch(unlessNotFound),
       mayReadReport && get(`${path}/shadow`).catch(unlessNotFound),
     ]);
+    if (!history) {
+      const advice = ["No version of it has loaded. ", link("handlers", {}, "Handlers"), " shows why."];
+      redraw(content, empty("This handler has no versions", advice));
+      return;
+    }
+    /** @type {{ versions: Version[], trial: Trial | null, hosts: Host[] }} */
+    const { versions, trial, hosts } = history;
+    const previewed = {
+      live: versions.find((it) => it.state === "live")?.number ?? null,
+      trial: trial?.version ?? null,
+    };
+    /** @type {ChangeButton} */
+    const changeButton = (label, change) => actionButton(label, () => changePlan(name, change, previewed), access);
     redraw(
       content,
-      trial && trialCard(trial, versions, changeButton),
-      section("Versions", versionTable(versions, trial, changeButton)),
+      trial && trialCard(trial, changeButton),
+      section("Versions", versionTable(history, changeButton)),
       section("Hosts", hostTable(hosts)),
       report && shadowSection(report, content),
       !mayReadReport && trial?.state === "shadow" && hint("Reading the shadow report requires the operator role."),

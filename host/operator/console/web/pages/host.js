@@ -1,11 +1,11 @@
 // The host's own parts: endpoints with what waits for them, and handlers with what they may.
 
 import { get, post } from "../api.js";
-import { operator, tellDone } from "../actions.js";
+import { actionButton, tellDone, tellUnaudited } from "../actions.js";
 import { spark } from "../chart.js";
-import { MAY_SAY_WHY, REASON, ask } from "../dialog.js";
-import { badge, button, code, digest, empty, facts, h, heading, link, longName, number, redraw, segment, short, text, time } from "../dom.js";
-import { failingCount, failurePage } from "../failing-workflows.js";
+import { MAY_SAY_WHY, REASON, notify } from "../dialog.js";
+import { badge, code, digest, empty, facts, h, heading, link, longName, number, redraw, segment, short, text, time } from "../dom.js";
+import { OPEN_FAILURES, failingCount, failurePage } from "../failing-workflows.js";
 import { limitsCard } from "../limits.js";
 import { table } from "../table.js";
 import { workersSection } from "../workers.js";
@@ -16,23 +16,22 @@ const TURNS = {
   "Close circuit": { path: "resume", about: "Resumes processing at full concurrency. If failures continue, the circuit opens again.", reason: MAY_SAY_WHY },
 };
 
-const turn = (verb, endpoint, done) => button(verb, async () => {
+const turn = (verb, { endpoint, paused_at: pausedAt }) => actionButton(verb, () => {
   const { path, about, reason: field } = TURNS[verb];
-  const answer = await ask({
+  const previewed = path === "resume" ? { paused_at: pausedAt } : undefined;
+  return {
     title: `${verb}: ${endpoint}?`, about, verb, fields: [field],
-    run: ({ reason }) => post(`endpoints/${segment(endpoint)}/${path}`, { reason: reason || null }),
-  });
-  if (answer === undefined) return;
-  // A resumed endpoint may still wait for a handler.
-  tellDone(answer, `${endpoint}: ${path === "pause" ? "paused" : "resumed"}${path === "resume" && answer.state !== "running" ? `, and still ${answer.state}: ${answer.reasons.join("; ")}` : ""}`);
-  await done();
-}, { "aria-label": `${verb} ${endpoint}`, ...operator() });
+    send: ({ reason }) => post(`endpoints/${segment(endpoint)}/${path}`, { reason: reason || null, previewed }),
+    report: (answer) => {
+      if (path === "pause" || answer.state === "running") tellDone(answer, `${endpoint}: ${path}d`);
+      else if (!tellUnaudited(answer)) notify("bad", `${endpoint}: resumed, but ${answer.state}: ${answer.reasons.join("; ")}`);
+    },
+  };
+}, { "aria-label": `${verb} ${endpoint}` });
 
-// An endpoint that only waits for a handler is paused by nobody: there is nothing to resume. Its check `intake` says which it is.
-function turns(it, health, done) {
-  const shut = !health || health.checks.some((check) => check.name === `intake ${it.endpoint}` && !check.ok);
-  const verbs = it.state === "circuit-open" ? ["Close circuit", "Pause"] : it.state === "paused" && shut ? ["Resume"] : ["Pause"];
-  return h("div", { class: "row" }, verbs.map((verb) => turn(verb, it.endpoint, done)));
+function turns(it) {
+  const verbs = { "circuit-open": ["Close circuit", "Pause"], paused: ["Resume"] }[it.state] ?? ["Pause"];
+  return h("div", { class: "row" }, verbs.map((verb) => turn(verb, it)));
 }
 
 // Null if the count is unavailable.
@@ -43,13 +42,10 @@ const origin = ({ source, endpoint }) => (source.endsWith(`/${endpoint}`) ? sour
 
 const NONE = ["No endpoints", "Add an [[endpoint]] to sprag.toml. Under sprag run, restart the host afterwards."];
 
-// The outcomes that count as open failures. Dead letters have their own count.
-export const OPEN_FAILURES = { outcome: "failed,unsupported" };
-
 export const failuresAt = (groups, endpoint) => groups.items.reduce((total, group) => total + (group.endpoint === endpoint ? group.count : 0), 0);
 
-// `hour`, `health`, `groups`, `failing` and `blocked` may be missing: the rest is shown without them.
-export function endpointTable(items, { hour, health, groups, failing, blocked }, done) {
+// `hour`, `groups`, `failing` and `blocked` may be missing: the rest is shown without them.
+export function endpointTable(items, { hour, groups, failing, blocked }) {
   if (items.length === 0) return empty(...NONE);
   const count = (path, n, query) => (n ? link(path, query, number(n)) : number(n));
   const alarm = (tone, path, n, query, suffix = "") => (n ? link(path, query, h("span", { class: `badge ${tone}` }, number(n), suffix)) : `${number(n)}${suffix}`);
@@ -64,7 +60,7 @@ export function endpointTable(items, { hour, health, groups, failing, blocked },
   return table("Endpoints", [
     ["Endpoint", (it) => h("div", {}, link("events", { endpoint: it.endpoint }, h("b", {}, short(it.endpoint))), it.source !== it.endpoint && h("div", { class: "hint" }, "from ", longName(origin(it))))],
     ["State", (it) => h("div", {}, badge(it.state), it.limits?.waiting > 0 && h("div", { class: "hint when" }, `${number(it.limits.waiting)} held back`), it.reasons.map((reason) => h("div", { class: "hint" }, reason)))],
-    ["Last hour", (it) => (lines.has(it.endpoint) ? spark(lines.get(it.endpoint)) : text(null))],
+    ["Throughput", (it) => (lines.has(it.endpoint) ? spark(lines.get(it.endpoint)) : text(null))],
     // With more groups than one page holds, or without the failing workflows, the count is a lower bound.
     ["Failures", failures, "count"],
     ["Blocked", (it) => alarm("warn", "sessions", blocked && blockedAt(blocked, it.endpoint), { endpoint: it.endpoint, blocked: "true" }), "count"],
@@ -73,7 +69,7 @@ export function endpointTable(items, { hour, health, groups, failing, blocked },
     ["Scheduled", (it) => count("scheduled", it.scheduled, { endpoint: it.endpoint }), "count"],
     ["Dead", (it) => count("dead-letters", it.dead_letters, { endpoint: it.endpoint }), "count"],
     ["Inbox", (it) => text(it.inbox)],
-    ["", (it) => turns(it, health, done), "act"],
+    ["", turns, "act"],
   ], items);
 }
 
@@ -81,10 +77,10 @@ export function endpoints(main, _route, life) {
   const place = h("div", { class: "page stack" });
   const part = (path, query) => get(path, query).catch(() => undefined);
   life.refresh = async () => {
-    const [{ items }, hour, health, groups, failing, blocked] = await Promise.all([get("endpoints"), part("overview"), part("health"), part("groups", OPEN_FAILURES), part("workflows/failing"), part("sessions/blocked")]);
+    const [{ items }, hour, groups, failing, blocked] = await Promise.all([get("endpoints"), part("overview"), part("groups", OPEN_FAILURES), part("workflows/failing"), part("sessions/blocked")]);
     const limited = items.filter((it) => it.limits);
     const services = new Map(items.filter((it) => it.service).map((it) => [it.handlers[0], it.service]));
-    redraw(place, endpointTable(items, { hour, health, groups, failing, blocked }, life.again),
+    redraw(place, endpointTable(items, { hour, groups, failing, blocked }),
       ...[...services].map(([name, service]) => workersSection(name, service)),
       limited.length > 0 && h("section", {}, h("h2", {}, "Limits"), h("div", { class: "cards" }, limited.map(limitsCard))));
   };
@@ -101,7 +97,7 @@ export function handlers(main, _route, life) {
     const { items } = await get("handlers");
     redraw(place, items.length === 0 ? empty(...NO_HANDLER) : items.map((it) => h("article", { class: "card" },
       h("h2", { class: "break" }, it.service ? it.name : link(`handlers/${segment(it.name)}`, {}, it.name), " ", badge(it.state), it.trial && [" ", badge(it.trial)]),
-      it.file_notice && h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, "This host's file is not what it serves"), h("p", { class: "break" }, it.file_notice)),
+      it.file_notice && h("div", { class: "standing warn", role: "status" }, h("p", { class: "what" }, "This host's file is not what it serves"), h("p", { class: "break" }, it.file_notice)),
       it.service?.problem && h("div", { class: "problem", role: "status" }, h("p", { class: "break" }, it.service.problem)),
       it.error && h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, it.digest && !it.service ? "The new file was refused; the previous version keeps serving" : "The file was refused"), h("pre", {}, it.error)),
       facts([

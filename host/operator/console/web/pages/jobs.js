@@ -1,7 +1,9 @@
 // Stored jobs: group actions, erasures and moves of workflows.
 
-import { badge, code, empty, h, heading, number, short, text, time } from "../dom.js";
+import { inScope } from "../api.js";
+import { badge, code, empty, h, heading, link, number, short, text, time } from "../dom.js";
 import { FIELD, filters } from "../filters.js";
+import { countsInWords, jobCounts } from "../outcomes.js";
 import { listing, table } from "../table.js";
 
 /**
@@ -9,6 +11,11 @@ import { listing, table } from "../table.js";
  * @property {string} id
  * @property {string} kind
  * @property {string} state
+ * @property {string | null} outcome
+ * @property {string | null} target
+ * @property {string | null} reason
+ * @property {import("../outcomes.js").ActionCounts | null} actions
+ * @property {number} refused
  * @property {string} by
  * @property {string | null} endpoint
  * @property {number} done
@@ -23,20 +30,29 @@ const UNITS = { "resubmit-group": "events", "skip-group": "events", forget: "ses
 
 /** @param {Job} job */
 function progress(job) {
+  const { actions, refused } = job;
+  if (job.ended_at && actions) return countsInWords(jobCounts({ actions, refused })) || text(null);
   const total = job.total === null ? "" : ` of ${number(job.total)}`;
   const hasBar = Boolean(job.total) && !job.ended_at;
   const bar = hasBar && h("progress", { max: job.total, value: job.done, "aria-label": `Job ${job.id}: progress` });
   return h("div", {}, h("div", {}, `${number(job.done)}${total} ${UNITS[job.kind] ?? "workflows"}`), bar);
 }
 
+/** @param {Job} job */
+function subject({ kind, target, endpoint, reason }) {
+  const keys = target?.split(" ")[0].split(",") ?? [];
+  const groups = keys.map((group) => [" ", link("events", { group, endpoint }, `group ${group.slice(0, 8)}`)]);
+  return h("div", {}, h("b", {}, kind), groups, reason && h("div", { class: "hint clip", title: reason }, reason));
+}
+
 /** @type {[string, (job: Job) => unknown, string?][]} */
 const COLUMNS = [
   ["Started", (job) => time(job.created_at), "when"],
   ["Job", (job) => code(job.id), "id"],
-  ["Kind", (job) => h("b", {}, job.kind), "when"],
+  ["Action", subject],
   ["Endpoint", (job) => short(job.endpoint)],
   ["User", (job) => job.by],
-  ["State", (job) => badge(job.state)],
+  ["Outcome", (job) => badge(job.ended_at ? (job.outcome ?? "unknown") : job.state)],
   ["Progress", progress, "when"],
   ["Error", (job) => text(job.error), "wide"],
 ];
@@ -52,7 +68,7 @@ export function jobs(main, { query }, life) {
     path: "jobs",
     query: () => query,
     render: (/** @type {Job[]} */ items) => table("Jobs", COLUMNS, items),
-    none: () => empty("No jobs in the last 7 days", "Resubmitting or skipping a failed group starts one."),
+    none: () => empty(inScope("No jobs in the last 7 days"), "Resubmitting or skipping a failed group starts one."),
   });
   const about = "Group actions, erasures and moves of workflows. They continue after a restart.";
   main.append(heading("Jobs", about), filters("jobs", query, [FIELD.endpoint]), place);

@@ -2,13 +2,14 @@
 
 import { get } from "../api.js";
 import { rates } from "../chart.js";
-import { address, badge, digest, empty, h, heading, link, longName, number, parts, plural, problem, redraw, sessionLink, time } from "../dom.js";
-import { failingCount, failurePage } from "../failing-workflows.js";
+import { address, badge, clock, digest, empty, h, heading, link, longName, number, parts, plural, problem, redraw, sessionLink, time } from "../dom.js";
+import { OPEN_FAILURES, failingCount, failurePage } from "../failing-workflows.js";
 import { limitsCard } from "../limits.js";
 import { messageMap } from "../map.js";
 import { freeSpaceButton } from "../storage.js";
 import { table } from "../table.js";
-import { NO_HANDLER, OPEN_FAILURES, endpointTable, failuresAt } from "./host.js";
+import { NO_HANDLER, endpointTable, failuresAt } from "./host.js";
+import { allQueues, entities } from "./queues.js";
 
 const MINUTES = 60;
 // The map reads many events and seldom changes, so it is loaded less often than the other parts.
@@ -18,7 +19,7 @@ const MAP_INTERVAL = 300_000;
 // missing part says so in its place; the rest of the page is still of use.
 const PARTS = {
   hour: () => get("overview"), health: () => get("health"), handlers: () => get("handlers"), groups: () => get("groups", OPEN_FAILURES),
-  blocked: () => get("sessions/blocked"), endpoints: () => get("endpoints"), failing: () => get("workflows/failing"),
+  blocked: () => get("sessions/blocked"), endpoints: () => get("endpoints"), failing: () => get("workflows/failing"), entities,
 };
 
 // One bar for each of the last 60 minutes, those in which nothing is known included.
@@ -29,6 +30,12 @@ function padded(minutes) {
     const minute = now - MINUTES + 1 + n;
     return { completed: 0, failed: 0, parked: 0, duplicates: 0, ...known.get(minute), at: new Date(minute * 60_000).toISOString() };
   });
+}
+
+// Some engines count only since the host's start.
+function period(statistics) {
+  const isWholeHour = !statistics || statistics.minutes.length >= MINUTES;
+  return isWholeHour ? "The last hour" : `Throughput since ${clock(statistics.since)}`;
 }
 
 // Nothing is said before its answer has come.
@@ -47,9 +54,13 @@ function failureTile(groups, failing) {
 }
 
 // What needs somebody comes first.
-function tiles({ endpoints, groups, failing, blocked }) {
+function tiles({ endpoints, entities: others, groups, failing, blocked }) {
   const items = endpoints.value?.items ?? [];
-  const sum = (name) => items.reduce((total, endpoint) => total + (endpoint[name] ?? 0), 0);
+  const queues = allQueues(items, others.value?.items ?? []);
+  const sum = (name) => queues.reduce((total, queue) => total + (queue[name] ?? 0), 0);
+  // A queue that cannot be counted may have more.
+  const atLeast = (name) => `${number(sum(name))}${others.error || queues.some((queue) => queue[name] === null) ? "+" : ""}`;
+  const counted = others.value || others.error ? endpoints : {};
   const counts = (blocked.value?.items ?? []).map((it) => it.count);
   const sessions = counts.reduce((total, count) => total + (count ?? 0), 0);
   const oldest = items.map((endpoint) => endpoint.oldest_parked_at).filter(Boolean).sort()[0];
@@ -59,11 +70,11 @@ function tiles({ endpoints, groups, failing, blocked }) {
     failureTile(groups, failing),
     // A store that does not answer may know of more.
     tile(blocked, "Sessions blocked", `${number(sessions)}${counts.includes(null) ? "+" : ""}`, sessions ? "their messages wait" : counts.includes(null) ? "count incomplete" : "none", address("sessions", { blocked: "true" }), sessions ? "warn" : ""),
-    tile(endpoints, "Parked", number(parked), oldest ? h("span", {}, "oldest ", time(oldest)) : "none", "#/parked", parked ? "warn" : ""),
-    tile(endpoints, "Dead letters", number(dead), dead ? "can be replayed" : "none", "#/dead-letters", dead ? "bad" : ""),
-    tile(endpoints, "Circuits open", number(open), open ? "retrying automatically" : closed.length ? `${plural(closed.length, "endpoint")} paused` : "all endpoints running", "#/endpoints", closed.length ? "warn" : ""),
-    tile(endpoints, "Waiting", number(sum("active")), "queued messages", "#/waiting", ""),
-    tile(endpoints, "Scheduled", number(sum("scheduled")), "retries and timers", "#/scheduled", ""));
+    tile(counted, "Parked", atLeast("parked"), oldest ? h("span", {}, "oldest ", time(oldest)) : "none", "#/parked", parked ? "warn" : ""),
+    tile(counted, "Dead letters", atLeast("dead_letters"), dead ? "can be replayed" : "none", "#/dead-letters", dead ? "bad" : ""),
+    tile(endpoints, "Circuits open", number(open), open ? "retrying automatically" : closed.length ? `${plural(closed.length, "endpoint")} not running` : "all endpoints running", "#/endpoints", closed.length ? "warn" : ""),
+    tile(counted, "Waiting", atLeast("active"), "queued messages", "#/waiting", ""),
+    tile(counted, "Scheduled", atLeast("scheduled"), "retries and timers", "#/scheduled", ""));
 }
 
 // A stall's check gives only a summary, because it is public.
@@ -78,18 +89,18 @@ function checkItem(check, stalls) {
   return h("li", {}, h("b", {}, check.name), ": ", check.reason ?? "no reason given", own.length > 0 && h("ul", { "aria-label": "Stalled" }, own.map(stallItem)));
 }
 
-function healthLine({ value, error }, reload) {
+function healthLine({ value, error }) {
   if (error) return problem(error);
   const bad = value.checks.filter((check) => !check.ok);
   const forecast = value.checks.find((check) => check.name === "storage forecast" && check.ok);
-  const storage = forecast && h("p", { class: "hint" }, `Storage: ${forecast.reason}.`);
+  const storage = forecast && !bad.some((check) => check.name === "storage") && h("p", { class: "hint" }, `Storage: ${forecast.reason}.`);
   if (value.ready && bad.length === 0) {
     return h("div", {}, h("p", { class: "health good" }, "Ready: all health checks pass."), storage);
   }
   return h("div", { class: "problem", role: "status" }, h("p", { class: "what" }, value.ready ? "Ready, but degraded" : "Not ready"),
     h("ul", {}, bad.map((check) => checkItem(check, value.stalls))),
     storage,
-    bad.some((check) => ["storage", "storage forecast"].includes(check.name)) && freeSpaceButton(reload));
+    bad.some((check) => ["storage", "storage forecast"].includes(check.name)) && freeSpaceButton());
 }
 
 const handlerTable = ({ items }) => (items.length === 0 ? empty(...NO_HANDLER) : table("Handlers", [
@@ -119,11 +130,11 @@ export function overview(main, _route, life) {
       deadLetters: endpoints.value?.items.find((it) => it.endpoint === endpoint)?.dead_letters ?? 0,
     });
     redraw(place,
-      (health.value || health.error) && keep("health", health, () => healthLine(health, life.again)),
-      keep("tiles", [endpoints, groups, failing, blocked], () => tiles({ endpoints, groups, failing, blocked })),
-      section("The last hour", hour, [hour.error, minutes, handlers], () => rates(minutes, handlers.value?.items ?? [])),
-      section("Endpoints", endpoints, [endpoints, hour.value?.endpoints, health, groups, failing, blocked],
-        () => endpointTable(endpoints.value.items, { hour: hour.value, health: health.value, groups: groups.value, failing: failing.value, blocked: blocked.value }, life.again)),
+      (health.value || health.error) && keep("health", health, () => healthLine(health)),
+      keep("tiles", [endpoints, known.entities, groups, failing, blocked], () => tiles(known)),
+      section(period(hour.value), hour, [hour.error, minutes, handlers], () => rates(minutes, handlers.value?.items ?? [])),
+      section("Endpoints", endpoints, [endpoints, hour.value?.endpoints, groups, failing, blocked],
+        () => endpointTable(endpoints.value.items, { hour: hour.value, groups: groups.value, failing: failing.value, blocked: blocked.value })),
       held.length > 0 && section("Held back by limits", endpoints, held, () => h("div", { class: "cards" }, held.map(limitsCard))),
       section("Map", map, [map, map.value?.endpoints.map((it) => problemsAt(it.endpoint))], () => messageMap(map.value, problemsAt)),
       section("Handlers", handlers, handlers, () => handlerTable(handlers.value)));

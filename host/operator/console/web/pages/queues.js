@@ -1,28 +1,42 @@
 // What lies in a queue or beside it: waiting, parked, scheduled, dead, the inbox's records, the outbox's messages; and what operators did.
 
-import { get, post } from "../api.js";
-import { operator, tellDone } from "../actions.js";
-import { MAY_SAY_WHY, REASON, ask, notify } from "../dialog.js";
-import { badge, button, code, digest, empty, eventLink, h, heading, idCode, link, number, plural, redraw, sessionLink, short, text, time } from "../dom.js";
+import { get, inScope, me, post } from "../api.js";
+import { actionButton, tellDone } from "../actions.js";
+import { MAY_SAY_WHY } from "../dialog.js";
+import { badge, code, digest, empty, eventLink, h, heading, idCode, link, number, redraw, sessionLink, short, text, time } from "../dom.js";
 import { FIELD, TIMES, asked, filters } from "../filters.js";
+import { letterButton, matchingLettersButton } from "../letter-actions.js";
 import { look } from "../message.js";
 import { listing, table } from "../table.js";
 
-// `run` gets the reason as a part of the request: nothing when none was given.
-const sure = (label, name, spec, done) => button(label, async () => {
-  const answer = await ask({ verb: label.replace("…", ""), fields: [MAY_SAY_WHY], ...spec, run: ({ reason }) => spec.run(reason.trim() ? { reason } : {}) });
-  if (answer === undefined) return;
-  tellDone(answer, `${spec.done}: ${plural(answer.count ?? 1, "message")}.`);
-  if (answer.left) notify("bad", `Not replayed: ${plural(answer.left, "message")}. ${answer.why_left}`);
-  await done();
-}, { "aria-label": name, class: spec.danger ? "danger" : null, ...operator() });
+// An action on one message that takes effect at once.
+const onMessage = (label, name, { path, request, done, ...dialog }) => actionButton(label, () => ({
+  ...dialog, fields: [MAY_SAY_WHY],
+  send: ({ reason }) => post(path, { ...request, reason: reason.trim() || null }),
+  report: (answer) => tellDone(answer, done),
+}), { "aria-label": name, class: dialog.danger ? "danger" : null });
 
-// A page that is one listing, of the API's `from`. `columns(again)` makes its columns.
+// The engine's queues, topics and subscriptions. A token for one endpoint cannot list them.
+export const entities = () => (me.endpoint ? { items: [] } : get("entities"));
+
+// The endpoints' sources, and the entities that hold messages although no endpoint reads them.
+export function allQueues(endpoints, others) {
+  const sources = new Set(endpoints.map((it) => it.source.toLowerCase()));
+  const unread = others.filter((it) => !sources.has(it.entity.toLowerCase()) && it.active + it.scheduled + it.parked + it.dead_letters > 0);
+  return [...endpoints, ...unread.map((it) => ({ ...it, source: it.entity }))];
+}
+
+// A page that is one listing, of the API's `from`.
 const page = ({ path, from = path, part, title, about, fields = [], columns, none, tools = () => [], rows = (items) => items, limit }) => (main, { query }, life) => {
   const place = h("div", { class: "page" });
   life.refresh = listing(place, {
-    path: from, limit, query: () => ({ ...asked(query), part }), none: () => empty(...none(query)),
-    render: (items) => h("div", {}, tools(items, life.again), table(title, columns(life.again), rows(items))),
+    path: from, limit, query: () => ({ ...asked(query), part }),
+    none: () => {
+      const [nothing, advice] = none();
+      const isFiltered = Object.entries(query).some(([name, value]) => value && !(part && name === "entity"));
+      return isFiltered ? empty("Nothing matches the filter", link(path, {}, "Remove the filter")) : empty(inScope(nothing), advice);
+    },
+    render: (items) => h("div", {}, tools(items), table(title, columns(), rows(items))),
   });
   main.append(heading(title, about), fields.length ? filters(path, query, fields) : "", place);
 };
@@ -48,7 +62,8 @@ export function waiting(main, route, life) {
   if (route.query.entity) return waitingIn(main, route, life);
   const place = h("div", { class: "page" });
   life.refresh = async () => {
-    const { items } = await get("endpoints");
+    const [endpoints, others] = await Promise.all([get("endpoints"), entities()]);
+    const items = allQueues(endpoints.items, others.items);
     redraw(place, table("Queues", [
       ["Queue", (it) => link("waiting", { ...route.query, entity: it.source }, it.source)], ["Waiting", (it) => number(it.active), "count"], ["Endpoint", (it) => short(it.endpoint)],
     ], items));
@@ -83,45 +98,27 @@ export const scheduled = page({
   fields: [FIELD.endpoint, FIELD.entity, FIELD.type, FIELD.session, ...TIMES],
   // The host lists queue by queue; a page of a thousand is in order by itself.
   limit: 1_000, rows: (items) => items.toSorted((one, other) => due(one) - due(other)),
-  columns: (again) => [
+  columns: () => [
     ["Event", eventOf, "id"], ["Kind", scheduledKind], ["Due", scheduledDue], ["Attempt", (it) => text(it.attempt), "count"],
     ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session)], ["Queue", (it) => short(it.entity)],
-    ["", (it) => h("div", { class: "row" }, it.kind !== "outgoing" && look("scheduled", it), !it.cancelled && sure("Cancel…", `Cancel ${it.event_id}`, {
-      title: "Cancel this scheduled message?", verb: "Cancel message", danger: true, done: "Cancelled",
+    ["", (it) => h("div", { class: "row" }, it.kind !== "outgoing" && look("scheduled", it), !it.cancelled && !it.is_internal && onMessage("Cancel…", `Cancel ${it.event_id}`, {
+      title: "Cancel this scheduled message?", verb: "Cancel message", danger: true, done: "The message is cancelled.",
       about: h("p", {}, h("code", {}, it.event_id), ` on ${it.entity}, number ${it.sequence_number}, will not be delivered.`),
-      run: (why) => post("scheduled/cancel", { entity: it.entity, sequence_number: it.sequence_number, ...why }),
-    }, again)), "act"],
+      path: "scheduled/cancel", request: { entity: it.entity, sequence_number: it.sequence_number },
+    })), "act"],
   ],
   none: () => ["Nothing is scheduled", "Retries and delayed messages appear here."],
 });
 
-// One letter, or all of its queue.
-const letters = (it, all) => ({ entity: it.entity, ...(all ? { all: true } : { sequence_numbers: [it.sequence_number] }) });
-const about = (it, all, one, many) => h("p", {}, all ? many : h("span", {}, h("code", {}, it.event_id), one));
-const which = (verb, it, all) => (all ? [`${verb} all of ${it.entity}…`, `${verb} all of ${it.entity}`] : [`${verb}…`, `${verb} ${it.event_id}`]);
-
-const replay = (it, all, again) => sure(...which("Replay", it, all), {
-  title: all ? `Replay all dead letters of ${it.entity}?` : "Replay this dead letter?", verb: "Replay", done: "Replayed",
-  about: h("div", {}, about(it, all, ` goes back to ${it.entity}.`, "All current dead letters return to the queue, including those on other pages."),
-    it.endpoint && h("p", {}, "A dead-lettered event is resubmitted: it runs again, and waits first if its session is blocked.")),
-  run: (why) => post("dead-letters/replay", { ...letters(it, all), ...why }),
-}, again);
-
-const drop = (it, all, again) => sure(...which("Drop", it, all), {
-  title: all ? `Drop all dead letters of ${it.entity}?` : "Drop this dead letter?", verb: "Drop", danger: true, done: "Dropped", fields: [REASON],
-  about: about(it, all, " will be deleted permanently.", "All current dead letters will be deleted permanently, including those on other pages."),
-  run: (why) => post("dead-letters/drop", { ...letters(it, all), ...why }),
-}, again);
-
 export const deadLetters = page({
   path: "dead-letters", title: "Dead letters", about: "Messages that could not be processed. Fix the cause, then replay them.",
   fields: [FIELD.endpoint, FIELD.entity, FIELD.type, FIELD.session, ...TIMES],
-  tools: (items, again) => h("div", { class: "row" }, [...new Map(items.map((it) => [it.entity, it])).values()].map((it) => [replay(it, true, again), drop(it, true, again)])),
-  columns: (again) => [
+  tools: (items) => h("div", { class: "row" }, [...new Set(items.map((it) => it.entity))].map((entity) => [matchingLettersButton("Replay", entity), matchingLettersButton("Drop", entity)])),
+  columns: () => [
     ["Event", eventOf, "id"], ["Reason", (it) => h("div", {}, h("b", {}, text(it.reason)), it.description && h("div", { class: "clip", title: it.description }, it.description_summary)), "wide"],
     ["Type", (it) => short(it.event_type)], ["Session", (it) => sessionLink(it.session)], ["Queue", (it) => short(it.entity)],
     ["Deliveries", (it) => it.delivery_count, "count"], ["Dead since", (it) => time(it.dead_at)],
-    ["", (it) => h("div", { class: "row" }, look("dead-letters", it), replay(it, false, again), drop(it, false, again)), "act"],
+    ["", (it) => h("div", { class: "row" }, look("dead-letters", it), letterButton("Replay", it), letterButton("Drop", it)), "act"],
   ],
   none: () => ["No dead letters", "Messages that expire or fail permanently appear here."],
 });
@@ -133,18 +130,18 @@ export const inbox = page({
     ["Message", (it) => idCode(it.message_id), "id"], ["Endpoint", (it) => short(it.endpoint)], ["State", (it) => badge(it.state)], ["Recorded", (it) => time(it.recorded_at)],
     ["Expires", (it) => time(it.expires_at)], ["Owner", (it) => text(it.owner)],
   ],
-  none: (query) => [query.message_id ? "No record of that message" : "The inbox is empty", "Only endpoints with `inbox = { mode = … }` keep records, for as long as their `retention`."],
+  none: () => ["The inbox is empty", "Only endpoints with `inbox = { mode = … }` keep records, for as long as their `retention`."],
 });
 
 export const outbox = page({
   path: "outbox", title: "Outbox", about: "Published messages that have not been sent yet.",
   fields: [FIELD.endpoint, FIELD.session, ...TIMES],
-  columns: (again) => [
+  columns: () => [
     ["Message", (it) => h("div", {}, idCode(it.message_id), it.poison && badge("stopped")), "id"], ["To", (it) => short(it.entity)], ["From", (it) => h("span", {}, it.endpoint, " ", it.event_id && eventLink(it.event_id, it.endpoint))],
     ["Tries", (it) => it.tries, "count"], ["Error", (it) => text(it.error), "wide"], ["Created", (it) => time(it.created_at)],
     ["", (it) => h("div", { class: "row" },
-      sure("Retry…", `Retry message ${it.id}`, { title: "Try to send it again?", verb: "Retry", done: "Retried", run: (why) => post(`outbox/${it.id}/retry`, why) }, again),
-      sure("Drop…", `Drop message ${it.id}`, { title: "Drop this message?", verb: "Drop", danger: true, done: "Dropped", about: h("p", {}, "The message will never be sent. Only the audit log records this."), run: (why) => post(`outbox/${it.id}/drop`, why) }, again)), "act"],
+      it.poison && onMessage("Retry…", `Retry message ${it.id}`, { title: "Try to send it again?", verb: "Retry", done: "The outbox tries the message again. It is listed here until it is sent.", path: `outbox/${it.id}/retry` }),
+      onMessage("Drop…", `Drop message ${it.id}`, { title: "Drop this message?", verb: "Drop", danger: true, done: "The message is dropped.", about: "The message will never be sent. Only the audit log records this.", path: `outbox/${it.id}/drop` })), "act"],
   ],
   none: () => ["The outbox is empty", "All published messages have been sent."],
 });
@@ -154,7 +151,7 @@ function target({ verb, target: on, endpoint }) {
   if (verb.endsWith("-group")) return h("span", {}, link("events", { group: on.split(" ")[0], endpoint }, "a group of failures"), " ", digest(on));
   if (verb === "skip-session" || verb === "mend-session") return h("span", {}, "session ", sessionLink(on));
   if (verb.startsWith("endpoint-")) return link("endpoints", {}, on);
-  if (verb.startsWith("dead-letters-")) return link("dead-letters", { entity: on }, on);
+  if (verb === "dead-letters-replay") return link("dead-letters", { entity: on }, on);
   if (/^(resubmit|skip|handoff-complete|handoff-fail|skip-record|export|export-unmasked)$/.test(verb)) return eventLink(on, endpoint);
   return code(on);
 }
@@ -167,5 +164,5 @@ export const audit = page({
     ["Reason", (it) => text(it.reason), "wide"], ["Count", (it) => number(it.count), "count"],
     ["Actions", (it) => h("div", { class: "row" }, Object.entries(it.actions).filter(([, n]) => n > 0).map(([name, n]) => h("span", { class: "when" }, badge(name), ` ${number(n)}`)))],
   ],
-  none: (query) => (Object.values(query).some(Boolean) ? ["No matching actions", "Remove a filter."] : ["No actions yet", "Operator actions are recorded here with their reasons."]),
+  none: () => ["No actions yet", "Operator actions are recorded here with their reasons."],
 });

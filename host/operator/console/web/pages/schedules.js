@@ -1,24 +1,9 @@
 // Recurring schedules: their last and next times, and buttons to trigger, pause and resume one.
 
-import { operator, tellDone } from "../actions.js";
-import { get, post } from "../api.js";
-import { MAY_SAY_WHY, ask } from "../dialog.js";
-import {
-  badge,
-  button,
-  code,
-  empty,
-  eventLink,
-  h,
-  heading,
-  link,
-  number,
-  redraw,
-  segment,
-  short,
-  text,
-  time,
-} from "../dom.js";
+import { actionButton, tellDone, tellUnaudited } from "../actions.js";
+import { get, me, post } from "../api.js";
+import { MAY_SAY_WHY, notify } from "../dialog.js";
+import { badge, code, empty, eventLink, h, heading, link, number, redraw, segment, short, text, time } from "../dom.js";
 import { table } from "../table.js";
 
 /** @typedef {{ at: string, local: string }} ScheduleTime */
@@ -39,11 +24,8 @@ import { table } from "../table.js";
  * @property {string | null} error
  * @property {string} missed
  * @property {string | null} waits_for
- * @property {{ by: string, reason: string | null } | null} paused
+ * @property {{ by: string, at: string, reason: string | null } | null} paused
  */
-
-// `ask` has no type annotations, and its inferred type allows no fields.
-const prompt = /** @type {(options: object) => Promise<any>} */ (ask);
 
 /** @param {...unknown} content */
 const hint = (...content) => h("div", { class: "hint" }, ...content);
@@ -62,7 +44,7 @@ function runCell(run) {
       run.events.length > 1 && ` at ${endpoint}`,
     ),
   );
-  return h("div", {}, outcomes.length ? outcomes : badge("sent"), hint(`for ${local(run.time)}`));
+  return h("div", {}, outcomes.length ? outcomes : badge("sent, not processed yet"), hint(`for ${local(run.time)}`));
 }
 
 /** @param {Schedule} schedule */
@@ -86,47 +68,45 @@ function nameCell({ name, error, paused, waits_for: waitsFor, blocked, skipped }
 }
 
 /**
- * @param {Schedule} schedule
- * @param {() => Promise<void>} refresh
+ * @param {string} name
+ * @param {string} verb
+ * @param {string} about
+ * @param {(answer: any) => void} report
+ * @param {object} [previewed]
  */
-function triggerButton({ name, entity, event_type: type }, refresh) {
-  const trigger = async () => {
-    const sent = await prompt({
-      title: `Trigger ${name}?`,
-      about: `Sends ${type} to ${entity} now. The regular times are not affected.`,
-      verb: "Trigger",
-      fields: [MAY_SAY_WHY],
-      run: (/** @type {{ reason: string }} */ { reason }) =>
-        post(`schedules/${segment(name)}/trigger`, { reason: reason || null }),
-    });
-    if (sent === undefined) return;
-    tellDone(sent, `Sent ${sent.message_id}`);
-    await refresh();
-  };
-  return button("Trigger", trigger, { "aria-label": `Trigger ${name}`, ...operator() });
+function scheduleButton(name, verb, about, report, previewed) {
+  const path = `schedules/${segment(name)}/${verb.toLowerCase()}`;
+  /** @returns {import("../actions.js").Plan} */
+  const plan = () => ({
+    title: `${verb} ${name}?`,
+    about,
+    verb,
+    fields: [MAY_SAY_WHY],
+    send: ({ reason }) => post(path, { reason: reason || null, previewed }),
+    report,
+  });
+  return actionButton(verb, plan, { "aria-label": `${verb} ${name}` });
 }
 
-/**
- * @param {Schedule} schedule
- * @param {() => Promise<void>} refresh
- */
-function pauseButton({ name, paused, missed }, refresh) {
-  const verb = paused ? "Resume" : "Pause";
+/** Several endpoints can receive the message, so its outcomes are in the table. @param {any} sent */
+function tellTriggered(sent) {
+  if (!tellUnaudited(sent)) notify("plain", `Sent ${sent.message_id}. Its outcome appears under Last trigger.`);
+}
+
+/** @param {Schedule} schedule */
+function scheduleButtons({ name, entity, event_type: type, paused, missed }) {
+  const trigger = `Sends ${type} to ${entity} now. The regular times are not affected.`;
   const missedTimes = `The times of the pause are ${missed === "all" ? "sent once it ends" : "skipped"}.`;
-  const change = async () => {
-    const done = await prompt({
-      title: `${verb} ${name}?`,
-      about: paused ? missedTimes : `No host sends its times until it is resumed. ${missedTimes}`,
-      verb,
-      fields: [MAY_SAY_WHY],
-      run: (/** @type {{ reason: string }} */ { reason }) =>
-        post(`schedules/${segment(name)}/${verb.toLowerCase()}`, { reason: reason || null }),
-    });
-    if (done === undefined) return;
-    tellDone(done, `${verb}d ${name}`);
-    await refresh();
-  };
-  return button(verb, change, { "aria-label": `${verb} ${name}`, ...operator() });
+  const pause = `No host sends its times until it is resumed. ${missedTimes}`;
+  return [
+    scheduleButton(name, "Trigger", trigger, tellTriggered),
+    " ",
+    paused
+      ? scheduleButton(name, "Resume", missedTimes, (done) => tellDone(done, `Resumed ${name}`), {
+          paused_at: paused.at,
+        })
+      : scheduleButton(name, "Pause", pause, (done) => tellDone(done, `Paused ${name}`)),
+  ];
 }
 
 /**
@@ -144,12 +124,13 @@ export function schedules(main, _route, life) {
     ["Last", (it) => runCell(it.last)],
     ["Next", (it) => (it.next ? h("div", {}, time(it.next.at), hint(local(it.next))) : text(null))],
     ["Last trigger", (it) => runCell(it.last_trigger)],
-    ["", (it) => [triggerButton(it, life.again), " ", pauseButton(it, life.again)], "act"],
+    ["", scheduleButtons, "act"],
   ];
   life.refresh = async () => {
     const { items } = await get("schedules");
     const advice = "Add a [[schedule]] to sprag.toml. Under sprag run, restart the host afterwards.";
-    redraw(content, items.length ? table("Schedules", columns, items) : empty("No schedules", advice));
+    const none = me.endpoint ? empty("No schedules that your token can see") : empty("No schedules", advice);
+    redraw(content, items.length ? table("Schedules", columns, items) : none);
   };
   main.append(
     heading("Schedules", "Messages that are sent at recurring times, shown in each schedule's time zone."),

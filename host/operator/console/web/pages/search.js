@@ -20,13 +20,17 @@ const FILTERS = {
 const stoppedEarly = ({ items, next }) => next !== null && items.length < LIMIT;
 
 /**
- * The types that handlers claim or endpoints have received recently.
+ * The types that handlers claim, that endpoints have received recently, or that have failed.
  * @returns {Promise<string[]>}
  */
 async function knownTypes() {
-  /** @type {[{ items: { event_types: string[] }[] }, { endpoints: { receives: string[] }[] }]} */
-  const [handlers, map] = await Promise.all([get("handlers"), get("map")]);
-  const types = [...handlers.items.flatMap((it) => it.event_types), ...map.endpoints.flatMap((it) => it.receives)];
+  /** @type {[{ items: { event_types: string[] }[] }, { endpoints: { receives: string[] }[] }, any]} */
+  const [handlers, map, groups] = await Promise.all([get("handlers"), get("map"), get("groups")]);
+  const types = [
+    ...handlers.items.flatMap((it) => it.event_types),
+    ...map.endpoints.flatMap((it) => it.receives),
+    ...groups.items.map((/** @type {{ event_type: string }} */ group) => group.event_type),
+  ];
   return [...new Set(types)].filter((type) => type !== "*").sort();
 }
 
@@ -48,7 +52,7 @@ function matchList(text, results, types, waits) {
   const match = (label, ...content) => h("li", {}, h("span", { class: "hint" }, `${label} `), content);
   const sessionPage = h("a", { href: sessionAddress(text) }, h("b", {}, longName(text)));
   const matches = [
-    waits && match("Session", sessionPage, `: ${waits[0]?.text ?? "idle"}`),
+    waits && match("Session", sessionPage, `: ${waits.find((wait) => wait.is_awaited)?.text ?? "idle"}`),
     ...results
       .filter(({ items }) => items.length > 0)
       .map(({ filter, label, items, next }) => {

@@ -183,8 +183,10 @@ function absentParts(absent) {
 export function session(main, { id }, life) {
   const content = h("div", { class: "stack" });
   const keep = parts();
-  const waits = waitList(id, life.again);
+  const waits = waitList(id);
   const waiting = section("Waiting for", waits.element);
+  const leftovers = waitList(id);
+  const unprocessed = section("Not processed", leftovers.element);
   const idle = h("p", { class: "standing good" }, h("b", {}, "Idle."), " This session waits for nothing.");
   const missing = empty(
     "Session not found",
@@ -200,12 +202,15 @@ export function session(main, { id }, life) {
       redraw(content, missing);
       return;
     }
-    waits.update(detail.waiting);
+    const awaited = detail.waiting.filter((wait) => wait.is_awaited);
+    waits.update(awaited);
+    leftovers.update(detail.waiting.filter((wait) => !wait.is_awaited));
     const all = sessionParts(detail);
     const present = all.filter(({ items }) => items.length > 0);
     redraw(
       content,
-      detail.waiting.length > 0 ? waiting : idle,
+      awaited.length > 0 ? waiting : idle,
+      awaited.length < detail.waiting.length && unprocessed,
       detail.notes.map((note) => h("p", { class: "standing warn break" }, note)),
       present.map((part) => keep(part.title, [part.items, Boolean(part.all)], () => partSection(part))),
       absentParts(all.filter(({ items }) => items.length === 0)),

@@ -1,26 +1,25 @@
 // Handlers' key-value state. Every write carries the version that was shown, so it cannot overwrite a newer value.
 
-import { failed, operator, tellDone } from "../actions.js";
+import { actionButton, tellDone } from "../actions.js";
 import { get, may, post } from "../api.js";
-import { REASON, ask, show } from "../dialog.js";
+import { REASON, show } from "../dialog.js";
 import { address, button, code, empty, facts, h, heading, plural, problem, short, time } from "../dom.js";
 import { FIELD, filters } from "../filters.js";
 import { indentJson } from "../json.js";
 import { listing, table } from "../table.js";
 
+/** @import { Plan } from "../actions.js" */
+/** @import { Field } from "../dialog.js" */
 /** @typedef {{endpoint: string, key: string, version: number, bytes: number, expires_at: string | null}} Entry */
 /** @typedef {Entry & {value: string | null, value_base64: string | null, masked: string[]}} Value */
 /** @typedef {Record<string, string>} Fields */
 
 const TIMERS = "$sprag/timer/";
 
-/** @type {(options: object) => Promise<any>} */
-const prompt = /** @type {any} */ (ask);
-
 /** @type {(entry: Entry, unmasked: boolean) => Promise<Value>} */
 const read = ({ endpoint, key }, unmasked) => get("state/value", { endpoint, key, unmasked });
 
-/** @param {Entry} entry */
+/** @param {Entry} entry @returns {Promise<undefined>} */
 export async function view(entry) {
   const content = h("div", { class: "stack" });
   /** @param {boolean} unmasked */
@@ -50,7 +49,7 @@ export async function view(entry) {
   show(entry.key, content);
 }
 
-/** @type {(value: string, encoding: string, ttlHint: string) => object[]} */
+/** @type {(value: string, encoding: string, ttlHint: string) => Field[]} */
 const valueFields = (value, encoding, ttlHint) => [
   { name: "value", label: "Value", type: "text-area", rows: 6, value },
   { name: "encoding", label: "Encoding", type: "choice", choices: ["text", "base64"], value: encoding },
@@ -67,9 +66,12 @@ const save = ({ value, encoding, ttl, ...rest }, version) =>
     ...(encoding === "text" ? { value } : { value_base64: value.replace(/\s/g, "") }),
   });
 
-/** @param {string | undefined} endpoint */
+/** @type {Plan["report"]} */
+const tellSaved = (answer) => tellDone(answer, "Saved.");
+
+/** @param {string | undefined} endpoint @returns {Promise<Plan>} */
 async function create(endpoint) {
-  return prompt({
+  return {
     title: "Add a key",
     verb: "Save",
     fields: [
@@ -77,11 +79,12 @@ async function create(endpoint) {
       { name: "key", label: "Key", required: true },
       ...valueFields("", "text", "Leave empty for a key that does not expire."),
     ],
-    run: (/** @type {Fields} */ fields) => save(fields, 0),
-  });
+    send: (fields) => save(fields, 0),
+    report: tellSaved,
+  };
 }
 
-/** @param {Entry} entry */
+/** @param {Entry} entry @returns {Promise<Plan>} */
 async function edit(entry) {
   const { endpoint, key, version, value, value_base64: base64, masked } = await read(entry, false);
   const original = value ?? base64 ?? "";
@@ -94,29 +97,30 @@ async function edit(entry) {
     required: true,
     hint: `Hidden by configuration: ${masked.join(", ")}. Enter the complete value.`,
   };
-  return prompt({
+  return {
     title: `Edit ${key}`,
     verb: "Save",
     about: `Version ${version} at ${endpoint}.`,
     fields: [{ ...field, ...hidden }, ...others],
-    run: (/** @type {Fields} */ fields) => {
+    send: (fields) => {
       // A text area normalises line ends, which must not change an untouched value.
       const isUntouched = fields.value === original.replace(/\r\n?/g, "\n");
       return save({ ...fields, endpoint, key, value: isUntouched ? original : fields.value }, version);
     },
-  });
+    report: tellSaved,
+  };
 }
 
-/** @type {(entry: Entry, timer: boolean) => Promise<any>} */
-const remove = ({ endpoint, key, version }, timer) =>
-  prompt({
-    title: `Delete ${key}?`,
-    verb: "Delete",
-    danger: true,
-    about: timer ? "The timer will not fire." : `Permanently deletes version ${version} at ${endpoint}.`,
-    fields: [REASON],
-    run: (/** @type {Fields} */ { reason }) => post("state/delete", { endpoint, key, version, reason }),
-  });
+/** @type {(entry: Entry, timer: boolean) => Plan} */
+const remove = ({ endpoint, key, version }, timer) => ({
+  title: `Delete ${key}?`,
+  verb: "Delete",
+  danger: true,
+  about: timer ? "The timer will not fire." : `Permanently deletes version ${version} at ${endpoint}.`,
+  fields: [REASON],
+  send: ({ reason }) => post("state/delete", { endpoint, key, version, reason }),
+  report: (answer) => tellDone(answer, "Deleted."),
+});
 
 /**
  * @param {HTMLElement} main
@@ -125,23 +129,17 @@ const remove = ({ endpoint, key, version }, timer) =>
  */
 export function state(main, { query }, life) {
   const timers = (query.prefix ?? "").startsWith(TIMERS);
-  /** @type {(label: string, key: string | null, run: () => Promise<any>, done?: string) => HTMLElement} */
-  const action = (label, key, run, done) => {
-    const click = async () => {
-      const result = await run();
-      if (result) tellDone(result, done);
-      await life.again();
-    };
-    return button(label, () => click().catch(failed), { ...operator(), "aria-label": key && `${label} ${key}` });
-  };
+  /** @type {(label: string, entry: Entry, plan: (entry: Entry) => Plan | Promise<Plan | undefined>) => HTMLElement} */
+  const action = (label, entry, plan) =>
+    actionButton(label, () => plan(entry), { "aria-label": `${label} ${entry.key}` });
   /** @param {Entry} entry */
   const actions = (entry) =>
     h(
       "div",
       { class: "row" },
-      !timers && action("View", entry.key, () => view(entry)),
-      !timers && action("Edit", entry.key, () => edit(entry), "Saved."),
-      action("Delete", entry.key, () => remove(entry, timers), "Deleted."),
+      !timers && action("View", entry, view),
+      !timers && action("Edit", entry, edit),
+      action("Delete", entry, () => remove(entry, timers)),
     );
   /** @type {[string, (entry: Entry) => unknown, string?][]} */
   const columns = [
@@ -173,7 +171,7 @@ export function state(main, { query }, life) {
       "State",
       "The keys and timers that handlers keep at each endpoint.",
       toggle,
-      !timers && action("Add a key…", null, () => create(query.endpoint), "Saved."),
+      !timers && actionButton("Add a key…", () => create(query.endpoint)),
     ),
     filters("state", query, [{ name: "prefix", label: "Key begins with" }, FIELD.endpoint]),
     page,

@@ -1,7 +1,7 @@
 // The named tokens, with their restrictions and rate limits.
 
 import { get, may, me } from "../api.js";
-import { empty, h, heading, number, redraw, text, time } from "../dom.js";
+import { badge, empty, h, heading, number, redraw, text, time } from "../dom.js";
 import { table } from "../table.js";
 
 /**
@@ -17,6 +17,12 @@ import { table } from "../table.js";
  * @property {string | null} expires_at
  */
 
+/** @param {Token} token */
+function expiry({ expires_at: at }) {
+  if (at === null) return "never";
+  return h("span", {}, Date.parse(at) <= Date.now() && [badge("expired"), " "], time(at));
+}
+
 /** @type {[title: string, cell: (token: Token) => unknown, style?: string][]} */
 const COLUMNS = [
   ["Name", (token) => h("b", {}, token.name)],
@@ -27,7 +33,7 @@ const COLUMNS = [
   ["Requests per second", (token) => (token.rate === null ? "unlimited" : number(token.rate)), "count"],
   ["Created", (token) => time(token.created_at)],
   ["By", (token) => text(token.created_by)],
-  ["Expires", (token) => (token.expires_at === null ? "never" : time(token.expires_at))],
+  ["Expires", expiry],
 ];
 
 /**

@@ -24,7 +24,7 @@ import {
   timestampAndAge,
 } from "../dom.js";
 import { suspectSignalNotice } from "../suspect-signal.js";
-import { CANCEL, RETRY, SIGNAL, actionButton, oneWorkflow } from "../workflow-actions.js";
+import { CANCEL, RETRY, RETRY_STEP, SIGNAL, oneWorkflow, workflowButton } from "../workflow-actions.js";
 import {
   errorLine,
   operationNames,
@@ -33,7 +33,7 @@ import {
   workflowAddress,
   workflowLink,
 } from "../workflow-table.js";
-import { cancellationTable, operationTimeline } from "../workflow-timeline.js";
+import { calleeLink, cancellationTable, operationTimeline } from "../workflow-timeline.js";
 
 /** @import { Content } from "../content.js" */
 /** @import { WorkflowLine, WorkflowRef } from "../workflow-table.js" */
@@ -47,6 +47,7 @@ import { cancellationTable, operationTimeline } from "../workflow-timeline.js";
  * @property {Content | null} custom_status
  * @property {WorkflowRef | null} called_by
  * @property {string[]} receives
+ * @property {string[]} awaits
  * @property {Record<string, number>} kept_signals
  * @property {Operation[]} timeline
  * @property {Cancellation[]} cancellations
@@ -65,13 +66,27 @@ const HEADLINES = {
   cancelled: ["warn", "Cancelled"],
   skipped: ["warn", "Ended without a result"],
 };
+const LISTED_CALLEES = 3;
 const ENDED = ["completed", "cancelled", "skipped"];
+
+/** The calls that need an operator, which the workflow's own status does not show. @param {WorkflowDetail} workflow */
+function calleeLines({ status, timeline }) {
+  const calls = timeline.flatMap(({ call }) => call ?? []);
+  const troubled = calls.filter((call) => call.status === "failed" || call.status === "failing");
+  const links = troubled.slice(0, LISTED_CALLEES).map((call, index) => [index > 0 && ", ", calleeLink(call)]);
+  const more = troubled.length > LISTED_CALLEES && ` and ${number(troubled.length - LISTED_CALLEES)} more`;
+  const isRepaired = status === "failed" && calls.some((call) => call.is_repaired);
+  return [
+    troubled.length > 0 && h("p", { class: "bad-text" }, "Called workflows are failing: ", links, more),
+    isRepaired && h("p", {}, h("b", {}, "The failed call has succeeded since. Retry this workflow to continue.")),
+  ];
+}
 
 /** @param {WorkflowDetail} workflow */
 function standing(workflow) {
   const { status, waiting_for: operations, since, event_id: event, endpoint } = workflow;
   const [tone, headline] = HEADLINES[status];
-  const cause = status === "failed" ? "See the failed event" : "See the failed try";
+  const cause = status === "failed" ? "See the failed event" : "See the last recorded try";
   return h(
     "div",
     { class: `standing wait ${tone}` },
@@ -81,6 +96,7 @@ function standing(workflow) {
       h("p", { class: "what" }, headline, operations.length > 0 && [": ", operationNames(operations)]),
       errorLine(workflow),
       unshieldedLine(workflow),
+      calleeLines(workflow),
       h("p", { class: "hint" }, !ENDED.includes(status) && "since ", timestampAndAge(since)),
     ),
     h("div", { class: "tools" }, event && link(`events/${segment(event)}`, { endpoint }, cause)),
@@ -92,16 +108,29 @@ function canRetry({ status, timeline }) {
   return ["failed", "failing"].includes(status) || timeline.some(({ state }) => state === "retrying");
 }
 
-/** @param {WorkflowDetail} workflow @param {() => Promise<void>} refresh */
-function actions(workflow, refresh) {
+/** @param {WorkflowDetail} workflow */
+function failedSteps({ status, timeline }) {
+  const steps = timeline.filter(({ kind, state }) => status === "failed" && kind === "step" && state === "failed");
+  return steps.map(({ position, name }) => `${position} ${name}`);
+}
+
+/** @param {WorkflowDetail} workflow */
+function actions(workflow) {
   if (ENDED.includes(workflow.status)) return null;
-  const target = { ...oneWorkflow(workflow, refresh), signals: workflow.receives };
+  const steps = failedSteps(workflow);
+  const target = {
+    ...oneWorkflow(workflow),
+    signals: workflow.receives,
+    awaited: workflow.awaits[0],
+    failedSteps: steps,
+  };
   return h(
     "div",
     { class: "actions", role: "group", "aria-label": "Actions" },
-    canRetry(workflow) && actionButton(RETRY, target, { class: "primary" }),
-    workflow.receives.length > 0 && actionButton(SIGNAL, target),
-    actionButton(CANCEL, target),
+    canRetry(workflow) && workflowButton(RETRY, target, { class: "primary" }),
+    steps.length > 0 && workflowButton(RETRY_STEP, target, { label: "Retry a step…" }),
+    workflow.receives.length > 0 && workflowButton(SIGNAL, target),
+    workflow.status !== "not-started" && workflowButton(CANCEL, target),
   );
 }
 
@@ -159,7 +188,7 @@ export function workflow(main, { id: session, query }, life) {
   const timelineSection = section("Timeline", timelineBody);
   const noOperations = empty("No operations", "Steps, sleeps, signals and calls appear here once they are opened.");
   const advice = [
-    "A workflow is deleted one inbox.retention after its end. See the session ",
+    "Its start may still be queued. A workflow is also deleted one inbox.retention after its end. See the session ",
     sessionLink(session),
     ".",
   ];
@@ -187,9 +216,11 @@ export function workflow(main, { id: session, query }, life) {
     redraw(timelineBody, pager(detail, !query.before), operations.length > 0 ? timeline.element : noOperations);
     redraw(
       content,
-      keep("standing", summary, () => standing(detail)),
-      keep("suspect", detail.suspect_signal, () => suspectSignalNotice(detail, life.again)),
-      keep("actions", [detail.status, detail.receives, canRetry(detail)], () => actions(detail, life.again)),
+      keep("standing", [summary, operations.map(({ call }) => call)], () => standing(detail)),
+      keep("suspect", detail.suspect_signal, () => suspectSignalNotice(detail)),
+      keep("actions", [detail.status, detail.receives, detail.awaits, canRetry(detail), failedSteps(detail)], () =>
+        actions(detail),
+      ),
       keep("facts", summary, () => workflowFacts(detail)),
       values,
       cancellations.length > 0 &&

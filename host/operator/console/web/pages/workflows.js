@@ -1,7 +1,6 @@
 // Workflows by type, status, current step and version, with their counts and the actions on a filtered group.
 
-import { get } from "../api.js";
-import { disclosure } from "../content.js";
+import { get, inScope } from "../api.js";
 import {
   badge,
   breakable,
@@ -17,9 +16,9 @@ import {
   section,
   short,
 } from "../dom.js";
-import { FIELD, asked, filters } from "../filters.js";
+import { FIELD, asked, currentQuery, filters } from "../filters.js";
 import { listing, table } from "../table.js";
-import { CANCEL, RETRY, SIGNAL, actionButton } from "../workflow-actions.js";
+import { CANCEL, RETRY, SIGNAL, workflowButton } from "../workflow-actions.js";
 import { workflowColumns } from "../workflow-table.js";
 
 /** @typedef {Record<string, string>} Query */
@@ -115,8 +114,8 @@ function groupTable(groups, query) {
   return h("div", { class: "page" }, table("Counts", columns, groups));
 }
 
-/** @param {Counts} counts @param {Query} query */
-function countSection({ total, by_status: byStatus, groups, omitted_groups: omitted }, query) {
+/** @param {Counts} counts @param {Query} query @param {boolean} isUnfolded */
+function countSection({ total, by_status: byStatus, groups, omitted_groups: omitted }, query, isUnfolded) {
   const statuses = STATUSES.filter((status) => byStatus[status] > 0).map((status) =>
     link("workflows", { ...query, status }, badge(status), ` ${number(byStatus[status])}`),
   );
@@ -126,7 +125,13 @@ function countSection({ total, by_status: byStatus, groups, omitted_groups: omit
     { class: "stack compact" },
     h("p", { class: "totals" }, h("b", {}, plural(total, "workflow")), statuses),
     groupTable(groups.slice(0, UNFOLDED_GROUPS), query),
-    folded.length > 0 && disclosure(plural(folded.length, "more group"), () => groupTable(folded, query)),
+    folded.length > 0 &&
+      h(
+        "details",
+        { open: isUnfolded },
+        h("summary", {}, plural(folded.length, "more group")),
+        groupTable(folded, query),
+      ),
     omitted > 0 && h("p", { class: "hint" }, `${plural(omitted, "further group")} not shown. Narrow the filter.`),
   );
   return section("Counts", body);
@@ -149,13 +154,17 @@ export function workflows(main, { query }, life) {
     none: () =>
       isFiltered
         ? empty("No matching workflows", ["Remove a filter, or ", link("workflows", {}, "see all workflows"), "."])
-        : empty("No workflows", "A workflow appears here from its start until one inbox.retention after its end."),
+        : empty(
+            inScope("No workflows"),
+            "A workflow appears here from its start until one inbox.retention after its end.",
+          ),
   });
   const loadCounts = async () => {
     /** @type {Counts} */
     const found = await get("workflows/counts", asked(query));
     const ages = found.groups.map((group) => age(group.oldest_since));
-    redraw(counts, found.total > 0 && keep("counts", [found, ages], () => countSection(found, query)));
+    const isUnfolded = counts.querySelector("details[open]") !== null;
+    redraw(counts, found.total > 0 && keep("counts", [found, ages], () => countSection(found, query, isUnfolded)));
   };
   // To count by age, the host reads every matching workflow.
   life.manual = !query.session && Boolean(query.until);
@@ -163,10 +172,10 @@ export function workflows(main, { query }, life) {
     await Promise.all([loadCounts(), loadPage()]);
   };
 
-  const target = { filter: () => asked(query), refresh: life.again };
+  const target = { filter: currentQuery };
   const availability = isFiltered ? {} : { disabled: true, title: "Set a filter first" };
   const buttons = [RETRY, SIGNAL, CANCEL].map((action) =>
-    actionButton(action, target, { label: `${action.verb} matching…`, ...availability }),
+    workflowButton(action, target, { label: `${action.verb} matching…`, ...availability }),
   );
   const about = `Running and recently ended workflows.${life.manual ? " This list refreshes only on request." : ""}`;
   main.append(heading("Workflows", about, buttons), filters("workflows", query, FIELDS), counts, page);
