@@ -64,7 +64,8 @@ fn a_withdrawal_keeps_refusals(place: &Place) {
     assert_eq!(call(&host, "refused", 1).status, 422);
     host.send("orders", &[order("dropped", 1)]);
     host.outcome("dropped-1", "dead-lettered");
-    place.sprag(&["dead-letters", "drop", "orders/$DeadLetterQueue", "--all", "--reason", "test"]).done();
+    let queue = "orders/$DeadLetterQueue";
+    place.sprag(&["dead-letters", "drop", queue, "--all", "--session", "dropped", "--reason", "test"]).done();
     host.send("orders", &[order("copied", 1), order("sent", 1)]);
     host.outcome("copied-1", "dead-lettered");
     place.sprag(&["resubmit", "copied-1", "--to", "billing", "--no-wait"]).done();

@@ -32,8 +32,8 @@ fn wait_for_no_notice(host: &Host) {
 fn commands_that_replace_a_file_are_reported_with_the_way_back() {
     let place = project(CONFIG);
     let host = place.run();
-    deploy(&place, "round-up", "--canary 10% --no-wait");
-    assert_notice(&place, &host, "orders", &["version 2 is a canary for 10%", "sprag promote orders"]);
+    deploy(&place, "round-up", "--canary 10%");
+    wait_for_no_notice(&host);
     release(&place, "promote orders");
     let stale = ["orders.wasm, version 1", "this host serves version 2", "`sprag rollback orders --to 1`"];
     assert_notice(&place, &host, "orders", &stale);

@@ -84,7 +84,8 @@ fn plant_in_failed_workflows(project: &Project, host: &Host) {
     start(project, "corrected", &json!([{ "receive": ["Go"], "member": "zqxcorrection" }]));
     send(host, "bad", "corrected", "Go", &json!({ "card": "zqxcorrection zqxbad" }));
     until_status(host, "corrected", "failed");
-    sprag(project, r#"resubmit bad --body {"card":"zqxcorrection"}"#).done();
+    let corrected = sprag(project, r#"resubmit bad --body {"card":"zqxcorrection"}"#);
+    assert!(corrected.stderr.contains("the workflow has failed"), "{corrected:?}");
 }
 
 fn plant_in_ended_workflows(project: &Project, host: &Host) {

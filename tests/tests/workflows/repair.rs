@@ -75,7 +75,7 @@ fn a_signal_can_be_corrected_twice(project: &Project, host: &Host) {
     fail_on_signal(host, "twice", &approve());
     assert_refused(project, "resubmit twice-bad", "--body");
     assert_refused(project, "resubmit twice-bad --body {} --header a=b", "only its body");
-    sprag(project, r#"resubmit twice-bad --body {"from":"legal"}"#).done();
+    assert_refused(project, r#"resubmit twice-bad --body {"from":"legal"}"#, "the workflow has failed");
     failed_wake(host, "twice");
     sprag(project, &format!("resubmit twice-bad --body {APPROVAL} --reason phoned")).done();
     assert_eq!(answer(host, "twice").ok(), json!({ "by": "legal" }));
@@ -99,7 +99,7 @@ fn an_earlier_signal_can_be_dropped(project: &Project, host: &Host) {
     send(host, "join", "Item", "join-item", "1");
     send(host, "join", "Go", "join-bad", "{}");
     failed_wake(host, "join");
-    sprag(project, "skip join-item --reason wrong").done();
+    assert_refused(project, "skip join-item --reason wrong", "the workflow has failed");
     failed_wake(host, "join");
     sprag(project, &format!("resubmit join-bad --body {APPROVAL}")).done();
     send(host, "join", "Item", "join-next", "2");
