@@ -6,7 +6,9 @@ use serde::Serialize;
 use sprag_api::{
     EventActionRequest, GroupAction, RepairSession, SkipSession, Wait,
     outcomes::{ActionOutcome, OutcomeQuery, OutcomeState, Receipt},
-    view::{Action, ActionCounts, Copied, Done, EndpointTurned, EventDetail, GroupResult, Listing, SessionSkip, base64},
+    view::{
+        Action, ActionCounts, Copied, Done, EndpointTurned, EventDetail, GroupResult, Listing, SessionSkip, base64,
+    },
 };
 use sprag_assembly::{
     failure::{Exit, Failure, Outcome},
@@ -19,7 +21,10 @@ use sprag_core::{
     workflow::keys,
 };
 
-use super::{jobs::{JobFollower, describe_actions}, send::wait::Waiter};
+use super::{
+    jobs::{JobFollower, describe_actions},
+    send::wait::Waiter,
+};
 use crate::{
     args::{
         FollowArgs, HandoffCommand, PlainArgs, PurgeInboxArgs, ResubmitArgs, SessionArgs, SkipArgs, headers, read_body,

@@ -12,9 +12,9 @@ use sprag_api::{
     SessionFilter,
     time::Time,
     view::{
-        AuditLine, DeadLetter, Done, Dropped, Endpoint, SelectedLetters, Event, EventDetail, EventRef, Group, Handler, History, InboxLine,
-        Listing, MessageView, OutboxLine, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage, SessionLine,
-        base64_decode,
+        AuditLine, DeadLetter, Done, Dropped, Endpoint, Event, EventDetail, EventRef, Group, Handler, History,
+        InboxLine, Listing, MessageView, OutboxLine, ParkedMessage, PeekedMessage, Replayed, ScheduledMessage,
+        SelectedLetters, SessionLine, base64_decode,
     },
 };
 use sprag_assembly::{
@@ -232,7 +232,9 @@ fn show(id: &str, scope: &Scope, plain: &PlainArgs) -> Outcome {
         let workflow = terminal::id(signal.workflow.as_str());
         output::line(&format!("\n{FAINT}signal of the failed workflow {workflow}:{FAINT:#}"))?;
         let text = signal.payload.as_ref().and_then(|payload| payload.text.as_deref());
-        output::line(&text.map_or_else(|| "(empty, binary or hidden)".to_owned(), |text| terminal::safe(text).to_string()))?;
+        output::line(
+            &text.map_or_else(|| "(empty, binary or hidden)".to_owned(), |text| terminal::safe(text).to_string()),
+        )?;
     } else {
         let why = detail.why_no_message.as_deref().map_or_else(|| "it was not stored".into(), terminal::safe);
         anstream::eprintln!("no message to show: {why}");
