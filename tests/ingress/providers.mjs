@@ -1,5 +1,5 @@
-// Signature schemes and the settings that the manual has no example for. The Shopify and Slack ingresses are the tables
-// of the 0.3.0 manual, whose ids, sessions, bodies and responses must not change.
+// Signature schemes and the settings that the manual has no example for. The Shopify and Slack ingresses spell out
+// their settings, as existing configurations do. Their ids, sessions, bodies and responses must not change.
 // No endpoint reads the queues, so the tests can inspect the stored messages.
 
 import assert from "node:assert/strict";

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::files::{mentions, remove};
 use crate::{Error, Language, contract};
 
-/// Up to release 0.5.0, the JavaScript SDK had `workflow-NAME.js` in place of `workflow/NAME.js`.
+/// An old copy of the JavaScript SDK has `workflow-NAME.js` in place of `workflow/NAME.js`.
 const MOVED_MODULES: &str = "arguments attention backlog cancellation chains closures combinators errors execution \
                              operation preview promises queues report scheduler";
 

@@ -19,7 +19,7 @@ pub fn is_catalog_query(text: &str) -> bool {
 }
 
 /// The fields are those of the contract's `catalog`, and a missing list is empty. The aliases and defaults cover the
-/// results that recordings of 0.5.0 have for the drivers' own queries.
+/// results in old recordings, whose drivers read the catalog with queries of their own.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Catalog {

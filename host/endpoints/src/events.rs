@@ -40,7 +40,7 @@ pub fn has_unlisted(seal: &Seal, event: &EventRow, run: &HistoryLine, is_wanted:
     let Some(handler) = &run.handler else { return false };
     let Some(published) = &run.published else { return false };
     let on_nimbus_topology = seal.id_seed(&shared_source(source.as_str(), &event.outcome.event_id));
-    // Releases up to 0.3.0 used the source id itself.
+    // The outgoing ids of old events have the source id itself as their seed.
     [seal.id_seed(source.as_str()), on_nimbus_topology, source.to_string()].iter().any(|seed| {
         let mut ordinals = (0..published.count).skip(published.first.len());
         ordinals.any(|ordinal| is_wanted(&outgoing_id(&event.endpoint, seed, handler.as_str(), ordinal)))

@@ -180,7 +180,7 @@ impl RunSql for Playback {
 
     async fn statement(&self, statement: Statement) -> Result<Rows, StatementError> {
         let wanted = SqlStatement::from(&statement);
-        // The drivers of 0.5.0 read the catalog with queries of their own.
+        // In old recordings, the drivers read the catalog with queries of their own.
         let is_catalog = statement.text == sql_catalog::QUERY;
         let matches =
             |call: &mut SqlCall| call.statement == wanted || is_catalog && is_catalog_query(&call.statement.text);

@@ -67,7 +67,7 @@ pub struct RunContext {
     pub endpoint: EndpointName,
     pub source_entity: EntityName,
     pub source: String,
-    /// Recordings of releases up to 0.3.0 have none.
+    /// Old recordings have none, and their seed is `source`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id_seed: Option<String>,
     pub message_id: Option<MessageId>,

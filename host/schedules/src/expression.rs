@@ -33,7 +33,7 @@ impl Expression {
         }
     }
 
-    /// Also reads the ambiguous lines that release 0.3.0 accepted, which a schedule's progress may still name.
+    /// Also reads the ambiguous lines that a configuration may not have, but a schedule's stored progress can.
     pub fn parse_stored(text: &str) -> Result<Self, String> {
         let fields: Vec<&str> = text.split_whitespace().collect();
         let is_interval = match fields[..] {

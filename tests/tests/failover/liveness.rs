@@ -136,7 +136,7 @@ fn a_dead_host_loses_all_that_it_held_and_nothing_else() {
             SELECT $1, 'elsewhere', 0, header, body FROM sprag_message";
         fixture.client.execute(rows, &[&endpoint().as_str()]).await.unwrap();
         let claimed = victim.claim_outbox().await;
-        // A host of release 0.3.0 has since claimed the second row, and holds a session.
+        // A host that has no number has since claimed the second row, and holds a session.
         let claim = "UPDATE sprag_outbox SET claimed_until = claimed_until + 1 WHERE id = $1";
         fixture.client.execute(claim, &[&claimed[1]]).await.unwrap();
         let _old = victim.hold("old").await;

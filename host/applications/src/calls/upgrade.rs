@@ -1,5 +1,5 @@
-//! Converts the calls of release 0.3.0. It recorded no acceptances, and left a call's record unchanged when an operator
-//! cancelled its retry or skipped its lost message.
+//! Converts old calls during an upgrade: queued ones without a stored acceptance, and records that still wait although
+//! an operator has cancelled the call's retry or skipped its lost message.
 
 use sprag_api::Result;
 use sprag_core::{

@@ -42,7 +42,7 @@ pub(super) struct Cursor {
     /// Kept here, so that no host sends a time after the pause has been stored.
     pub paused: Option<SchedulePause>,
     pub skipped: Option<(Time, Time)>,
-    /// The one that took over most recently is last. Release 0.3.0 stored none: see [`Self::converted`].
+    /// The one that took over most recently is last. A cursor in the old format has none: see [`Self::converted`].
     #[serde(default)]
     timetables: Vec<Progress>,
     /// Random, and sent with each time. Other installations have the same message ids, and may share a service.
@@ -98,7 +98,7 @@ impl Cursor {
         self.through < other.through
     }
 
-    /// For the upgrade: a cursor of release 0.3.0, with its progress in today's form. `None` for any other cursor.
+    /// For the upgrade: converts a cursor without `timetables` to the current form. `None` for any other cursor.
     pub(super) fn converted(&self) -> Option<Self> {
         let through = self.through.max(self.since);
         let progress = Progress { through, ..Progress::starting(self.timetable.clone(), self.since.0) };

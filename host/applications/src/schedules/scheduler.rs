@@ -420,7 +420,7 @@ pub async fn adopt_cursor(schedule: &Schedule, from: &SharedState, to: &SharedSt
     }
 }
 
-/// Converts the cursors of release 0.3.0, which had one timetable. No host may be running.
+/// Converts the cursors that have one timetable instead of the list `timetables`. No host may be running.
 pub async fn convert_cursors(state: &SharedState) -> Result<()> {
     for (name, _) in state.list::<serde::de::IgnoredAny>(CURSORS, None).await? {
         state.convert(&format!("{CURSORS}{name}"), |cursor: Cursor| Ok(cursor.converted())).await?;

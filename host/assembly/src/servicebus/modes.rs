@@ -37,7 +37,7 @@ const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct SourceModes(Vec<EndpointMode>);
 
 /// The source of the last host that started. The store and the engine each have a copy, which reveals that the other
-/// was replaced together with the mode. Release 0.4.0 recorded nothing.
+/// was replaced together with the mode. Older data has neither copy.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct LastSource {
     mode: SourceMode,

@@ -53,7 +53,7 @@ async fn convert_shared_values(store: &WritableStore, stores: &WritableStores) -
         sprag_applications::convert_cursors(&state).await?;
         sprag_releases::convert_examples(&state, async |endpoint, event| session_of(stores, endpoint, event).await)
             .await?;
-        // Releases 0.5.0 and 0.6.0 stored components as chunks until this time, for older hosts.
+        // This obsolete key held the time from which components were stored in a table instead of as chunks.
         state.delete("table-of-components-from").await?;
     }
     Ok(())

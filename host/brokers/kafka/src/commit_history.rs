@@ -75,7 +75,7 @@ impl CommitHistory {
         let mut expected = std::mem::take(&mut record.partitions);
         expected.retain(|_| record.topic_id == facts.topic.id);
         record.topic_id.clone_from(&facts.topic.id);
-        // Release 0.4.0 stored neither the cluster's id nor this record, so any group that it was given may be shared.
+        // An old position has neither the cluster's id nor this record, so a group that was named for it may be shared.
         let is_upgrade = version == Version::default() && position.cluster_id.is_none();
         if is_upgrade && (record.is_taken_over || options.group != options.endpoint.as_str()) {
             expected.extend(position.cursors.keys());

@@ -16,8 +16,8 @@ pub(crate) struct GroupRecord {
     pub(crate) is_taken_over: bool,
     /// Sprag's last commits, at which another consumer begins. Empty while the group is Sprag's alone.
     pub(crate) commits: BTreeMap<Partition, StoredOffset>,
-    /// Release 0.4.0 has read the topic. If it comes back, it commits past unfinished records, and leaves no trace of
-    /// that in the store. `commits` is then too low.
+    /// The position has lacked the cluster's id. A host that writes such positions commits past unfinished records, and
+    /// leaves no trace of that in the store, so `commits` may be too low.
     pub(crate) has_had_old_reader: bool,
 }
 

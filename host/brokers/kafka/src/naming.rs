@@ -41,7 +41,7 @@ impl Naming {
         decodes_id_headers: true,
     };
 
-    /// For a position that release 0.4.0 has stored.
+    /// For a position that was stored without its naming.
     pub(crate) fn legacy() -> Self {
         Self {
             decodes_keys: Some(false),

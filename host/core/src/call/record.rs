@@ -116,7 +116,7 @@ pub struct Record {
     pub progress: Progress,
     /// From the last run. After a handoff, the caller gets it once the handoff is completed.
     pub reply: Option<Reply>,
-    /// Of the body that the caller sent. Release 0.3.0 stored none.
+    /// Of the body that the caller sent. Old records have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body_digest: Option<String>,
     /// When the call's message was enqueued, for as long as it is undecided and can expire in its queue.

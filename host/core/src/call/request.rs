@@ -17,7 +17,7 @@ pub struct Request {
 /// An answer belongs to an earlier request with the same id, type and session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Repeat {
-    /// `None` if the record does not tell, as in those of release 0.3.0.
+    /// `None` if the record has no digest of the body.
     pub body_differs: Option<bool>,
 }
 

@@ -114,7 +114,7 @@ pub(super) fn has_host_mark(message: &Message) -> bool {
     [property::HOP_COUNT, property::SCHEDULE, property::INGRESS].iter().any(|name| message.property(name).is_some())
 }
 
-/// A webhook's message that release 0.5.0 stored has no subject, and may have the provider's envelope. Unlike a copy,
+/// A webhook's message in the old format has no subject, and may have the provider's envelope. Unlike a copy,
 /// it has an id from its ingress, which retries and resubmissions keep in `EventId`.
 fn has_webhook_id(message: &Message) -> bool {
     let id = message.text_property(property::EVENT_ID).or(message.message_id.as_ref().map(AsRef::as_ref));
@@ -133,7 +133,7 @@ impl Message {
             return true;
         }
         if has_host_mark(self) {
-            // Schedules and webhooks of release 0.5.0 have no subject.
+            // The messages of schedules and webhooks have no subject in the old format.
             return subject(self).is_some() || (!has_webhook_id(self) && !declarations(self).is_empty());
         }
         // NimBus itself sends a CloudEvent with its own name for the type.

@@ -36,7 +36,7 @@ impl Arrival {
             Some(_) if answer.is_done() && self.origin == Origin::Main => Ownership::Own,
             Some(_) => Ownership::Other,
             None if answer.outcome.is_none() => Ownership::Free,
-            // Version 0.1.0 stored no source id for a message without an id.
+            // An old event has no source id if its message had no id.
             None if self.unusable.is_some() && self.was_seen() => Ownership::Own,
             None => Ownership::Other,
         }

@@ -67,7 +67,7 @@ pub enum Control {
 pub struct Rejection {
     #[serde(flatten)]
     pub failure: Failure,
-    /// `None` in a message of release 0.4.0.
+    /// `None` in a message that was queued before this field existed.
     #[serde(default)]
     pub original: Option<RejectedSignal>,
 }

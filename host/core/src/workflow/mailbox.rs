@@ -33,7 +33,7 @@ pub struct SignalSlot {
     pub number: u64,
 }
 
-/// A stored format. A signal that release 0.4.0 has kept has only `message`.
+/// A stored format. In its oldest form, a signal has only `message`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptSignal {
     #[serde(flatten)]

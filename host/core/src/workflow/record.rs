@@ -142,7 +142,7 @@ pub(super) struct UpgradeHold {
 pub struct Receipt {
     /// Of its first durable write.
     pub at: Timestamp,
-    /// Rises in the session's order. Zero if release 0.4.0 has stored the message.
+    /// Rises in the session's order. Zero if the message was stored without a position.
     pub position: u64,
 }
 
@@ -372,7 +372,7 @@ pub struct Workflow {
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) start_digest: Option<i64>,
     /// A step's key derives from its name. Otherwise it derives from its position, because the workflow began with
-    /// the SDK of release 0.4.0.
+    /// such keys, and providers may already have seen them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) has_named_keys: bool,
     /// The operations up to this one were opened before the upgrade, by a build that may have ordered sets differently.

@@ -30,7 +30,7 @@ use crate::{
     time::Timestamp,
 };
 
-/// The prefix of the keys by which release 0.4.0 found failing workflows. They contain session ids, and no erasure
+/// The prefix of the keys of an obsolete index of failing workflows. They contain session ids, and no erasure
 /// looks for them, so the upgrade deletes them.
 pub const FAILING_KEYS: &str = "$sprag/call/workflow-failing/";
 
@@ -237,7 +237,7 @@ fn convert_entry(entry: &mut Entry) {
         }
         Entry::Finished { id, resolution, details, .. } => {
             *id += 1;
-            // In release 0.4.0, only the text shows that the callee's wake has failed.
+            // In the oldest journals, only the text shows that the callee's wake has failed.
             if let (Resolution::Failed(error), Some(Details::Call(call))) = (resolution, details) {
                 call.has_begun |= error.text.contains("(event wf-");
             }

@@ -15,7 +15,7 @@ enum Entry {
     /// The name and all names below it.
     Domain(String),
     Network(IpNet),
-    /// `*.example.com`. curl has no wildcards, but Sprag 0.3.0 accepted this one and the next.
+    /// `*.example.com`. curl has no wildcards, but existing configurations may use this one and the next.
     Suffix(String),
     /// `10.*`
     Prefix(String),

@@ -174,7 +174,7 @@ impl Release {
             stored.at = version.at;
             stored.migrations = version.migrations;
         }
-        // A record that release 0.3.0 has rewritten lacks this field.
+        // An old record can lack this field.
         stored.workflows = version.workflows;
         stored.label = version.label.or(stored.label.take());
         number

@@ -63,8 +63,8 @@ impl ReleaseStore {
         Ok(chunks::read(self.state.reader(), name, version).await?)
     }
 
-    /// Deletes the uploads that began before `cutoff` and have no version: they were never completed, or release 0.4.0
-    /// has purged the version.
+    /// Deletes the uploads that began before `cutoff` and have no version: they were never completed, or their version
+    /// was purged without them.
     pub(crate) async fn delete_abandoned_uploads(&self, cutoff: Timestamp) -> Result<()> {
         let record = self.read().await?;
         let mut uploads = self.state.list::<Upload>(UPLOADS, None).await?;
@@ -292,7 +292,7 @@ mod tests {
         assert!(store.component(&name, &version).await.unwrap().unwrap() == bytes);
         assert_eq!(state.store().state_scan(&NAMESPACE.into(), "component/", None, 1).await.unwrap(), []);
 
-        // Release 0.4.0 purged a version without its marker and its parts.
+        // The version is purged, but its marker and its parts are left.
         state.delete(RECORD).await.unwrap();
         assert!(ids_after_cleanup(i64::MAX).await.is_empty());
     }

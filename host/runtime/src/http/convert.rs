@@ -15,7 +15,7 @@ use crate::{
     config::size,
 };
 
-/// What the host holds for one set of headers. A guest may have thousands (A67).
+/// The most that the host holds for one set of headers, in bytes. A guest can create thousands of sets.
 pub(super) const MAX_FIELDS: usize = 32 << 10;
 /// What the host holds for a header besides its text. With it, [`MAX_FIELDS`] also bounds their number.
 const FIELD_OVERHEAD: usize = size_of::<HeaderValue>();

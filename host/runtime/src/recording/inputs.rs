@@ -191,7 +191,7 @@ pub struct HttpCall {
     pub response: Option<Result<HttpResponse, HttpError>>,
     /// False if the response body was left out: it was too large, not decodable, or not read to its end.
     pub is_complete: bool,
-    /// Why the host refused the request or its response. Releases up to 0.5.0 neither write nor read it.
+    /// Why the host refused the request or its response. Old recordings lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<HttpRefusal>,
 }

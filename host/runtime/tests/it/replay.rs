@@ -185,7 +185,7 @@ async fn server_settings_replay_and_a_recording_without_them_gets_the_defaults()
     assert!(recording.contains("Asia/Tokyo"), "{recording}");
     assert_reproduced(&replay(&handler, &recording, body).await);
 
-    // A driver of 0.5.0 has its own query.
+    // In an old recording, the driver has its own query.
     let query = serde_json::to_string(sprag_core::sql_catalog::QUERY).unwrap();
     assert!(recording.contains(&query), "{recording}");
     let older = recording.replace(&query, r#""SELECT own\n--sprag:cache""#);

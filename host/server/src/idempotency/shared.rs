@@ -44,7 +44,7 @@ struct KeyRecord {
     request: [u8; 32],
     /// `None` while the request is in progress.
     response: Option<EncodedResponse>,
-    /// The host that runs the request, or that will replace its preliminary response. Release 0.3.0 does not store it.
+    /// The host that runs the request, or that will replace its preliminary response. Old entries lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     host: Option<String>,
 }

@@ -49,7 +49,7 @@ impl Upgrade {
 }
 
 impl Engine {
-    /// Indexes the workflows, which releases up to 0.4.0 did not, and then lets hosts open the file.
+    /// Indexes the workflows, which have no index rows in an old file, and then lets hosts open the file.
     pub async fn complete_upgrade(&self) -> Result<(), Error> {
         let mut next = Some((0, String::new()));
         while let Some(after) = next {

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::support::{EVENTUALLY, in_session, now, open_inline, timed, upgrade};
 
-/// Writes as release 0.4.0 did after a rollback, without folding, and then upgrades the file.
+/// Changes the events without folding the failure counts, and then upgrades the file.
 async fn write_as_older_release(dir: &TempDir, sql: &str) {
     let connection = rusqlite::Connection::open(dir.path().join("engine.db")).expect("the file opens");
     connection.pragma_update(None, "synchronous", "OFF").expect("syncing is turned off");

@@ -21,7 +21,7 @@ const HAS_EXPIRY: i32 = 5;
 const HAS_ENGINE: i32 = 6;
 const HAS_COMPONENTS: i32 = 10;
 
-/// A host's connections hold the advisory lock `$1`, except those of release 0.1.0, which have only their application
+/// A host's connections hold the advisory lock `$1`, except those of the oldest hosts, which have only the application
 /// name. The server does not show a connection's schema, so any whose user can write the tables counts.
 const HOSTS: &str = "SELECT DISTINCT format('user %s at %s', usename, coalesce(host(client_addr), 'an unknown address')) \
      FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid() \

@@ -1,7 +1,6 @@
 //! Endpoints that an operator has paused.
 //!
-//! Every store keeps a pause as JSON under a reserved state key. Releases up to 0.2.0 read that key, and can use the
-//! same database during a rolling upgrade or after a rollback, so a table of pauses would have to lock them out.
+//! Every store keeps a pause as JSON under a reserved state key, so pauses need no table of their own.
 
 use serde::{Deserialize, Serialize};
 use sprag_core::{

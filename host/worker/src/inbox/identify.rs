@@ -198,7 +198,7 @@ async fn was_renamed(config: &EndpointConfig, arrival: &Arrival) -> Result<bool,
     Ok(renamed.ownership(&check(config, &renamed).await?) == Ownership::Own)
 }
 
-/// Whether the store recorded this message before its ids were reserved: under release 0.3.0, or before the webhook or
+/// Whether the store recorded this message before its ids were reserved, for example before the webhook or
 /// schedule was configured. A new message never joins an unresolved event, which may be the real webhook's.
 async fn is_known_unsubstituted(config: &EndpointConfig, arrival: &Arrival) -> Result<bool, Error> {
     let found = check(config, arrival).await?;
@@ -216,8 +216,8 @@ async fn is_known_unsubstituted(config: &EndpointConfig, arrival: &Arrival) -> R
     })
 }
 
-/// The delivery under the transport's ids, if the store knows it by those. That is how version 0.1.0 recorded every
-/// message, and how an endpoint did before its format settings changed.
+/// The delivery under the transport's ids, if the store knows it by those. It does if the message was recorded before
+/// its format was recognised, for example before the endpoint's format settings changed.
 async fn known_undecoded(
     config: &EndpointConfig,
     arrival: &Arrival,
@@ -249,7 +249,7 @@ async fn known_undecoded(
 pub async fn check(config: &EndpointConfig, arrival: &Arrival) -> Result<Answer, Error> {
     let decision_id = arrival.decision_id();
     let mut answer = config.store.check(question(config, arrival, decision_id.as_ref())).await?;
-    // Releases up to 0.5.0 stored every decision under the message id. A crash may have left one without its block.
+    // An old decision is always stored under the message id. A crash may have left one without its block.
     let may_lack_block =
         answer.outcome.as_ref().is_some_and(|it| matches!(it.outcome, Outcome::Failed | Outcome::Handoff));
     if may_lack_block && answer.decision.is_none() && arrival.was_seen() && decision_id != arrival.message_id {

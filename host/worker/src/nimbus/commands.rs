@@ -46,7 +46,7 @@ pub(super) async fn apply(
     let newest_seen = config.store.action_snapshot().await?.newest;
     let block = state.block.as_ref().filter(|block| block.is_of(&arrival.event_id));
     let mut row = resolver::find_event(config, &arrival.event_id).await?;
-    // A crash, or release 0.5.0, may have left NimBus's parked copies without rows.
+    // NimBus's parked copies can lack rows after a crash, or in old data.
     if let Some(session) = arrival.session.as_ref().filter(|_| row.is_none() && state.parked > 0) {
         takeover::adopt_parked(endpoint, session).await.map_err(unavailable)?;
         row = resolver::find_event(config, &arrival.event_id).await?;

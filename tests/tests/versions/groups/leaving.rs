@@ -47,7 +47,7 @@ fn outdated_member(services: &Services) -> (Place, [String; 2]) {
     (place, tokens)
 }
 
-/// Release 0.4.0 revoked a token only in the member's file, and dropped the file's mark.
+/// In old data, a token can be revoked only in a member's file, which then also lacks its mark.
 #[test]
 fn a_revocation_in_a_members_file_reaches_the_group() {
     let services = Services::start();

@@ -163,7 +163,7 @@ fn converted(stored: serde_json::Value) -> Cursor {
     serde_json::from_value::<Cursor>(stored).unwrap().converted().unwrap()
 }
 
-/// The cursor that a host of release 0.3.0 leaves after it has sent the time `through`.
+/// An engine with a converted cursor, which had no `timetables` and had sent the time `through`.
 fn upgraded_engine(cron: &str, through: i64) -> Engine {
     let stored = json!({
         "through": Time(at(through)), "timetable": format!("{cron} UTC"), "since": Time(at(0)), "next": null,

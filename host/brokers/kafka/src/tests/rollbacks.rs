@@ -203,7 +203,7 @@ impl Rollback {
         Ok(command(async || Ok(monitor.commit_at_shutdown().await?)).await?)
     }
 
-    /// Removes the group's record and the cluster's id, which 0.4.0 does not store.
+    /// Removes the group's record and the cluster's id, which the old format lacks.
     async fn restore_old_format(&self) -> Result {
         let state = SharedState::in_namespace(Arc::new(self.cell.engine.inner.clone()), POSITIONS);
         state.delete(&format!("kafka-commits/billing/orders/{}", self.cell.topics[0].0.group)).await?;
@@ -425,7 +425,7 @@ fn records_behind_an_old_hosts_commit_run_after_a_rollback() {
         world.stop().await.unwrap();
         world.restore_old_format().await.unwrap();
         standby.topic.survey().await.unwrap();
-        // The 0.4.0 host commits its stored offsets.
+        // A host that writes the old format commits its stored offsets.
         world.log.lock().committed.values_mut().for_each(|commit| commit.offset = 4);
         world.produce(1);
         world.consume(1);
@@ -448,7 +448,7 @@ fn a_seek_asks_where_the_consumer_began_if_an_old_host_may_have_come_back() {
             world.stop().await.unwrap();
             assert_eq!(world.committed(), [1, 2]);
             if choice == UnfinishedRecords::Keep {
-                // The 0.4.0 host stores no batch, and commits the stored offsets.
+                // A host that writes the old format stores no batch, and commits the stored offsets.
                 world.log.lock().committed.values_mut().for_each(|commit| commit.offset = 5);
             }
             world.produce(1);

@@ -11,8 +11,8 @@ pub(super) struct Preset {
     pub type_from: &'static [&'static str],
     pub id_from: &'static [&'static str],
     pub session_from: &'static [&'static str],
-    /// `session_from` applies only to a destination that requires sessions. Elsewhere the messages of configurations
-    /// from 0.3.0 have no session, and keep having none.
+    /// `session_from` applies only to a destination that requires sessions. For other destinations, the messages have
+    /// no session.
     pub is_session_optional: bool,
     pub correlation_from: &'static [&'static str],
     pub test_type: Option<&'static str>,

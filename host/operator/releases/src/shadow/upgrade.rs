@@ -1,4 +1,4 @@
-//! Converts the shadow reports of release 0.3.0, whose examples name no session.
+//! Converts the old shadow reports whose examples name no session.
 
 use sprag_api::{Result, releases::ShadowReport, shared::SharedState};
 use sprag_core::ids::{EndpointName, EventId, SessionId};

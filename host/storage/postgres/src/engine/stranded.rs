@@ -1,6 +1,6 @@
 //! Makes stranded messages deliverable again, during an upgrade.
 //!
-//! Release 0.2.0 drew numbers even from a sequence that was behind the data. Such a message lies below its lane's head,
+//! An old message can have a number from a sequence that was behind the data. It then lies below its lane's head,
 //! where no fetch looks, and its lane may have been deleted as empty.
 
 use sprag_sql::common::fault::Fault;

@@ -10,7 +10,7 @@ use sprag_core::{
 };
 
 const LIFETIME: Duration = Duration::from_secs(5);
-/// The host has one query, and so has each driver of 0.5.0. A full cache is emptied.
+/// The host has one query, and a driver in an old SDK has its own. A full cache is emptied.
 const CAPACITY: usize = 16;
 
 pub(super) fn is_requested(statement: &Statement) -> bool {

@@ -1,4 +1,4 @@
-//! The index of call records, with the writes of release 0.4.0.
+//! The index of call records, for records that were written without `call_owner`.
 
 use sprag_store::prelude::*;
 

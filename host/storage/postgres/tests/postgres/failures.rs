@@ -1,5 +1,5 @@
-//! The stored counts of failure groups and blocked sessions. Only triggers record changes, so the writes of release
-//! 0.4.0 are the same as those of these stores, which never fold by themselves.
+//! The stored counts of failure groups and blocked sessions. Only triggers record changes, and the stores of these
+//! tests never fold them by themselves.
 
 use sprag_postgres::{Options, PostgresStore};
 use sprag_store::prelude::*;

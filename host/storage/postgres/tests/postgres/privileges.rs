@@ -67,7 +67,7 @@ impl Fixture {
         assert_eq!(engine::id(&engine::claim(&host).await.1), user);
     }
 
-    /// Creates the schema of release 0.3.0, which revoked nothing.
+    /// Creates version 8 of the schema, which revokes nothing.
     async fn create_version_8(&self) {
         let script = schema_sql(0).expect("version 0 is known");
         let steps = script.split_once("-- Version 9").expect("the script has step 9").0;
@@ -164,7 +164,7 @@ async fn an_upgrade_keeps_existing_grants_and_names_the_accidental_ones() {
     assert!(warnings.len() == 3 && warnings[0].starts_with(anon), "{warnings:#?}");
     let before = fixture.reachable("anon").await;
 
-    // A connection of a 0.3.0 host, whose user has only default privileges.
+    // A connection of a host that still runs on the old schema, whose user has only default privileges.
     let old_host = sprag_testkit::databases::connect(fixture.options("running").url.reveal()).await;
     old_host.batch_execute("SELECT pg_advisory_lock_shared(x'73707201'::int, 2000)").await.unwrap();
     let hosts = PostgresStore::connected_hosts(&fixture.options("sprag")).await.unwrap();

@@ -21,7 +21,7 @@ async fn an_upgrade_fills_the_index_and_hosts_maintain_it() {
     let client = database.client().await;
     workflows::populate(&*store, 0..250).await;
     assert_eq!(count(&client, "sprag_workflow").await, 375);
-    // Release 0.4.0 wrote no index rows: before the index existed, and after a rollback.
+    // In old data, some records have no index rows, and others have changed since their rows were written.
     client.batch_execute("TRUNCATE sprag_workflow, sprag_workflow_count").await.unwrap();
     workflows::populate(&*store, 0..100).await;
     let upsert = "INSERT INTO sprag_state (endpoint, key, version, value) VALUES ($1, $2, 1, $3) \

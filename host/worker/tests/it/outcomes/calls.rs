@@ -73,7 +73,7 @@ async fn the_loser_of_an_id_gets_a_conflict(bench: Bench) {
     world.end().await;
 }
 
-/// A call as release 0.3.0 queued it.
+/// A call in the old format, whose nonce lacks the prefix `r`.
 fn earlier_call(session: &str, name: &str, id: &str) -> Message {
     let mut call = event(session, name);
     Ticket::attach(&mut call, &id.into(), &sprag_core::ids::Digest::of(name.as_bytes()).to_string()[..32]);

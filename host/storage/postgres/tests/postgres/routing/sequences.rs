@@ -116,7 +116,7 @@ async fn stranded_messages_are_delivered_in_the_order_of_their_arrival() {
         send(&old, session, id).await;
     }
     drop(old);
-    // What release 0.2.0 left: a number below the lane's head, and a message whose lane was released as empty.
+    // Stranded messages: a number below the lane's head, and a message whose lane was released as empty.
     let strand = "UPDATE sprag_message SET enqueued_at = seq; \
         UPDATE sprag_message SET seq = 5 WHERE position('stranded' IN header) > 0; \
         DELETE FROM sprag_lane WHERE position('laneless' IN lane) > 0";

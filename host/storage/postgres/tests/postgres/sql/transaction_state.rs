@@ -56,7 +56,7 @@ async fn the_hosts_lock_keys_are_refused() {
     fixture.assert_fails("SELECT pg_advisory_xact_lock(1) FROM sprag_host", "42501").await;
 }
 
-/// The key that release 0.4.0 locks for an endpoint, or for one of its state keys.
+/// The key of the advisory lock that an old host takes for an endpoint, or for one of its state keys.
 fn state_lock(parts: &[&str]) -> i64 {
     let mut bytes = b"sprag state".to_vec();
     for part in parts {
