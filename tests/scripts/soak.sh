@@ -21,7 +21,7 @@ refund        the refund agent with the AI SDK, against a fake model and under k
 rabbitmq      a RabbitMQ 4.2 cluster that loses a node
 kafka         three Kafka brokers and two cells under faults, and the Kafka sample
 postgresql    the PostgreSQL tests on version 18
-libraries     all npm and PyPI packages of docs/handlers/libraries.md
+libraries     all npm and PyPI packages of tests/libraries/libraries.toml
 orms          all ORMs against their real drivers, and the dialect suite of SQLAlchemy
 receivers     service handlers with every driver, a worker in Go, and a long history check
 azure-faults  the Python, JavaScript and Rust SDKs for Service Bus under random faults

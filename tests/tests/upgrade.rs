@@ -116,7 +116,7 @@ fn a_separate_store_is_upgraded_only_by_the_command_without_hosts_and_with_a_bac
     assert_works(&place, "first");
     let host = other.run();
     flow::execute(&runtime, &runtime.block_on(database.client()), "DELETE FROM sprag_upgrade");
-    assert_fails(&place.sprag(&["run"]), 78, "`sprag upgrade --apply`");
+    assert_fails(&place.sprag(&["run"]), 78, "`sprag upgrade --apply --yes`");
     assert_eq!(place.sprag(&["upgrade", "--json"]).done().json()["status"], "ready");
     assert_fails(&other.sprag(&["upgrade", "--apply", "--yes"]), 73, "[SPR0401]");
     assert_fails(&place.sprag(&["upgrade", "--apply", "--yes"]), 73, "hosts are still connected to [store.main]");

@@ -44,8 +44,6 @@ export interface Example {
   paths: Path[];
   /** What the example's text promises. It must hold at every ending, except after a failure without a cancellation. */
   isBalanced?(ending: Ending): boolean;
-  /** The kind of error with which a cancellation makes it fail. */
-  cancellationFails?: string;
 }
 
 let current: { path: Path; keys: Map<string, Set<string>>; tries: Map<string, number> };
@@ -90,7 +88,7 @@ async function advanceToNextTimer(host: TestHost, length: number): Promise<void>
 
 /** Returns the number of points that the run has passed. */
 async function run(handler: Handler, example: Example, path: Path, cancelAt?: number): Promise<number> {
-  const { type = "Flow", json, isBalanced, cancellationFails } = example;
+  const { type = "Flow", json, isBalanced } = example;
   current = { path, keys: new Map(), tries: new Map() };
   const host = new TestHost(handler, { http });
   const flow = () => host.workflow(type, "s");
@@ -131,8 +129,6 @@ async function run(handler: Handler, example: Example, path: Path, cancelAt?: nu
     const expected = [path.fails ? "failed" : "completed", path.effects, path.output];
     assert.deepEqual([phase, effects, output], expected, summary);
     if (path.fails) return points;
-  } else if (cancellationFails) {
-    assert.equal(error?.kind, cancellationFails, summary);
   } else {
     assert.ok(phase === "cancelled" || phase === (path.fails ? "failed" : "completed"), summary);
   }

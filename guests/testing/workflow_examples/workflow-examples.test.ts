@@ -97,13 +97,7 @@ const EXAMPLES: Record<string, Entry> = {
     names: { generateText: async () => ({ text: failAtFirst("answer") }), model: {}, prompt: "", log: console },
     paths: [{ effects: [], output: "answer" }],
   },
-  "handlers-jobs-as-components.read-between-steps": {
-    toModule: defining("remind"),
-    json: { id: 1, delay: MINUTE },
-    names: { ...DRIZZLE, sendMail: (to: string, _text: string, key: string) => request(`mail ${to}`, key) },
-    paths: [{ effects: ["mail c1"] }],
-  },
-  "handlers-jobs-as-components.record-a-failure-before-a-retry": {
+  "handlers-moving-jobs.record-a-failure-before-a-retry": {
     toModule: defining("notify"),
     json: { id: 1 },
     names: DRIZZLE,
@@ -176,10 +170,6 @@ const EXAMPLES: Record<string, Entry> = {
       return remains(it, "pick", "release") === isShipped && remains(it, "ship", "recall") === isShipped;
     },
   },
-  "handlers-workflows.locks-and-pools": {
-    paths: [{ events: ["Approved"], effects: ["charge"] }],
-    isBalanced: ({ has, received }) => has("charge") === received("Approved"),
-  },
   "handlers-workflows.long-steps": {
     toModule: asIs,
     type: "WriteReply",
@@ -200,10 +190,6 @@ const EXAMPLES: Record<string, Entry> = {
     toModule: (code) => asBody(`${code} return id;`),
     names: { nanoid: () => failAtFirst("id") },
     paths: [{ effects: [], output: "id" }],
-  },
-  "reference-workflows.loops-that-ignore-a-cancellation": {
-    paths: [{ effects: ["pay"], output: "pay" }],
-    cancellationFails: "workflow-limit",
   },
   "upgrade.shield-each-compensation": {
     paths: [{ events: ["Refunded"], effects: ["refund"] }],

@@ -30,7 +30,7 @@ pub trait EndpointSources {
 #[async_trait]
 pub trait Handlers {
     async fn handlers(&self, filter: HandlerFilter) -> Result<Listing<Handler>>;
-    /// Retires a handler on this host, or restores a retired one.
+    /// Retires a handler, or restores a retired one.
     async fn set_handler_retired(&self, name: &HandlerName, retired: bool, caller: &Caller) -> Result<Done>;
 }
 

@@ -1,5 +1,5 @@
 //! An event's message in a file: the shape of `sprag export`, which `sprag import` reads.
-//! `docs/reference/stored-data.md` describes it.
+//! `docs/repair/replay.md` describes it.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 

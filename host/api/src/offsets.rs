@@ -71,8 +71,8 @@ pub struct Seek {
     /// Only these partitions, such as 3 or 0-3,8. Default: all that the endpoint reads
     #[arg(long, value_name = "LIST")]
     pub partitions: Option<String>,
-    /// What to do with Sprag's unfinished records that another consumer's offsets have passed. Default: skip, unless
-    /// release 0.4.0 has read the topic
+    /// What to do with Sprag's unfinished records that another consumer's offsets have passed. Default: skip. The
+    /// option is required if an earlier release has stored the topic's position without the cluster's id
     #[arg(long, value_name = "ACTION")]
     pub unfinished: Option<UnfinishedRecords>,
     /// Show the new offsets without setting them

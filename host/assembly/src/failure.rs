@@ -59,8 +59,8 @@ impl Failure {
     /// A store has data of an earlier release, or its upgrade has not finished.
     pub fn needs_upgrade(text: impl Into<String>) -> Self {
         Self::new(Exit::Configuration, text).code(NEEDS_UPGRADE).help(
-            "rebuild the handlers and run `sprag upgrade`, which reports what will happen; then stop all hosts and run \
-             `sprag upgrade --apply`",
+            "rebuild the handlers and run `sprag upgrade`, which reports what will happen; then stop all hosts, back \
+             up any PostgreSQL or SQL Server store, and run `sprag upgrade --apply --yes`",
         )
     }
 

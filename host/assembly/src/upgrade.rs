@@ -173,5 +173,5 @@ fn stop_first(failure: Failure) -> Failure {
 }
 
 fn unfinished(failure: Failure) -> Failure {
-    failure.help("the upgrade has not finished; correct this, and run `sprag upgrade --apply` again")
+    failure.help("the upgrade has not finished; correct this, and run `sprag upgrade --apply --yes` again")
 }

@@ -50,10 +50,10 @@ pub(crate) struct File {
     ingress: Vec<ingress::IngressSection>,
     /// Send a message at recurring times (docs/connect/schedules.md).
     schedule: Vec<schedule::ScheduleSection>,
-    /// Send notifications to a URL, queue or topic (docs/run/notifications.md).
+    /// Send notifications to a URL, queue or topic (docs/run/monitoring.md).
     webhook: Vec<webhook::WebhookSection>,
     /// OTLP export of traces and metrics. Off unless a collector is set here or in OTEL_* variables
-    /// (docs/telemetry.md).
+    /// (docs/run/monitoring.md).
     telemetry: telemetry::TelemetrySection,
 }
 

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use sprag_testkit::databases::{Server, Setup};
-use sprag_tests::host::{Host, PATIENCE, Place, until};
+use sprag_tests::host::{PATIENCE, Place, until};
 
 use super::{
     BUILD, PORTS, at_host, digest,
@@ -61,7 +61,7 @@ fn the_tutorial_works_as_written() {
     let output = typed(project.path(), inspect).stdout;
     assert!(output.contains("invalid-amount") && output.contains("d3"), "{output}");
 
-    run_the_readme(project.path(), &host, handler[0], &format!("{create}{start}"));
+    run_the_readme(project.path(), handler[0], &format!("{create}{start}"));
 
     let first_version = digest(&host);
     let corrected = apply_diff(handler[0], code_blocks(&page, "diff")[0]);
@@ -81,22 +81,18 @@ fn the_tutorial_works_as_written() {
 }
 
 /// The README has the tutorial's handler and set-up with other customers, so it can use the tutorial's host.
-fn run_the_readme(project: &Path, host: &Host, handler: &str, set_up: &str) {
+fn run_the_readme(project: &Path, handler: &str, set_up: &str) {
     let page = read_page("README.md");
     assert_eq!(code_blocks(&page, "typescript")[0], handler);
-    let [_demo_and_test, _install, start, fail, repair_and_call] = code_blocks(&page, "sh")[..] else {
+    let [start, _demo_and_test] = code_blocks(&page, "sh")[..] else {
         panic!("the README's steps have changed; update this test");
     };
-    let (commands, _comment) = start.split_once('#').expect("the last command has a comment");
-    assert_eq!(commands.trim(), set_up.trim());
+    let commands = start.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+    // `guests/testing/run` runs the unit tests of a new project.
+    let commands = commands.filter(|command| !command.starts_with("cargo install") && *command != "npm test");
+    assert_eq!(commands.collect::<Vec<_>>(), set_up.lines().collect::<Vec<_>>());
 
     run_transcript(project, code_blocks(&page, "console")[0]);
-
-    typed(project, fail);
-    host.outcome("a2", "failed");
-    host.outcome("a3", "deferred");
-    host.outcome("b1", "completed");
-    assert_eq!(typed(project, &at_host(repair_and_call, host)).stdout, code_blocks(&page, "json")[0].trim());
 }
 
 fn run_on_two_hosts(project: &Path) {

@@ -266,7 +266,7 @@ pub(super) async fn refuse_connected_hosts(config: &Config, outdated: &[Outdated
                 let text = format!("hosts are still connected to [store.{name}]: {}", hosts.join(", "));
                 return Err(Failure::new(Exit::DataHeld, text)
                     .code(REFUSED)
-                    .help("stop all hosts that use this database, and run `sprag upgrade --apply` again"));
+                    .help("stop all hosts that use this database, back it up, and run `sprag upgrade --apply --yes`"));
             }
             sleep(POLL_INTERVAL).await;
         }

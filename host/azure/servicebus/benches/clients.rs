@@ -1,4 +1,4 @@
-//! The two clients for Service Bus beside each other, against the embedded broker over TCP on the same machine (docs/internals/adr/006).
+//! The two clients for Service Bus beside each other, against the embedded broker over TCP on the same machine (docs/internals/adr/006-servicebus-client.md).
 //!
 //! `./x bench --only clients [--quick]`. Every figure is the median of all runs, with the lowest and the highest beside it. A call that takes
 //! longer than [`HANGS`] counts as one that hung.

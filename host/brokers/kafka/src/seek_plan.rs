@@ -273,8 +273,10 @@ impl SeekPlan {
         }
         Err(ApiError::Conflict(format!(
             "cannot tell whether the other consumer has processed Sprag's unfinished records of {}, so nothing was \
-             changed. If the last host to read the topic before that consumer ran Sprag 0.4.0, the consumer began \
-             after them: repeat this command with `--unfinished keep`. Otherwise repeat it with `--unfinished skip`",
+             changed. An earlier release has stored this topic's position without the cluster's id, and that release \
+             commits past unfinished records (docs/release-notes.md). If it read the topic last before that \
+             consumer, the consumer began after them: repeat this command with `--unfinished keep`. Otherwise repeat \
+             it with `--unfinished skip`",
             PartitionSet::from_iter(self.superseded.keys().copied()).label()
         )))
     }

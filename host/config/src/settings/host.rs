@@ -45,7 +45,7 @@ pub struct HostOptions {
     /// Size of the embedded database at which new messages are rejected.
     #[schemars(transform = size("16MiB", "16TiB"), extend("default" = "10GiB"))]
     pub max_size: u64,
-    /// Memory that the host may use. Runs wait while it is spent (docs/run/memory.md). Default: the limit of the
+    /// Memory that the host may use. Runs wait while it is spent (docs/run/concurrency.md). Default: the limit of the
     /// container, or else the machine's memory.
     #[schemars(transform = size("64MiB", "16TiB"), example = &"1GiB")]
     pub memory: Option<u64>,

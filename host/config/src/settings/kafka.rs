@@ -186,7 +186,7 @@ pub(crate) struct KafkaSourceKeys {
     #[serde(rename = "partitions")]
     #[schemars(with = "Option<String>", example = &"0-3,8", extend("type" = ["string", "array", "null"]))]
     _partitions: Option<IgnoredAny>,
-    /// Kafka only: how a key becomes a session (docs/connect/kafka-records.md). Changing it moves keys to other
+    /// Kafka only: how a key becomes a session (docs/reference/kafka.md). Changing it moves keys to other
     /// sessions. Default: decoded for a new endpoint with a Schema Registry or a format of Kafka Connect, else raw.
     #[schemars(with = "Option<String>", transform = one_of(KeyFormat::NAMES), example = &"long")]
     pub(crate) key_format: Option<KeyFormat>,

@@ -28,7 +28,8 @@ pub(crate) enum HandlersCommand {
     ///
     /// Its event types go to the `*` handler, or become unsupported. If the file is still in the folder, that version
     /// stays retired across restarts; a file with other content is loaded as usual. With the PostgreSQL engine this
-    /// applies to all hosts; otherwise, run it on every host.
+    /// applies to all hosts. In a host group, it retires a deployed version on all hosts, but a file only on this one.
+    /// In other cases, run it on every host.
     #[command(after_help = "Example:\n  sprag handlers retire invoices --reason \"moved to billing\"")]
     Retire(RetirementArgs),
     /// Load a retired handler again

@@ -25,7 +25,9 @@ pub(crate) fn schema(args: &SchemaArgs) -> Outcome {
         (false, 0) => anstream::eprintln!("[store.{name}] has no tables; this SQL creates them"),
         (false, found) => {
             anstream::eprintln!("[store.{name}] is at schema version {found}; this SQL migrates it");
-            anstream::eprintln!("stop all hosts before you apply it, and run `sprag upgrade --apply` afterwards");
+            anstream::eprintln!(
+                "stop all hosts, take a backup, apply the SQL, and then run `sprag upgrade --apply --yes`"
+            );
         }
     }
     io::stdout().lock().write_all(steps.sql.as_bytes()).map_err(|error| Failure::failed(error.to_string()))?;

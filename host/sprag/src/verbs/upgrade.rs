@@ -138,7 +138,8 @@ fn print_conclusion(report: &Report, applies: bool) -> Result<(), Failure> {
     match report.status {
         Status::UpToDate => output::line("the data is up to date"),
         Status::Ready if !applies => output::line(
-            "\nNothing was changed. To upgrade, stop all hosts and run `sprag upgrade --apply`.\n\
+            "\nNothing was changed. To upgrade, stop all hosts, back up any PostgreSQL or SQL Server store,\n\
+             and run `sprag upgrade --apply --yes`.\n\
              Afterwards only a backup leads back, and restoring it loses all later work.",
         ),
         Status::Ready | Status::Blocked => Ok(()),

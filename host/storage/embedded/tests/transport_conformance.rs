@@ -64,7 +64,7 @@ mod inbox_beside {
     }
 
     macro_rules! rule {
-        // A record that is there already is found by the check here, not by the commit (P35, docs/run/databases.md).
+        // A record that is there already is found by the check here, not by the commit (P35, docs/run/connections.md).
         (a_recorded_delivery_is_settled_and_changes_nothing_more $($test:tt)*) => {};
         ($rule:ident $attributes:tt $body:block) => {
             sprag_testkit::async_test! { $rule (simulate = 1) $body }

@@ -296,7 +296,7 @@ async fn hosts_migrate_at_once() {
     }
 }
 
-/// What `docs/run/databases.md` says about rights: the tables' owner makes them, another user works with rights on rows only.
+/// What `docs/run/connections.md` says about rights: the tables' owner makes them, another user works with rights on rows only.
 #[tokio::test]
 async fn rights_that_are_enough_and_rights_that_are_not() {
     let database = fresh_database().await;

@@ -46,7 +46,7 @@ async fn opening_advances_every_sequence_and_inspecting_none() {
     open(database.url()).await;
     assert_eq!(behind(&client).await, 0);
 
-    // The permissions in docs/run/databases.md do not include setval.
+    // The permissions in docs/run/connections.md do not include setval.
     client.batch_execute(&format!("GRANT EXECUTE ON FUNCTION sprag_advance_sequences TO {role}")).await.unwrap();
     client
         .batch_execute(&format!("{RESET}; SET ROLE {role}; SELECT sprag_advance_sequences(); RESET ROLE"))
