@@ -47,6 +47,7 @@ TEXT
 ./x bench                     Run the benchmarks that the documents quote, and save the results in .work/bench.json
       --only PART             run one part instead; docs/internals/benchmarks.md lists them
       --language NAME         in that part, measure only rust, javascript or python
+      --row NAME              in the part daily, measure only this row; can be repeated
       --quick                 run one short round
       --rounds N              alternate N times, in a part that runs the sprag binary (default: 5)
       --json FILE             save the results in this file

@@ -41,7 +41,7 @@ bench_binary() {
   step 'Compile sprag' cargo build --locked --profile "$profile" --package sprag --bin sprag "${kafka[@]}"
   # The other parts build their own handlers.
   case $part in
-    reload | servicebus | limits | maintenance | outgoing | rabbitmq | scale-out | million | steady | refusals | large)
+    invoke | servicebus | limits | maintenance | outgoing | rabbitmq | scale-out | million | steady | refusals | large)
       step 'Build the test handlers' build_test_handlers
       ;;
     aged) prepare_released_binary ;;
@@ -69,7 +69,7 @@ unset_build_overrides() {
 run_bench() {
   local options=() part='' language='' json='' profile=dist
   while [ $# -gt 0 ]; do
-    [[ $# -ge 2 || ! $1 =~ ^--(json|only|language|profile|write-docs)$ ]] || die "bench: $1 needs a value"
+    [[ $# -ge 2 || ! $1 =~ ^--(json|only|language|profile|row|write-docs)$ ]] || die "bench: $1 needs a value"
     case $1 in
       # `cargo bench` runs in the package's directory.
       --json) json=$(realpath -m "$2"); shift ;;
@@ -83,7 +83,7 @@ run_bench() {
   done
   [[ $profile =~ ^(dist|release)$ ]] || die "bench: --profile must be dist or release"
   local over_http='restate|calls|idle-calls|steps|postgres-calls|postgres-steps'
-  local by_language="$over_http|idle-steps|job-queues|orm|scripts|reload|outgoing|shadow|workflows"
+  local by_language="$over_http|idle-steps|job-queues|orm|scripts|outgoing|shadow|workflows"
   by_language+='|services|service-calls'
   [[ -z $language || $part =~ ^($by_language)$ ]] ||
     die "bench: --language needs --only with one of ${by_language//|/, }"
@@ -99,10 +99,10 @@ run_bench() {
 
   sprag="$target/$profile/sprag"
   local host='end-to-end|latency|start|inbox-cost|big-inbox|memory' amqp='ready|send|batches|receive|crowd'
-  local embedded_only="end-to-end|latency|start|big-inbox|memory|$amqp|wasmtime|reload|restate|calls|idle-calls|steps"
+  local embedded_only="end-to-end|latency|start|big-inbox|memory|$amqp|wasmtime|invoke|restate|calls|idle-calls|steps"
   local tools=(compilers)
   [ "$profile" != dist ] || tools+=(make perl)
-  [[ $part =~ ^($embedded_only|backlog|scripts|requests|waiting-runs|wide)$ ]] || tools+=(postgresql)
+  [[ $part =~ ^($embedded_only|backlog|scripts|requests|waiting-runs|wide|daily)$ ]] || tools+=(postgresql)
   [[ ! $part =~ ^(rabbitmq|steady)$ ]] || tools+=(rabbitmq)
   [ "$part" != kafka ] || tools+=(java libssl make util-linux)
   [[ ! $part =~ ^(|$over_http|requests|postgres-requests|keyed-sends|install|aged|baseline)$ ]] || tools+=(wrk)

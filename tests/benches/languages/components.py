@@ -13,12 +13,17 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 
-from processes import ROOT, Host, run_host
+from processes import ROOT, Host, run_command, run_host
 
 SOURCES = Path(__file__).resolve().parent.parent / "handlers"
 OUTPUT = ROOT / ".work/bench-handlers"
 # The suffix of a language's sources, and the file of a new project that a source replaces.
-LANGUAGES = {"rust": (".rs", "src/lib.rs"), "javascript": (".js", "handler.js"), "python": (".py", "handler.py")}
+LANGUAGES = {
+    "rust": (".rs", "src/lib.rs"),
+    "javascript": (".js", "handler.js"),
+    "typescript": (".ts", "handler.ts"),
+    "python": (".py", "handler.py"),
+}
 # The imports of guests/conformance, so that no further interpreter is prepared.
 IMPORTS = "state,config,http"
 REQUIREMENTS = {"requests_client": "requests==2.34.2", "httpx_client": "httpx==0.29.0"}
@@ -54,12 +59,15 @@ def hash_file(path: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
+def create_project(sprag: Path, project: Path, language: str, imports: str) -> None:
+    run_command([sprag, "new", project.name, "--lang", language, "--with", imports], project.parent)
+
+
 def compile_source(sprag: Path, language: str, source: Path, component: Path) -> None:
     name = component.stem.replace("_", "-")
     with tempfile.TemporaryDirectory() as directory:
-        new = [str(sprag), "new", name, "--lang", language, "--with", IMPORTS]
-        subprocess.run(new, cwd=directory, check=True, stdout=subprocess.DEVNULL)
         project = Path(directory, name)
+        create_project(sprag, project, language, IMPORTS)
         shutil.copy(source, project / LANGUAGES[language][1])
         if source.stem in REQUIREMENTS:
             (project / "requirements.txt").write_text(REQUIREMENTS[source.stem])

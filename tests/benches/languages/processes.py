@@ -1,5 +1,6 @@
 """Servers for the benchmarks. All of them listen on loopback only."""
 
+import errno
 import json
 import os
 import re
@@ -10,7 +11,8 @@ import subprocess
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
@@ -39,16 +41,46 @@ def request(port: int, path: str, body: object = None, token: str = "") -> str:
         return str(response.read().decode())
 
 
-def cpu_seconds(pid: int) -> float:
-    """The CPU time of a process and its children, running or ended."""
-    ticks = 0
-    for name in filter(str.isdigit, os.listdir("/proc")):
+def run_command(command: Sequence[str | Path], directory: Path) -> str:
+    """Returns the standard output of a command that must succeed."""
+    result = subprocess.run(command, cwd=directory, capture_output=True, text=True)
+    if result.returncode:
+        raise SystemExit(f"{command} exited with {result.returncode}:\n{result.stdout[-2000:]}{result.stderr[-4000:]}")
+    return result.stdout
+
+
+def read_stat(pid: int) -> list[str]:
+    """The fields of /proc/PID/stat that follow the program's name."""
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+
+
+def find_descendants(pid: int) -> list[int]:
+    children = defaultdict(list)
+    for process in map(int, filter(str.isdigit, os.listdir("/proc"))):
         # A process may end while the list is read.
         with suppress(FileNotFoundError, ProcessLookupError):
-            fields = Path("/proc", name, "stat").read_text().rpartition(")")[2].split()
-            if pid in (int(name), int(fields[1])):
-                ticks += sum(map(int, fields[11:15]))
-    return ticks / os.sysconf("SC_CLK_TCK")
+            children[int(read_stat(process)[1])].append(process)
+    descendants = list(children[pid])
+    for process in descendants:
+        descendants.extend(children[process])
+    return descendants
+
+
+def own_cpu_seconds(pid: int) -> float:
+    """The CPU time of a process and of the children that it has waited for. It is 0 if the process is gone."""
+    # The clock that clock_getcpuclockid(3) returns. It counts nanoseconds, whereas /proc counts ticks of 10 ms.
+    clock = (~pid << 3) | 2
+    try:
+        return time.clock_gettime(clock) + sum(map(int, read_stat(pid)[13:15])) / os.sysconf("SC_CLK_TCK")
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOENT, errno.ESRCH):
+            raise
+        return 0
+
+
+def cpu_seconds(pid: int) -> float:
+    """The CPU time of a process and its descendants, running or ended."""
+    return sum(map(own_cpu_seconds, [pid, *find_descendants(pid)]))
 
 
 class Server:
@@ -107,9 +139,12 @@ class Host:
     def wait_for_handler(self, event_type: str) -> None:
         self.server.wait_until(lambda: self.has_handler(event_type))
 
-    def completed(self) -> int:
+    def processed(self, outcome: str) -> int:
         metrics = request(self.port, "/metrics", token=self.token)
-        return sum(map(int, re.findall(r'^sprag_messages_processed_total.*"completed".* (\d+)$', metrics, re.M)))
+        return sum(map(int, re.findall(rf'^sprag_messages_processed_total.*"{outcome}".* (\d+)$', metrics, re.M)))
+
+    def completed(self) -> int:
+        return self.processed("completed")
 
 
 @contextmanager

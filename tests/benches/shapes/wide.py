@@ -19,7 +19,7 @@ from report import Report
 
 NARROW = 100
 WIDE = 999
-# The branches of a round. CPU time is counted in ticks of 10 ms, so a round must be much longer.
+# The branches of a round.
 BRANCHES = 2_000
 SHAPES = ("empty", "request", "chain", "call")
 SAMPLE_SECONDS = 0.05
