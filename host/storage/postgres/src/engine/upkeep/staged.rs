@@ -46,18 +46,20 @@ macro_rules! session {
 /// Up to 512 messages, ending with the one that reaches 4 MiB. The opaque limit makes the planner follow the index
 /// instead of sorting a backlog that its statistics do not show yet, and `id + 0` keeps it on the index of failed rows.
 /// `send.sql` refuses what `fits` excludes, but the function of schema 6 did not.
+///
+/// The clock is read once. Between two readings, a failed row could be neither due nor in the way of its successors.
 const READ: &str = concat!(
-    "SELECT id, entity, tries, size, fits, CASE WHEN fits THEN header ELSE left(header, 300) END, \
+    "WITH clock AS MATERIALIZED (SELECT ",
+    now!(),
+    " AS now) SELECT id, entity, tries, size, fits, CASE WHEN fits THEN header ELSE left(header, 300) END, \
      CASE WHEN fits THEN body END, staged_at FROM (SELECT *, sum(size) OVER (ORDER BY id) - size AS before, \
      size <= (SELECT max_message_size FROM sprag_entity WHERE id = s.entity) + 4194304 AS fits \
      FROM (SELECT id, entity, tries, header, body, staged_at, \
      octet_length(header)::bigint + coalesce(length(body), 0) AS size \
-     FROM sprag_staged s WHERE coalesce(retry_at, 0) <= ",
-    now!(once),
-    " AND ((SELECT 1 FROM sprag_staged WHERE retry_at IS NOT NULL AND session IS NOT NULL \
-     ORDER BY session LIMIT 1) IS NULL OR (SELECT 1 FROM sprag_staged f WHERE f.entity = s.entity AND f.id + 0 < s.id AND f.retry_at > ",
-    now!(once),
-    " AND f.session = ",
+     FROM sprag_staged s WHERE coalesce(retry_at, 0) <= (SELECT now FROM clock) \
+     AND ((SELECT 1 FROM sprag_staged WHERE retry_at IS NOT NULL AND session IS NOT NULL \
+     ORDER BY session LIMIT 1) IS NULL OR (SELECT 1 FROM sprag_staged f WHERE f.entity = s.entity AND f.id + 0 < s.id \
+     AND f.retry_at > (SELECT now FROM clock) AND f.session = ",
     session!(),
     " LIMIT 1) IS NULL) ORDER BY id LIMIT (SELECT 512)) s) s WHERE before < 4194304 ORDER BY id"
 );
