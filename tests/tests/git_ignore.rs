@@ -63,6 +63,21 @@ fn the_default_directory_is_ignored_and_tracked_secrets_are_reported() {
 }
 
 #[test]
+fn a_new_data_directory_is_closed_to_other_users() {
+    let place = repository(HOST);
+    let data = place.path().join(".sprag");
+    let mode = || data.metadata().unwrap().permissions().mode() & 0o777;
+    let host = place.run();
+    assert_eq!(mode(), 0o700);
+    place.sprag(&["backup", "backup.db"]).done();
+    host.kill();
+
+    fs::remove_dir_all(&data).unwrap();
+    place.sprag(&["restore", "backup.db"]).done();
+    assert_eq!(mode(), 0o700);
+}
+
+#[test]
 fn a_configured_directory_is_ignored_by_every_command_that_writes_it() {
     let config = format!(
         "{HOST}data = 'var/data'\n[[endpoint]]\nname = 'q'\nsource.queue = 'q'\ninbox = false\n[[queue]]\n\

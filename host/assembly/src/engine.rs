@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File, TryLockError},
+    fs::{File, TryLockError},
     io::{self, Write as _},
     path::Path,
     sync::Arc,
@@ -158,9 +158,7 @@ impl HostEngine {
 
 pub async fn open_embedded(config: &Config) -> Result<Engine, Failure> {
     // The engine reports a directory that cannot be created.
-    if fs::create_dir_all(&config.host.data).is_ok() {
-        git_ignore::protect_data(&config.host.data);
-    }
+    let _ = git_ignore::prepare_data(&config.host.data);
     let options = Options { max_size: Some(config.host.max_size), ..embedded_options(config) };
     blocking(move || Engine::open(options)).await?.map_err(not_opened)
 }

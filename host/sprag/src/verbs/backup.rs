@@ -116,8 +116,8 @@ pub(crate) fn restore(args: &RestoreArgs) -> Outcome {
             Box::new(opened.map_err(|error| Failure::failed(format!("{}: {error}", args.file.display())))?)
         }
     };
-    fs::create_dir_all(&data).map_err(|error| Failure::failed(format!("cannot create {}: {error}", data.display())))?;
-    sprag_assembly::git_ignore::protect_data(&data);
+    let prepared = sprag_assembly::git_ignore::prepare_data(&data);
+    prepared.map_err(|error| Failure::failed(format!("cannot create {}: {error}", data.display())))?;
     let present = if args.replace { Present::SetAside(&BESIDE) } else { Present::Kept };
     let credentials = Replaced::read(&data);
     let mut tokens = TokenComparison::default();
