@@ -53,34 +53,15 @@ build_test_handlers() {
 
 build_sample() { "$sprag" build "$1/src" --out "$1/handlers"; }
 
-# Each set of imports needs its own interpreter, so the tests run a copy of the shop whose scripts have the imports of
-# the conformance handlers. `./x soak samples` runs the original.
-build_test_shop() {
-  # As deep in the repository as the sample, so that its relative paths to the SDKs hold.
-  local copy=$work/shop
-  local grant='grant = ["state", "http:unused.invalid"]'
-  mkdir -p "$copy"
-  rm -rf "$copy/src" "$copy/scenarios"
-  cp -a samples/shop/{src,scenarios,webhook-secret.txt} "$copy"
-  cp guests/conformance/javascript/wit/world.wit "$copy/src/payments/wit"
-  cp guests/conformance/python/wit/world.wit "$copy/src/shipping/wit"
-  sed -e '/^grant = /d' -e "/^\[handler\./a $grant" samples/shop/sprag.toml >"$copy/sprag.toml"
-  build_sample "$copy"
-}
-
 build_sample_handlers() {
   local sample
   for sample in samples/*; do
     case $sample in
-      samples/shop) build_test_shop ;;
       # Only the soak runs these.
       samples/kafka | samples/refund) ;;
       *) build_sample "$sample" ;;
     esac
   done
-  # Compiles the JavaScript engine for the imports of the bank, which would otherwise delay a test's host.
-  "$sprag" check --config samples/bank/sprag.toml
-  # These reuse the interpreters of the samples.
   "$sprag" build guests/workflows --out guests/out
   "$sprag" build tests/compatibility/checkout --out guests/out
   "$sprag" build tests/bank --out guests/out
@@ -91,7 +72,6 @@ build_all() {
   compile_sprag "$@"
   step 'Build the test handlers' build_test_handlers
   step 'Build the sample handlers' build_sample_handlers
-  step 'Build the shop' build_sample samples/shop
 }
 
 run_setup() {

@@ -139,7 +139,8 @@ fn crates_know_only_what_the_architecture_says() {
 }
 
 /// Long files, each with the reason why it is one.
-const LONG: [(&str, &str); 4] = [
+const LONG: [(&str, &str); 5] = [
+    ("guests/rust/src/bindings.rs", "generated"),
     ("guests/c/sprag/bindings.c", "generated"),
     ("guests/c/sprag/bindings.h", "generated"),
     ("guests/conformance/conformance-c/sprag/bindings.c", "a link to it"),

@@ -79,27 +79,7 @@ pub use outgoing::Outgoing;
 
 /// The generated bindings, for [`export!`] and for calls that this crate does not wrap.
 #[doc(hidden)]
-pub mod bindings {
-    #![allow(missing_docs, clippy::all, reason = "generated")]
-    wit_bindgen::generate!({
-        path: "wit",
-        inline: "
-            package sprag:sdk;
-            world guest {
-                include sprag:handler/handler@0.1.7;
-                import sprag:handler/state@0.1.7;
-                import sprag:handler/sql@0.1.7;
-                import sprag:handler/config@0.1.7;
-            }
-        ",
-        world: "sprag:sdk/guest",
-        generate_all,
-        pub_export_macro: true,
-        export_macro_name: "export_bindings",
-        default_bindings_module: "sprag_handler::bindings",
-        runtime_path: "::sprag_handler::__wit_bindgen::rt",
-    });
-}
+pub mod bindings;
 
 #[doc(hidden)]
 pub use wit_bindgen as __wit_bindgen;
