@@ -31,7 +31,7 @@ const LISTINGS: [Listing; 5] = [
         output: "javascript_sdk.rs",
         root: "../../guests/javascript/sprag",
         paths: &[""],
-        extensions: &["js", "ts", "sql"],
+        extensions: &["js", "mjs", "ts", "sql"],
     },
     Listing { output: "python_sdk.rs", root: "../../guests/python/sprag", paths: &[""], extensions: &["py", "sql"] },
     Listing { output: "c_sdk.rs", root: "../../guests/c/sprag", paths: &[""], extensions: &["c", "h"] },

@@ -1,5 +1,6 @@
 //! The configuration of `sprag dev`, and its changes while the host runs.
 
+mod notifications;
 mod options;
 mod rebuild;
 
@@ -20,7 +21,9 @@ use crate::{
     terminal::{self, BAD, GOOD, WAITING},
 };
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// How long a changed file must stay the same before it is read as a configuration.
+const SETTLING_TIME: Duration = Duration::from_millis(100);
 
 /// Includes the time, so that saving again retries a file that failed for an external reason. None: unreadable.
 type FileVersion = Option<(SystemTime, Vec<u8>)>;
@@ -136,7 +139,7 @@ impl DevLoop {
     async fn wait_for_save(&mut self, file: &Path) {
         let mut previous = self.loaded.clone();
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(if previous == self.loaded { POLL_INTERVAL } else { SETTLING_TIME }).await;
             let current = version(file);
             let is_truncated = current.as_ref().is_some_and(|(_, content)| content.is_empty());
             if current == previous && current != self.loaded && !is_truncated {

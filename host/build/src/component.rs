@@ -3,46 +3,35 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use sprag_runtime::{LoadError, OPTIONAL_IMPORTS};
 use wasi_preview1_component_adapter_provider::{
     WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME as PREVIEW1, WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER as ADAPTER,
 };
-use wit_component::{ComponentEncoder, DecodedWasm, WitPrinter};
-use wit_parser::{Resolve, World, WorldItem, WorldKey};
+use wit_component::{ComponentEncoder, WitPrinter};
+use wit_parser::{Resolve, World, WorldKey};
 
 use crate::error::Doing;
 use crate::files::write;
-use crate::{Error, Project, embedded, sdk};
+use crate::{Error, Import, Project, embedded, sdk};
 
-/// The generated world that adds the contract's HTTP interface to a project's own world.
-const HTTP_WORLD: &str = "sprag-with-http";
-const COMPUTE_WORLD: &str = "sprag-with-compute";
+/// The generated world that adds the optional interfaces to a project's own world.
+const COMPLETE_WORLD: &str = "sprag-complete";
 
 pub(crate) struct Compiled {
     pub(crate) component: Vec<u8>,
     pub(crate) files_read: Vec<PathBuf>,
 }
 
-/// A WIT folder that is complete, and the world in it.
+/// A WIT folder that is complete, and the world in it. That world has the optional interfaces too, so that handlers
+/// with different imports share one prepared interpreter.
 pub(crate) struct Wit {
     pub(crate) folder: PathBuf,
-    pub(crate) world: String,
-    /// The world has requests over HTTP.
-    pub(crate) has_http: bool,
-    pub(crate) has_sql: bool,
-    /// Equal for worlds that differ only in name, which can share a prepared interpreter.
+    pub(crate) world: &'static str,
+    /// The optional interfaces that the project's own world lacks, as `sprag:handler/sql`.
+    pub(crate) unused_imports: Vec<&'static str>,
+    pub(crate) has_wasi_http: bool,
+    /// Equal for worlds that can share a prepared interpreter.
     pub(crate) fingerprint: String,
-}
-
-impl Wit {
-    /// Adds the `compute` interface to the world, for the build's own scripts.
-    pub(crate) fn import_compute(&mut self) -> Result<(), Error> {
-        let interface = format!("sprag:handler/compute{}", embedded::VERSION);
-        let world = format!("world {COMPUTE_WORLD} {{\n  include %{};\n  import {interface};\n}}\n", self.world);
-        write(&self.folder.join(format!("{COMPUTE_WORLD}.wit")), &world)?;
-        COMPUTE_WORLD.clone_into(&mut self.world);
-        self.fingerprint = format!("{}\n{interface}", self.fingerprint);
-        Ok(())
-    }
 }
 
 /// Copies the project's `wit/` into `scratch` and adds what it lacks: the contract, WASI's part for HTTP, and without any world of its own one that is just
@@ -58,25 +47,37 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
         write(&folder.join("world.wit"), &embedded::world("guest", &project.name, &[]))?;
     }
     let texts = texts(&folder)?;
-    if texts.contains("wasi:http/") && !texts.contains("package wasi:http") {
+    // A project's own copy of a WASI package would collide with the same package in this file.
+    let has_room = !texts.contains("package wasi:");
+    if has_room || texts.contains("wasi:http/") && !texts.contains("package wasi:http") {
         write(&folder.join(embedded::WASI_HTTP_FILE), embedded::WASI_HTTP)?;
     }
-    let mut resolve = Resolve::default();
-    // The contract may lie in `deps` under any name, so the question is whether it resolves.
-    let mut parsed = resolve.push_dir(&folder);
-    if parsed.is_err() {
-        write(&folder.join(embedded::CONTRACT_FILE), embedded::CONTRACT)?;
-        resolve = Resolve::default();
-        parsed = resolve.push_dir(&folder);
-    }
     let not_a_handler = |reason: String| Error::NotAHandler { handler: project.name.clone(), reason };
-    let (package, _) = parsed.map_err(|error| not_a_handler(format!("its WIT: {error:#}")))?;
-    let world = resolve
+    let parse = || {
+        let mut resolve = Resolve::default();
+        let (package, _) = resolve.push_dir(&folder).map_err(|error| not_a_handler(format!("its WIT: {error:#}")))?;
+        Ok::<_, Error>((resolve, package))
+    };
+    // The contract may lie in `deps` under any name, so the question is whether it resolves.
+    let (resolve, package) = parse()
+        .or_else(|_| write(&folder.join(embedded::CONTRACT_FILE), embedded::CONTRACT).and_then(|()| parse()))?;
+    let own = resolve
         .select_world(&[package], None)
         .map_err(|error| not_a_handler(format!("its WIT must have one world: {error:#}")))?;
-    let world = &resolve.worlds[world];
-    let has_http = interfaces(&resolve, world).any(|interface| interface.starts_with("wasi:http/outgoing-handler@"));
-    let has_sql = interfaces(&resolve, world).any(|interface| interface.starts_with("sprag:handler/sql@"));
+    let own = &resolve.worlds[own];
+    let declares = |name: &str| interfaces(&resolve, own).any(|interface| interface.starts_with(&format!("{name}@")));
+    let declares_wasi_http = declares("wasi:http/outgoing-handler");
+    // The SDKs use the contract's own HTTP interface. It needs the same grant as `wasi:http`, so such worlds get both.
+    let is_used = |name: &str| declares(name) || name == "sprag:handler/http" && declares_wasi_http;
+    let unused_imports = OPTIONAL_IMPORTS.into_iter().filter(|name| !is_used(name)).collect();
+
+    let optional = ["state", "sql", "config", "http", "compute"];
+    let mut imports = optional.map(|name| format!("import sprag:handler/{name}{};", embedded::VERSION)).to_vec();
+    imports.extend(has_room.then(|| embedded::import_line(Import::Http)));
+    let complete = format!("world {COMPLETE_WORLD} {{\n  {}\n  include %{};\n}}\n", imports.join("\n  "), own.name);
+    write(&folder.join(format!("{COMPLETE_WORLD}.wit")), &complete)?;
+    let (resolve, package) = parse()?;
+    let world = &resolve.worlds[resolve.packages[package].worlds[COMPLETE_WORLD]];
     let items = world.imports.keys().chain(world.exports.keys());
     let mut parts: Vec<_> = items.map(|key| resolve.name_world_key(key)).collect();
     for (dependency, _) in resolve.packages.iter().filter(|(id, _)| *id != package) {
@@ -84,17 +85,9 @@ pub(crate) fn prepare_wit(project: &Project, scratch: &Path) -> Result<Wit, Erro
         printer.print(&resolve, dependency, &[]).map_err(|error| not_a_handler(format!("its WIT: {error:#}")))?;
         parts.push(printer.output.to_string());
     }
-    let mut name = world.name.clone();
-    // The SDKs use the contract's own HTTP interface. It needs the same grant as `wasi:http`, so such worlds get both.
-    let interface = format!("sprag:handler/http{}", embedded::VERSION);
-    if has_http && interfaces(&resolve, world).all(|imported| imported != interface) {
-        let extended = format!("world {HTTP_WORLD} {{\n  include %{name};\n  import {interface};\n}}\n");
-        write(&folder.join(format!("{HTTP_WORLD}.wit")), &extended)?;
-        HTTP_WORLD.clone_into(&mut name);
-        parts.push(interface);
-    }
     parts.sort();
-    Ok(Wit { folder, world: name, has_http, has_sql, fingerprint: parts.join("\n") })
+    let has_wasi_http = has_room || declares_wasi_http;
+    Ok(Wit { folder, world: COMPLETE_WORLD, unused_imports, has_wasi_http, fingerprint: parts.join("\n") })
 }
 
 /// The interfaces that a world imports, as `sprag:handler/state@0.1.7`.
@@ -137,19 +130,13 @@ pub(crate) fn wrap(name: &str, module: Vec<u8>) -> Result<Vec<u8>, Error> {
 
 /// Refuses what Sprag could not load, and answers the interfaces that the component imports.
 pub(crate) fn check(name: &str, component: &[u8]) -> Result<Vec<String>, Error> {
-    let not_a_handler = |reason: String| Error::NotAHandler { handler: name.to_owned(), reason };
-    let decoded = wit_component::decode(component).map_err(|error| not_a_handler(format!("{error:#}")))?;
-    let DecodedWasm::Component(resolve, world) = decoded else {
-        return Err(not_a_handler("the compiler produced a WIT package, not a component".to_owned()));
-    };
-    let world = &resolve.worlds[world];
-    for export in ["describe", "handle"] {
-        let found = world.exports.get(&WorldKey::Name(export.to_owned()));
-        if !matches!(found, Some(WorldItem::Function(_))) {
-            return Err(not_a_handler(format!("it exports no `{export}`")));
-        }
-    }
-    Ok(interfaces(&resolve, world).collect())
+    sprag_runtime::handler_imports(component).map_err(|error| {
+        let reason = match error {
+            LoadError::MissingExport(export) => format!("it exports no `{export}`"),
+            error => error.to_string(),
+        };
+        Error::NotAHandler { handler: name.to_owned(), reason }
+    })
 }
 
 fn copy_folder(from: &Path, to: &Path) -> Result<(), Error> {
@@ -170,21 +157,24 @@ fn copy_folder(from: &Path, to: &Path) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Import, Language};
+    use crate::Language;
 
-    fn fingerprint(folder: &Path) -> String {
+    fn prepare(folder: &Path) -> Wit {
         let scratch = tempfile::tempdir().unwrap();
-        prepare_wit(&Project::find(folder).unwrap()[0], scratch.path()).unwrap().fingerprint
+        prepare_wit(&Project::find(folder).unwrap()[0], scratch.path()).unwrap()
     }
 
     #[test]
-    fn a_copy_of_the_contract_does_not_need_another_interpreter() {
-        for import in [Import::State, Import::Http] {
+    fn no_import_and_no_copy_of_the_contract_needs_another_interpreter() {
+        let mut fingerprints = std::collections::BTreeSet::new();
+        for (imports, used) in [(&[][..], 0), (&[Import::State], 1), (&[Import::Http], 3), (&Import::ALL, 6)] {
             let parent = tempfile::tempdir().unwrap();
-            let folder = crate::new(parent.path(), "orders", Language::Python, &[import]).unwrap();
-            let with_copy = fingerprint(&folder);
+            let folder = crate::new(parent.path(), "orders", Language::Python, imports).unwrap();
+            let wit = prepare(&folder);
+            assert_eq!(wit.unused_imports.len(), OPTIONAL_IMPORTS.len() - used, "{imports:?}");
             fs::remove_dir_all(folder.join("wit/deps")).unwrap();
-            assert_eq!(fingerprint(&folder), with_copy);
+            fingerprints.extend([wit.fingerprint, prepare(&folder).fingerprint]);
         }
+        assert_eq!(fingerprints.len(), 1);
     }
 }

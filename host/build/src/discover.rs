@@ -33,6 +33,8 @@ pub struct Discovery {
     pub without_sdk: Vec<Found>,
     /// Nested handlers that have their own `sprag.toml`, and that the outer one does not name.
     pub separate: Vec<Project>,
+    /// The directories that were searched.
+    pub directories: Vec<PathBuf>,
 }
 
 impl Discovery {
@@ -86,6 +88,7 @@ impl Search {
         let is_link = path.is_symlink();
         let real =
             if is_link { fs::canonicalize(path).doing(|| format!("reading {}", path.display()))? } else { path.into() };
+        self.found.directories.extend(real.is_dir().then(|| real.clone()));
         let is_root = path == self.root;
         let has_configuration = !is_root && path.join("sprag.toml").is_file();
         let found = if in_handler && !is_self_contained(path) { None } else { inspect(&real) };

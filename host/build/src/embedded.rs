@@ -99,11 +99,13 @@ mod tests {
         }
     }
 
-    /// `cargo run` in `guests/c/bindings` writes them anew.
     #[test]
-    fn the_bindings_in_c_are_of_this_contract() {
-        let (_, bindings) = C.iter().find(|(path, _)| *path == "bindings.c").unwrap();
-        assert!(bindings.contains(&crate::project::digest(CONTRACT.as_bytes())), "`wit/handler.wit` has changed since");
+    fn the_generated_bindings_are_of_this_contract() {
+        for (sdk, file) in [(C, "bindings.c"), (RUST, "src/bindings.rs")] {
+            let (_, bindings) = sdk.iter().find(|(path, _)| *path == file).unwrap();
+            let digest = crate::project::digest(CONTRACT.as_bytes());
+            assert!(bindings.contains(&digest), "{file} is out of date; run `cargo run` in guests/bindings");
+        }
     }
 
     #[test]

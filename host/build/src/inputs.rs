@@ -38,6 +38,10 @@ impl ExternalInputs {
         Ok(Self(external.map(entry).collect()))
     }
 
+    pub(crate) fn files(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
     /// A digest of the files that differ from the record. None if there are none.
     pub(crate) fn changes(&self) -> Option<String> {
         let current = self.0.iter().map(|(file, recorded)| (file, *recorded, version(Path::new(file))));

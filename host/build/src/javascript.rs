@@ -1,6 +1,6 @@
 //! JavaScript (and TypeScript): bundled by esbuild, made a component by componentize-js, both pinned and run by Node.
 //!
-//! The component is prepared once per world. A build only evaluates the bundle and replaces the memory snapshot.
+//! The component is prepared once. A build only evaluates the bundle and replaces the memory snapshot.
 
 mod time_zones;
 
@@ -8,12 +8,14 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
+use serde_json::json;
+
 use crate::component::{self, Compiled};
 use crate::error::Doing;
 use crate::files::{self, read};
 use crate::project::digest;
-use crate::toolbox::{find_program, run};
-use crate::{Error, Progress, Project, Report, Toolbox, embedded, sdk_use};
+use crate::toolbox::{Job, find_program, run, run_in_kept_program};
+use crate::{Error, Progress, Project, Report, Toolbox, embedded, npm, sdk_use};
 
 /// Every script and package list in `tools/javascript`, by relative path.
 const FILES: &[embedded::File] = include!(concat!(env!("OUT_DIR"), "/javascript_files.rs"));
@@ -110,36 +112,36 @@ impl Componentizer {
         let scripts = self.install(toolbox, report)?;
         let name = &project.name;
         let scratch = tempfile::tempdir().doing(|| "creating a temporary directory".to_owned())?;
-        let mut wit = component::prepare_wit(project, scratch.path())?;
-        let step = format!("{name}: compiling JavaScript");
-        let run_script = |node: &mut Command, report: Report<'_>| {
-            node.current_dir(scratch.path());
-            run(toolbox, &step, node, &mut |progress| match progress {
-                Progress::Detail(line) if line.starts_with("warning: ") => report(Progress::Step(line)),
-                other => report(other),
-            })
-        };
-
-        report(Progress::Step(&step));
-        let entry = project.entry.as_ref().expect("a JavaScript project has an entry");
-        let sdk = sdk_use::sources(project).or_else(|| sdk_use::installed_npm_package(&project.folder));
-        let mut node = Command::new("node");
-        node.arg(scripts.join("driver.mjs")).arg("bundle").arg(project.folder.join(entry));
-        node.arg(sdk.unwrap_or_default());
-        run_script(&mut node, report)?;
-
-        if read(&scratch.path().join("imports.txt"))? == "compute" {
-            wit.import_compute()?;
-        }
+        let wit = component::prepare_wit(project, scratch.path())?;
         let key = digest(format!("{ENGINE_SCRIPT}{}", wit.fingerprint).as_bytes());
         let engine = toolbox.installed(&format!("{}/engine-{}", self.tools(), &key[..16]), |folder| {
-            report(Progress::Step(&format!("{name}: preparing the JavaScript engine (once per set of imports)")));
+            report(Progress::Step(&format!("{name}: preparing the JavaScript engine (first build only)")));
             let mut node = Command::new("node");
-            node.arg(scripts.join("engine.mjs")).arg(&wit.folder).arg(&wit.world).args(wit.has_http.then_some("http"));
+            node.arg(scripts.join("engine.mjs")).arg(&wit.folder).arg(wit.world);
+            node.args(wit.has_wasi_http.then_some("http"));
             run(toolbox, &format!("{name}: componentize-js"), node.current_dir(folder), report).map(drop)
         })?;
 
-        run_script(Command::new("node").arg(scripts.join("driver.mjs")).arg("snapshot").arg(&engine), report)?;
+        let step = format!("{name}: compiling JavaScript");
+        report(Progress::Step(&step));
+        let entry = project.entry.as_ref().expect("a JavaScript project has an entry");
+        let sdk = sdk_use::sources(project).or_else(|| sdk_use::installed_npm_package(&project.folder));
+        let request = json!({
+            "directory": scratch.path().to_string_lossy(),
+            "entry": project.folder.join(entry).to_string_lossy(),
+            "sdk": sdk.unwrap_or_default().to_string_lossy(),
+            "engine": engine.to_string_lossy(),
+            "unusedImports": wit.unused_imports,
+        });
+        let mut node = Command::new("node");
+        node.arg(scripts.join("driver.mjs")).current_dir(&scripts);
+        // Node.js never forgets a package that it has resolved, or has failed to find.
+        let subject = format!("{} {}", project.folder.display(), npm::installed_state(&project.folder)?);
+        let job = Job { step: &step, subject, request: request.to_string(), directory: scratch.path() };
+        run_in_kept_program(toolbox, &mut node, job, &mut |progress| match progress {
+            Progress::Detail(line) if line.starts_with("warning: ") => report(Progress::Step(line)),
+            other => report(other),
+        })?;
         let template = files::read_binary(&engine.join("component.wasm"))?;
         let snapshot = files::read_binary(&scratch.path().join("snapshot.wasm"))?;
         let mut component = sprag_runtime::replace_snapshot(&template, &snapshot)
@@ -149,6 +151,7 @@ impl Componentizer {
             &files::read_binary(&scratch.path().join("source-lines.json"))?,
         );
         sprag_runtime::mark_utc(&mut component);
+        sprag_runtime::mark_unused_imports(&mut component, &wit.unused_imports);
         let needs = read(&scratch.path().join("initialization.txt"))?;
         if needs != "nothing" {
             sprag_runtime::mark_initialization(&mut component, needs == "code");

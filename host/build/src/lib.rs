@@ -43,6 +43,7 @@ mod toolbox;
 mod uv;
 mod workspace;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -119,6 +120,7 @@ pub fn build_project(
 
     if let Some(stamp) = Stamp::for_file(&file, toolbox)
         && (&stamp.project, &stamp.sources, &stamp.tools) == (&project.path, &sources, &tools)
+        && (toolbox.prefers_quick_builds || !stamp.is_quick)
         && stamp.external.changes().is_none()
         && let Ok(bytes) = sprag_runtime::read_component(&file)
         && project::digest(&bytes) == stamp.output
@@ -146,7 +148,8 @@ pub fn build_project(
     fs::create_dir_all(out).doing(|| format!("creating {}", out.display()))?;
     replace(&file, &component)?;
     let output = project::digest(&component);
-    Stamp { project: project.path.clone(), sources, tools, external, output, imports: imports.clone() }
+    let is_quick = toolbox.prefers_quick_builds && project.language == Language::Rust;
+    Stamp { project: project.path.clone(), sources, tools, external, output, imports: imports.clone(), is_quick }
         .write(&file, toolbox)?;
     Ok(Built {
         name: project.name.clone(),
@@ -165,6 +168,10 @@ fn output_file(project: &Project, out: Option<&Path>) -> PathBuf {
 
 /// Makes the next build of this project compile even if no input has changed.
 pub fn invalidate(project: &Project, out: Option<&Path>, toolbox: &Toolbox) -> Result<(), Error> {
+    if project.language == Language::Python {
+        let (directory, _lock) = toolbox.python_build_directory(&project.path)?;
+        fs::remove_dir_all(&directory).doing(|| format!("removing {}", directory.display()))?;
+    }
     let stamp = Stamp::path(&output_file(project, out), toolbox);
     if stamp.exists() { fs::remove_file(&stamp).doing(|| format!("removing {}", stamp.display())) } else { Ok(()) }
 }
@@ -173,6 +180,17 @@ pub fn invalidate(project: &Project, out: Option<&Path>, toolbox: &Toolbox) -> R
 pub fn watch_digest(project: &Project, out: Option<&Path>, toolbox: &Toolbox) -> Result<String, Error> {
     let stamp = Stamp::for_file(&output_file(project, out), toolbox);
     Ok(project.sources_digest()? + &stamp.and_then(|stamp| stamp.external.changes()).unwrap_or_default())
+}
+
+/// The existing directories in which a change can alter [`watch_digest`], without their subdirectories.
+pub fn watch_directories(project: &Project, out: Option<&Path>, toolbox: &Toolbox) -> Result<BTreeSet<PathBuf>, Error> {
+    let stamp = Stamp::for_file(&output_file(project, out), toolbox);
+    let mut files = Vec::from_iter(stamp.iter().flat_map(|stamp| stamp.external.files()).map(PathBuf::from));
+    for path in project.source_paths()? {
+        files.extend(if path.is_dir() { sources::source_files(&path)? } else { vec![path] });
+    }
+    let parents = BTreeSet::from_iter(files.iter().filter_map(|file| file.parent()));
+    Ok(parents.into_iter().filter_map(|parent| fs::canonicalize(parent).ok()).collect())
 }
 
 /// Overwrites the project's SDK with the current one. In a repository, a project without a copy gets the shared SDK.

@@ -40,6 +40,11 @@ struct Installation {
     local: Vec<PathBuf>,
 }
 
+/// Changes when a handler's packages are installed, updated or removed.
+pub(crate) fn installed_state(handler: &Path) -> Result<String, Error> {
+    Installation::find(handler)?.state(handler)
+}
+
 impl Installation {
     fn find(handler: &Path) -> Result<Self, Error> {
         let locked_by = |root: &Path| LOCK_FILES.iter().find(|(file, _)| root.join(file).exists()).map(|it| it.1);

@@ -1,6 +1,6 @@
 //! Python: made a component by componentize-py.
 //!
-//! componentize-py compiles the interpreter each time it runs, so it only prepares one per world. A build resumes that
+//! componentize-py compiles the interpreter each time it runs, so it only prepares one for all handlers. A build resumes that
 //! interpreter in the runtime, which caches native code, imports the handler, and saves the memory.
 
 mod extensions;
@@ -88,11 +88,13 @@ impl Componentizer {
         let name = &project.name;
         let step = format!("{name}: compiling Python");
         let scratch = tempfile::tempdir().doing(|| "creating a temporary directory".to_owned())?;
-        let mut wit = component::prepare_wit(project, scratch.path())?;
+        let wit = component::prepare_wit(project, scratch.path())?;
         let entry = project.entry.as_ref().expect("a Python project has an entry");
         let module = entry.file_stem().expect("an entry is a file").to_string_lossy().into_owned();
         // The module runs in a sandbox that follows no link out of its folders.
-        let [sources, empty, build] = ["sources", "empty", "build"].map(|it| scratch.path().join(it));
+        let [sources, empty] = ["sources", "empty"].map(|it| scratch.path().join(it));
+        let (build, _lock) = toolbox.python_build_directory(&project.path)?;
+        keep_only_bytecode(&build)?;
         copy_sources(&project.folder, &sources)?;
         // The project's directory is first on the module path, so its `sprag` is the only one that is ever imported.
         if let Some(shared) = sdk_use::shared(project) {
@@ -109,12 +111,11 @@ impl Componentizer {
         let mut files_read = vec![installed.clone().unwrap_or(own_packages)];
 
         let unavailable = UnavailablePackages::listed_by(project)?;
-        let declared = Requirements::declared_by(project, wit.has_sql)?;
+        let declared = Requirements::declared_by(project, !wit.unused_imports.contains(&"sprag:handler/sql"))?;
         let packages = declared.install(project, &tools, toolbox, report)?;
         files_read.extend(declared.files);
         fs::create_dir(&empty).doing(|| format!("creating {}", empty.display()))?;
         let installed = installed.unwrap_or_else(|| empty.clone());
-        wit.import_compute()?;
         let mut extensions = Extensions::find(project, toolbox, [&sources, &packages, &installed], &unavailable)?;
         let mut pass = Pass::Import;
         let mut needs_hashes = false;
@@ -123,7 +124,7 @@ impl Componentizer {
             let key = digest((self.version() + &wit.fingerprint + &extensions.fingerprint()).as_bytes());
             let interpreter = toolbox.installed(&format!("python-interpreter-{}", &key[..16]), |folder| {
                 let time_zones = Requirements::time_zones().install(project, &tools, toolbox, report)?;
-                let once = "once per set of imports and extensions";
+                let once = "once per set of extensions";
                 report(Progress::Step(&format!("{name}: preparing the Python interpreter ({once})")));
                 let bundler = scratch.path().join(&key);
                 BUNDLER.iter().try_for_each(|(name, text)| files::write(&bundler.join(name), text))?;
@@ -134,7 +135,8 @@ impl Componentizer {
                 let mut command = componentize(&tools, &wit, &path, folder);
                 run(toolbox, &format!("{name}: componentize-py"), command.env("VIRTUAL_ENV", &tools), report).map(drop)
             });
-            let interpreter = read_binary(&interpreter.map_err(without_backtrace)?.join("component.wasm"))?;
+            let mut interpreter = read_binary(&interpreter.map_err(without_backtrace)?.join("component.wasm"))?;
+            sprag_runtime::mark_unused_imports(&mut interpreter, &wit.unused_imports);
 
             if pass == Pass::Import {
                 report(Progress::Step(&step));
@@ -145,6 +147,7 @@ impl Componentizer {
                 "native_generators": extensions.with_generators(),
                 "needs_hashes": needs_hashes,
                 "unavailable": unavailable,
+                "unused_imports": wit.unused_imports,
             });
             files::write(&build.join("request.json"), &request.to_string())?;
             files::write(&build.join("report.json"), "{}")?;
@@ -186,10 +189,25 @@ impl Componentizer {
                 continue;
             }
             sprag_runtime::mark_utc(&mut component);
+            sprag_runtime::mark_unused_imports(&mut component, &wit.unused_imports);
             sprag_runtime::mark_initialization(&mut component, pass == Pass::Defer || found.has_refusals);
             return Ok(Compiled { component, files_read });
         }
     }
+}
+
+/// The passes of one build share the other files of its directory.
+fn keep_only_bytecode(build: &Path) -> Result<(), Error> {
+    let doing = || format!("emptying {}", build.display());
+    for entry in fs::read_dir(build).doing(doing)? {
+        let path = entry.doing(doing)?.path();
+        if !path.is_dir() {
+            fs::remove_file(&path).doing(doing)?;
+        } else if !path.ends_with("bytecode") {
+            fs::remove_dir_all(&path).doing(doing)?;
+        }
+    }
+    Ok(())
 }
 
 /// One run of the interpreter. Each starts from the prepared memory, and most builds need only the first.
@@ -227,7 +245,7 @@ struct ImportReport {
 /// The command that writes `component.wasm` into `out`.
 fn componentize(tools: &Path, wit: &Wit, python_path: &[&PathBuf], out: &Path) -> Command {
     let mut command = Command::new(tools.join("bin/componentize-py"));
-    command.arg("-d").arg(&wit.folder).args(["-w", &wit.world]);
+    command.arg("-d").arg(&wit.folder).args(["-w", wit.world]);
     // WASI has `types`, too, and then neither would be called so.
     command.arg("--import-interface-name").arg(format!("sprag:handler/types{}=types", embedded::VERSION));
     command.args(["componentize", "_sprag_start", "-o"]).arg(out.join("component.wasm"));

@@ -27,6 +27,8 @@ pub(crate) struct Toolchain {
 
 const WASI: &str = "wasm32-wasip2";
 const BARE: &str = "wasm32-unknown-unknown";
+/// None of these changes what a program does, as the `dev` profile's overflow checks would.
+const QUICK_PROFILE: [&str; 3] = ["lto=\"off\"", "incremental=true", "codegen-units=256"];
 const LINKERS: [&str; 7] =
     ["wasm-ld", "wasm-ld-21", "wasm-ld-20", "wasm-ld-19", "wasm-ld-18", "wasm-ld-17", "wasm-ld-16"];
 
@@ -154,6 +156,9 @@ impl Toolchain {
         ]);
         command.arg("--target-dir").arg(&target_folder);
         command.args(cargo::profile_arguments(&project.folder)?);
+        if toolbox.prefers_quick_builds {
+            command.args(QUICK_PROFILE.map(|setting| format!("--config=profile.release.{setting}")));
+        }
         if let Some(linker) = &self.build_std {
             command.env("RUSTC_BOOTSTRAP", "1").args(["-Z", "build-std=std,panic_abort"]);
             if let Some(linker) = linker {

@@ -1,6 +1,6 @@
 //! Lists, hashes and copies the source files of a project. Nested handlers and the shared SDK are left out.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 
 use crate::discover::is_self_contained;
 use crate::error::Doing;
+use crate::files::read_binary;
 use crate::project::is_source;
 use crate::shared_sdk::SharedSdk;
 use crate::{Error, Project};
@@ -24,30 +25,29 @@ impl Project {
 
 /// A digest of the names and contents of these files, and of the source files below these directories.
 pub(crate) fn content_digest(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<String, Error> {
-    let mut files = BTreeMap::new();
+    let mut files = BTreeSet::new();
     for path in paths {
         let path = path.as_ref();
         if path.is_dir() {
             collect_files(path, &mut BTreeSet::new(), &mut files)?;
         } else if path.is_file() {
-            let content = fs::read(path).doing(|| format!("reading {}", path.display()))?;
-            files.insert(path.to_owned(), Sha256::digest(&content).to_vec());
+            files.insert(path.to_owned());
         }
     }
     let mut hash = Sha256::new();
-    for (path, file_digest) in files {
+    for path in files {
         hash.update(path.as_os_str().as_encoded_bytes());
         hash.update([0]);
-        hash.update(file_digest);
+        hash.update(Sha256::digest(read_binary(&path)?));
     }
     Ok(HEXLOWER.encode(&hash.finalize()))
 }
 
 /// The source files below a directory, in order.
 pub(crate) fn source_files(directory: &Path) -> Result<Vec<PathBuf>, Error> {
-    let mut files = BTreeMap::new();
+    let mut files = BTreeSet::new();
     collect_files(directory, &mut BTreeSet::new(), &mut files)?;
-    Ok(files.into_keys().collect())
+    Ok(files.into_iter().collect())
 }
 
 /// Copies a project's sources into a compiler's sandbox. Links are resolved, because it cannot see their targets.
@@ -67,11 +67,7 @@ fn below(folder: &Path, file: &Path) -> PathBuf {
 }
 
 /// Follows links, because samples link to the SDK. `above` holds the enclosing folders, to detect a loop of links.
-fn collect_files(
-    folder: &Path,
-    above: &mut BTreeSet<PathBuf>,
-    files: &mut BTreeMap<PathBuf, Vec<u8>>,
-) -> Result<(), Error> {
+fn collect_files(folder: &Path, above: &mut BTreeSet<PathBuf>, files: &mut BTreeSet<PathBuf>) -> Result<(), Error> {
     let real = fs::canonicalize(folder).doing(|| format!("reading {}", folder.display()))?;
     if !above.insert(real.clone()) {
         return Ok(());
@@ -86,8 +82,7 @@ fn collect_files(
                 collect_files(&path, above, files)?;
             }
         } else if path.is_file() && path.extension().is_none_or(|extension| extension != "wasm") {
-            let content = fs::read(&path).doing(|| format!("reading {}", path.display()))?;
-            files.insert(path, Sha256::digest(&content).to_vec());
+            files.insert(path);
         }
     }
     above.remove(&real);

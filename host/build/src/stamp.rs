@@ -19,6 +19,10 @@ use crate::{Discovery, Error, Found, Language, Project, Toolbox, cargo, npm, sdk
 impl Project {
     /// Changes with the project's sources, its SDK, its local dependencies, and its workspace's lock file.
     pub(crate) fn sources_digest(&self) -> Result<String, Error> {
+        content_digest(self.source_paths()?)
+    }
+
+    pub(crate) fn source_paths(&self) -> Result<BTreeSet<PathBuf>, Error> {
         let mut paths = match self.language {
             Language::Rust => cargo::path_dependencies(&self.folder)?,
             Language::JavaScript => npm::inputs(&self.folder)?,
@@ -27,7 +31,7 @@ impl Project {
         };
         paths.insert(self.folder.clone());
         paths.extend(sdk_use::shared(self).map(|shared| shared.package()));
-        content_digest(&paths)
+        Ok(paths)
     }
 }
 
@@ -40,6 +44,9 @@ pub(crate) struct Stamp {
     pub external: ExternalInputs,
     pub output: String,
     pub imports: Vec<String>,
+    /// It was not fully optimised, so `sprag build` compiles it again.
+    #[serde(default)]
+    pub is_quick: bool,
 }
 
 impl Stamp {

@@ -1,10 +1,10 @@
 //! Where compilers are kept that handlers need and the machine does not have, and how programs are run.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::Arc;
 use std::{env, thread};
 
@@ -21,6 +21,9 @@ pub struct Toolbox {
     folder: PathBuf,
     /// None: programs belong to the terminal, as this process does, and end with it.
     running: Option<Arc<Mutex<Running>>>,
+    /// The program of the last [`run_in_kept_program`].
+    kept: Arc<Mutex<Option<KeptProgram>>>,
+    pub(crate) prefers_quick_builds: bool,
 }
 
 /// The programs of a build that can be ended.
@@ -28,6 +31,13 @@ pub struct Toolbox {
 struct Running {
     is_over: bool,
     groups: Vec<Pid>,
+}
+
+/// Call it before waiting for the child, after which its number can be another process's.
+fn forget(running: Option<&Mutex<Running>>, child: &Child) {
+    if let Some(running) = running {
+        running.lock().groups.retain(|group| *group != Pid::from_child(child));
+    }
 }
 
 /// Stands in the folder of a tool once everything of it is there.
@@ -47,8 +57,8 @@ impl Toolbox {
         let folder = folder.into();
         fs::create_dir_all(&folder).doing(|| format!("creating {}", folder.display()))?;
         let folder = fs::canonicalize(&folder).doing(|| format!("opening {}", folder.display()))?;
-        let toolbox = Toolbox { folder, running: None };
-        toolbox.ignore(&["/built/", "/rust/"])?;
+        let toolbox = Toolbox { folder, running: None, kept: Arc::default(), prefers_quick_builds: false };
+        toolbox.ignore(&["/built/", "/python-builds/", "/rust/"])?;
         Ok(toolbox)
     }
 
@@ -69,6 +79,11 @@ impl Toolbox {
     /// For builds beside something else: what they run can be ended by [`Toolbox::end`].
     pub fn with_end(self) -> Toolbox {
         Toolbox { running: Some(Arc::default()), ..self }
+    }
+
+    /// For the builds between two edits: a Rust handler is compiled incrementally, without link-time optimisation.
+    pub fn with_quick_builds(self) -> Toolbox {
+        Toolbox { prefers_quick_builds: true, ..self }
     }
 
     /// Ends the compilers that run, with all that they have started, and lets no other begin. What is built is replaced as a whole or not
@@ -100,12 +115,6 @@ impl Toolbox {
         Ok(child)
     }
 
-    fn forget(&self, child: &Child) {
-        if let Some(mut running) = self.running() {
-            running.groups.retain(|group| *group != Pid::from_child(child));
-        }
-    }
-
     pub(crate) fn contains(&self, path: &Path) -> bool {
         path.starts_with(&self.folder)
     }
@@ -118,6 +127,17 @@ impl Toolbox {
     /// The file that records the state of `subject` at its last build.
     pub(crate) fn stamp_file(&self, subject: &str) -> PathBuf {
         self.folder.join("built").join(format!("{}.json", &project::digest(subject.as_bytes())[..32]))
+    }
+
+    /// The directory that a project's Python builds share. Hold the returned lock while using it.
+    pub(crate) fn python_build_directory(&self, project: &Path) -> Result<(PathBuf, File), Error> {
+        let name = project::digest(project.as_os_str().as_encoded_bytes());
+        let directory = self.folder.join("python-builds").join(&name[..32]);
+        let doing = || format!("locking {}", directory.display());
+        fs::create_dir_all(&directory).doing(doing)?;
+        let lock = File::create(directory.with_extension("lock")).doing(doing)?;
+        lock.lock().doing(doing)?;
+        Ok((directory, lock))
     }
 
     /// Waits until no other process uses what `name` stands for.
@@ -177,16 +197,8 @@ pub(crate) fn run(toolbox: &Toolbox, step: &str, command: &mut Command, report: 
         stdout.read_to_end(&mut printed)?;
         Ok(printed)
     });
-    let mut said = String::new();
-    for line in BufReader::new(stderr).split(b'\n') {
-        let line = line.doing(starting)?;
-        let line = String::from_utf8_lossy(&line);
-        report(Progress::Detail(line.trim_end()));
-        said.push_str(line.trim_end());
-        said.push('\n');
-    }
-    // Before its number can be another's.
-    toolbox.forget(&child);
+    let (said, _) = read_messages(&mut BufReader::new(stderr), &[], report).doing(starting)?;
+    forget(toolbox.running.as_deref(), &child);
     let status = child.wait().doing(starting)?;
     let printed = printed.join().expect("reading a pipe does not panic").doing(starting)?;
     let printed = String::from_utf8_lossy(&printed).into_owned();
@@ -195,6 +207,86 @@ pub(crate) fn run(toolbox: &Toolbox, step: &str, command: &mut Command, report: 
     }
     let output = [said.trim(), printed.trim()].join("\n");
     Err(Error::Step { step: step.to_owned(), output: format!("{}\n({program}: {status})", output.trim()) })
+}
+
+/// Reports and collects lines, up to the end of the input or one of `last_lines`, whose position it returns.
+fn read_messages(
+    input: &mut impl BufRead,
+    last_lines: &[String],
+    report: Report<'_>,
+) -> io::Result<(String, Option<usize>)> {
+    let mut said = String::new();
+    for line in input.split(b'\n') {
+        let line = line?;
+        let line = String::from_utf8_lossy(&line);
+        if let Some(position) = last_lines.iter().position(|last| *last == line) {
+            return Ok((said, Some(position)));
+        }
+        report(Progress::Detail(line.trim_end()));
+        said.push_str(line.trim_end());
+        said.push('\n');
+    }
+    Ok((said, None))
+}
+
+/// One request to a program that stays alive, because starting it takes longer than its work.
+pub(crate) struct Job<'a> {
+    pub(crate) step: &'a str,
+    /// The program is started anew unless this is the same as for its last job.
+    pub(crate) subject: String,
+    /// One line.
+    pub(crate) request: String,
+    /// The program ends its messages on stderr with the line `built DIRECTORY` or `failed DIRECTORY`.
+    pub(crate) directory: &'a Path,
+}
+
+#[derive(Debug)]
+struct KeptProgram {
+    subject: String,
+    child: Child,
+    messages: BufReader<ChildStderr>,
+    running: Option<Arc<Mutex<Running>>>,
+}
+
+impl Drop for KeptProgram {
+    fn drop(&mut self) {
+        forget(self.running.as_deref(), &self.child);
+        // It also ends by itself once its input is closed.
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+pub(crate) fn run_in_kept_program(
+    toolbox: &Toolbox,
+    command: &mut Command,
+    Job { step, subject, request, directory }: Job<'_>,
+    report: Report<'_>,
+) -> Result<(), Error> {
+    let name = command.get_program().to_string_lossy().into_owned();
+    let doing = || format!("{step}: running {name}");
+    let kept = toolbox.kept.lock().take().filter(|kept| kept.subject == subject);
+    let is_alive = |mut kept: KeptProgram| matches!(kept.child.try_wait(), Ok(None)).then_some(kept);
+    let mut program = match kept.and_then(is_alive) {
+        Some(program) => program,
+        None => {
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+            let mut child = toolbox.spawn(command).doing(doing)?;
+            let messages = BufReader::new(child.stderr.take().expect("stderr is piped"));
+            KeptProgram { subject, child, messages, running: toolbox.running.clone() }
+        }
+    };
+    // A program that has ended at once has printed why.
+    let sent = writeln!(program.child.stdin.as_mut().expect("stdin is piped"), "{request}");
+    let last_lines = ["built", "failed"].map(|result| format!("{result} {}", directory.display()));
+    let (said, last_line) = read_messages(&mut program.messages, &last_lines, report).doing(doing)?;
+    let failed = |output: String| Err(Error::Step { step: step.to_owned(), output });
+    let Some(last_line) = last_line else {
+        forget(program.running.as_deref(), &program.child);
+        return failed(format!("{}\n({name}: {})", said.trim(), program.child.wait().doing(doing)?));
+    };
+    sent.doing(doing)?;
+    *toolbox.kept.lock() = Some(program);
+    if last_line == 0 { Ok(()) } else { failed(said.trim().to_owned()) }
 }
 
 #[cfg(test)]
@@ -235,6 +327,23 @@ mod tests {
         assert_eq!(run("s", Command::new("echo").arg("hello"), &mut |_| {}).unwrap(), "hello\n");
         let none = run("the step", &mut Command::new("no-such-program"), &mut |_| {}).unwrap_err().to_string();
         assert!(none.contains("running no-such-program"), "{none}");
+    }
+
+    #[test]
+    fn a_program_is_kept_for_the_same_subject_also_after_a_failed_job() {
+        let folder = tempfile::tempdir().unwrap();
+        let toolbox = Toolbox::new(folder.path()).unwrap();
+        let run = |subject: &str, request: &str| {
+            let script = r#"while read -r result; do n=$((n + 1)); echo "job $n" >&2; eval "$result"; done"#;
+            let job = Job { step: "it", subject: subject.into(), request: request.into(), directory: "/d".as_ref() };
+            let result = run_in_kept_program(&toolbox, Command::new("sh").args(["-c", script]), job, &mut |_| {});
+            result.map_err(|error| error.to_string())
+        };
+        assert_eq!(run("a", "echo built /d >&2"), Ok(()));
+        assert_eq!(run("a", "echo failed /d >&2"), Err("it failed\njob 2".to_owned()));
+        assert_eq!(run("a", "exit 3"), Err("it failed\njob 3\n(sh: exit status: 3)".to_owned()));
+        assert_eq!(run("a", "echo failed /d >&2"), Err("it failed\njob 1".to_owned()));
+        assert_eq!(run("b", "echo failed /d >&2"), Err("it failed\njob 1".to_owned()));
     }
 
     /// What a compiler has started ends with it: the pipe is read until nobody holds it any more.

@@ -11,7 +11,7 @@ use std::{env, fs};
 use sprag_build::{
     Built, Error, Import, Language, Progress, Project, Toolbox, build, invalidate, new, new_typescript, update_sdk,
 };
-use sprag_runtime::{HandlerConfig, Runtime, RuntimeConfig};
+use sprag_runtime::{HandlerConfig, LoadError, Runtime, RuntimeConfig};
 use wit_component::DecodedWasm;
 use wit_parser::{WorldItem, WorldKey};
 
@@ -76,7 +76,6 @@ fn interfaces(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| format!("sprag:handler/{name}@0.1.7")).collect()
 }
 
-/// The imports of the bank sample's handlers. Each further set would prepare and compile another interpreter.
 fn sample_imports(language: Language) -> &'static [Import] {
     match language {
         Language::JavaScript | Language::Python => &[Import::Sql, Import::Config],
@@ -87,7 +86,8 @@ fn sample_imports(language: Language) -> &'static [Import] {
 #[test]
 fn javascript() {
     let with = new_builds("greeter-js", Language::JavaScript, sample_imports(Language::JavaScript));
-    assert_eq!(with, interfaces(&["config", "context", "envelope", "log", "outgoing", "sql", "types", "workflow"]));
+    let expected = ["compute", "config", "context", "envelope", "log", "outgoing", "sql", "types", "workflow"];
+    assert_eq!(with, interfaces(&expected));
 }
 
 #[test]
@@ -98,26 +98,49 @@ fn python() {
 }
 
 #[test]
-fn an_edited_script_reuses_the_interpreters_native_code() {
+fn an_edited_script_and_a_new_import_reuse_the_interpreters_native_code() {
     let parent = tempfile::tempdir().unwrap();
     let cache_dir = sprag_runtime::default_cache_dir();
     let runtime = Runtime::new(RuntimeConfig { cache_dir, max_instances: 4, max_kept: 0, ..RuntimeConfig::default() });
-    let grant = ["state", "http:localhost"].map(String::from).into();
-    let config = HandlerConfig { grant, config: Some([].into()), ..HandlerConfig::default() };
     for (language, file) in [(Language::JavaScript, "handler.js"), (Language::Python, "handler.py")] {
-        // The imports of the conformance handlers, whose interpreters are prepared already.
-        let imports = [Import::State, Import::Config, Import::Http];
-        let folder = new(parent.path(), &format!("edited-{language}"), language, &imports).unwrap();
-        let load = || {
+        let folder = new(parent.path(), &format!("edited-{language}"), language, &[]).unwrap();
+        let load = |grant: &[&str]| {
             let bytes = fs::read(build_one(&folder).unwrap().0.file).unwrap();
-            runtime.as_ref().unwrap().load(&bytes, config.clone(), |_| {}).unwrap()
+            let grant = grant.iter().map(|name| (*name).to_owned()).collect();
+            runtime.as_ref().unwrap().load(&bytes, HandlerConfig { grant, ..HandlerConfig::default() }, |_| {})
         };
-        load();
+        load(&[]).unwrap();
         let (source, event_type) = (folder.join(file), format!("Edited{}", std::process::id()));
         fs::write(&source, fs::read_to_string(&source).unwrap().replace("Greeting", &event_type)).unwrap();
-        let edited = load();
+        let edited = load(&[]).unwrap();
         assert_eq!((edited.info().event_types[0].as_str(), edited.cached()), (event_type.as_str(), true));
+
+        let world = folder.join("wit/world.wit");
+        let with_state = fs::read_to_string(&world).unwrap().replace('}', "import sprag:handler/state@0.1.7; }");
+        fs::write(&world, with_state).unwrap();
+        assert!(matches!(load(&[]), Err(LoadError::NotGranted { import, .. }) if import.contains("/state@")));
+        assert!(load(&["state"]).unwrap().cached());
     }
+}
+
+/// The same process builds both versions.
+#[test]
+fn a_script_keeps_nothing_of_its_previous_build() {
+    let parent = tempfile::tempdir().unwrap();
+    let folder = new(parent.path(), "rebuilt", Language::JavaScript, &[]).unwrap();
+    let (source, kept) = (folder.join("handler.js"), toolbox());
+    let original = fs::read_to_string(&source).unwrap();
+    let rebuild = |text: String| {
+        fs::write(&source, text).unwrap();
+        build(std::slice::from_ref(&folder), None, &kept, &mut |_| {})
+    };
+    let with_locale = |tag: &str| format!("{original}\nexport const format = new Intl.DateTimeFormat('{tag}');");
+    rebuild(with_locale("ja-JP")).unwrap();
+    assert!(rebuild("export {".to_owned()).unwrap_err().to_string().contains("handler.js:1"));
+    rebuild(with_locale("de-DE")).unwrap();
+    let component = fs::read(folder.join("handlers/rebuilt.wasm")).unwrap();
+    let text = String::from_utf8_lossy(&component);
+    assert!(text.contains("de-de") && !text.contains("ja-jp"));
 }
 
 /// A component in C imports what it calls, too; what its C library imports, the adapter for WASI has.

@@ -198,7 +198,6 @@ fn names_in_strings_and_local_variables_include_no_polyfill() {
     // The snapshot holds the bundle's text.
     let text = String::from_utf8_lossy(&build_project(&project).0).into_owned();
     assert!(text.contains("/prelude.mjs"));
-    assert!(!text.contains("sprag:handler/compute@"));
     // Every handler has `WebSocket`.
     assert!(!text.replace("/node/globals/web-socket.mjs", "").contains("/node/globals/"));
 }

@@ -9,7 +9,10 @@ use sprag_core::ids::HandlerName;
 use wasmparser::{ComponentTypeRef, Encoding, Parser, Payload};
 use wit_component::ComponentEncoder;
 
-use crate::config::HandlerConfig;
+use crate::{
+    config::HandlerConfig,
+    unused_imports::{self, Marks},
+};
 
 /// The versions of the contract that this host supports.
 pub(crate) const VERSIONS: &str = "sprag:handler@0.1.6 to 0.1.7";
@@ -109,6 +112,8 @@ impl LoadError {
 #[derive(Debug, Default)]
 pub(crate) struct Outside {
     imports: Vec<String>,
+    /// The imports that its [mark](crate::unused_imports) names. They are not among `imports`.
+    pub(crate) unused_imports: Vec<String>,
     exports: Vec<String>,
 }
 
@@ -208,16 +213,22 @@ fn wrap(module: &[u8], preview1: bool) -> Result<Vec<u8>, LoadError> {
 pub(crate) fn outside(component: &[u8]) -> Result<Outside, LoadError> {
     let mut outside = Outside::default();
     let mut depth = 0_usize;
+    let mut marks = Marks::default();
     for payload in Parser::new(0).parse_all(component) {
         match payload.map_err(|error| unreadable(&error, component.len()))? {
             Payload::ModuleSection { .. } | Payload::ComponentSection { .. } => depth += 1,
             Payload::End(_) => depth = depth.saturating_sub(1),
-            Payload::ComponentImportSection(section) if depth == 0 => {
+            Payload::CustomSection(section) if section.name() == unused_imports::SECTION => {
+                marks.add_section(section.data());
+            }
+            Payload::ComponentImportSection(section) => {
                 for import in section {
                     let import = import.map_err(|error| LoadError::Invalid(error.to_string()))?;
                     // Types are names for what other imports and exports use, and nothing to be granted.
-                    if !matches!(import.ty, ComponentTypeRef::Type(_)) {
-                        outside.imports.push(import.name.name.to_owned());
+                    match import.ty {
+                        ComponentTypeRef::Type(_) => {}
+                        _ if depth == 0 => outside.imports.push(import.name.name.to_owned()),
+                        _ => marks.add_nested_import(import.name.name),
                     }
                 }
             }
@@ -230,17 +241,30 @@ pub(crate) fn outside(component: &[u8]) -> Result<Outside, LoadError> {
             _ => {}
         }
     }
+    outside.unused_imports = outside.imports.extract_if(.., |import| marks.is_unused(import)).collect();
     Ok(outside)
+}
+
+/// The interfaces that a component uses, as `sprag:handler/state@0.1.7`. Fails unless it exports a handler's functions.
+pub fn handler_imports(component: &[u8]) -> Result<Vec<String>, LoadError> {
+    let outside = outside(component)?;
+    check_exports(&outside)?;
+    Ok(outside.imports)
 }
 
 /// Checks the world, and then the grants.
 pub(crate) fn check(outside: &Outside, name: &HandlerName, config: &HandlerConfig) -> Result<(), LoadError> {
+    check_exports(outside)?;
+    outside.imports.iter().try_for_each(|import| check_import(import, name, config))
+}
+
+fn check_exports(outside: &Outside) -> Result<(), LoadError> {
     for export in ["describe", "handle"] {
         if !outside.exports.iter().any(|name| name == export) {
             return Err(LoadError::MissingExport(export.into()));
         }
     }
-    outside.imports.iter().try_for_each(|import| check_import(import, name, config))
+    Ok(())
 }
 
 fn check_import(import: &str, name: &HandlerName, config: &HandlerConfig) -> Result<(), LoadError> {
@@ -291,6 +315,7 @@ mod tests {
     fn imports(names: &[&str]) -> Outside {
         Outside {
             imports: names.iter().map(|name| (*name).to_owned()).collect(),
+            unused_imports: Vec::new(),
             exports: vec!["describe".into(), "handle".into(), "memory".into(), "wasi:cli/run@0.2.0".into()],
         }
     }

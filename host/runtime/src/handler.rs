@@ -307,6 +307,7 @@ fn link(engine: &Engine, component: &Component, outside: &Outside) -> Result<Eve
         if outside.imports_http() {
             crate::http::add_to_linker(&mut linker)?;
         }
+        crate::unused_imports::link_as_traps(&mut linker, component, &outside.unused_imports)?;
         EverythingPre::new(linker.instantiate_pre(component)?)
     };
     linked().map_err(|error| {

@@ -59,6 +59,7 @@ mod stand_in;
 mod stdio;
 mod suspension;
 mod time_zone;
+mod unused_imports;
 pub mod waiting;
 pub mod watch;
 pub mod workflow;
@@ -66,7 +67,7 @@ pub mod workflow;
 pub use self::{
     budget::{MemoryBalance, MemorySize, RequestMemory, memory_size, set_memory_size},
     cache::default_cache_dir,
-    component::LoadError,
+    component::{LoadError, handler_imports},
     component_file::{read_component, read_component_within},
     config::{Folder, HandlerConfig, Isolation, Limits, PoolMode, RuntimeConfig},
     contract::{UNMARKED_NOTICE, check_contract, is_unmarked, mark_rules},
@@ -90,5 +91,6 @@ pub use self::{
     sql_address::{SqlAddress, SqlAddresses},
     sql_text::text_without_timeout,
     time_zone::mark_utc,
+    unused_imports::{OPTIONAL_IMPORTS, mark_unused_imports},
     watch::ControlError,
 };

@@ -24,10 +24,9 @@ use wasmtime::{Result, bail, ensure};
 
 pub(crate) use self::reset::{EXPORT_GLOBALS, IMPORT_GLOBALS, LOAD_GLOBALS, RESET, RESET_WASI, SAVE_GLOBALS, START};
 use self::{
-    binary::{WASM_PAGE, constant, custom_section, memory_type, sections},
+    binary::{WASM_PAGE, constant, custom_name, memory_type, sections},
     reset::CoreModule,
 };
-use crate::{component::MARK_SECTION, initialization::mark_in};
 
 /// The custom section that maps the lines of a JavaScript bundle to those of its sources.
 pub(crate) const LINES_SECTION: &str = "sprag:componentize-js-0.23-lines";
@@ -228,8 +227,7 @@ fn inspect(component: &[u8]) -> Result<(wasmparser::types::Types, usize)> {
 fn map_modules(component: &[u8], map: impl Fn(&[u8]) -> Result<Cow<'_, [u8]>>) -> Result<Vec<u8>> {
     let mut output = wasm_encoder::Component::new();
     for (id, section) in sections(component)? {
-        let is_named = |name: &str| custom_section(name, id, section).is_some();
-        if mark_in(id, section).is_some() || is_named(MARK_SECTION) || is_named(LINES_SECTION) {
+        if custom_name(id, section).is_some_and(|name| name.starts_with("sprag:")) {
             continue;
         }
         let data = if id == ComponentSectionId::CoreModule as u8 { map(section)? } else { section.into() };

@@ -10,12 +10,18 @@ use super::fixture::{Engine, PYTHON, Project, deploy, finish, start_at};
 const SETS: [&str; 9] =
     ["strings", "literal", "tuples", "enums", "dataclasses", "objects", "functions", "classes", "library"];
 
-fn build(imports: &str) -> Vec<u8> {
+/// A world with a WASI package of its own needs its own interpreter.
+const OWN_WASI: &str = "package wasi:random@0.2.0; interface insecure { get-insecure-random-u64: func() -> u64; }";
+
+fn build(imports: &str, has_own_interpreter: bool) -> Vec<u8> {
     let parent = tempfile::tempdir().expect("a temporary directory");
     Place::of(parent.path()).sprag(&["new", "work", "--lang", "python", "--with", imports]).done();
     let project = Place::of(&parent.path().join("work"));
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/workflows/python_builds/handler.py");
     fs::copy(source, project.path().join("handler.py")).expect("the source file is copied");
+    if has_own_interpreter {
+        fs::write(project.path().join("wit/deps/random.wit"), OWN_WASI).expect("the package is written");
+    }
     project.sprag(&["build"]).done();
     fs::read(project.handler("work")).expect("the build has written the component")
 }
@@ -40,9 +46,8 @@ mod variants {
 
     #[test]
     fn on_both_engines() {
-        // Each set of imports has an interpreter of its own.
-        let first = build("state,config,http");
-        let second = build("sql,config");
+        let first = build("state,config,http", false);
+        let second = build("sql,config", true);
         for (engine, database) in [(Engine::Embedded, "embedded"), (Engine::Postgres, "db")] {
             let project = Project::new(engine, PYTHON, "");
             project.configure("grant = [", &format!("grant = ['sql:{database}', "));

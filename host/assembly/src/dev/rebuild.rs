@@ -2,30 +2,38 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
+    convert::Infallible,
     fmt::Display,
     fs,
     path::{Path, PathBuf},
-    sync::mpsc::{self, Receiver, RecvTimeoutError},
     thread,
     time::{Duration, SystemTime},
 };
 
 use sprag_build::{Components, Discovery, Error, Progress, Project, Toolbox, default_tools_folder};
 
-use super::options::DevOptions;
+use super::{
+    notifications::{Notifications, StopOnDrop, Stopped},
+    options::DevOptions,
+};
 use crate::{
     failure::Failure,
     terminal::{self, BAD, FAINT, GOOD, WAITING},
 };
 
+/// The shortest time between two reads of the sources, and the usual one without notifications.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// With notifications, the sources are still read now and then, because a file system may not send any.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Lets an editor finish writing before the compiler reads.
 const DEBOUNCE: Duration = Duration::from_millis(20);
 
 /// Dropping it stops the watcher and any running compiler.
 pub(super) struct Rebuilder {
     pub out: PathBuf,
-    _stop: mpsc::Sender<()>,
+    _stop: StopOnDrop,
     toolbox: Toolbox,
 }
 
@@ -35,7 +43,9 @@ impl Rebuilder {
             Failure::failed(format!("handlers will not be rebuilt or compared with their sources: {error}"))
                 .help("set SPRAG_TOOLS to a writable directory")
         };
-        let toolbox = Toolbox::new(default_tools_folder()).map_err(|error| failed(&error))?.with_end();
+        let toolbox = Toolbox::new(default_tools_folder()).map_err(|error| failed(&error))?;
+        let toolbox = toolbox.with_end().with_quick_builds();
+        let (notifications, stop) = Notifications::new();
         let watcher = SourceWatcher {
             options: options.clone(),
             out: out.to_owned(),
@@ -43,10 +53,10 @@ impl Rebuilder {
             components: Components::new(out, &toolbox),
             attempts: HashMap::new(),
             notices: BTreeSet::new(),
+            notifications,
         };
-        let (stop, stopped) = mpsc::channel();
         let thread = thread::Builder::new().name("sprag-build".to_owned());
-        thread.spawn(move || watcher.run(&stopped)).map_err(|error| failed(&error))?;
+        thread.spawn(move || watcher.run()).map_err(|error| failed(&error))?;
         Ok(Self { out: out.to_owned(), _stop: stop, toolbox })
     }
 }
@@ -67,6 +77,7 @@ struct SourceWatcher {
     attempts: HashMap<PathBuf, Attempt>,
     /// The messages that currently apply. Each is printed when it first does.
     notices: BTreeSet<String>,
+    notifications: Notifications,
 }
 
 struct Attempt {
@@ -77,12 +88,13 @@ struct Attempt {
 }
 
 impl SourceWatcher {
-    fn run(mut self, stopped: &Receiver<()>) {
-        let wait = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+    fn run(mut self) -> Result<Infallible, Stopped> {
+        // Whether there is a reason to expect a change.
+        let mut is_announced = true;
         loop {
             let started = sprag_clock::real::instant();
             let mut notices = BTreeSet::new();
-            let changed = self.poll(&mut notices).unwrap_or_else(|error| {
+            let changed = self.poll(&mut notices, is_announced).unwrap_or_else(|error| {
                 notices.insert(not_built(&self.options.dir.display().to_string(), &error));
                 Vec::new()
             });
@@ -90,24 +102,52 @@ impl SourceWatcher {
                 anstream::println!("{notice}");
             }
             self.notices = notices;
-            // A large tree is polled less often, so that watching it does not occupy a core.
-            let idle = (started.elapsed() * 5).clamp(POLL_INTERVAL, Duration::from_secs(2));
-            if !wait(if changed.is_empty() { idle } else { DEBOUNCE }) {
-                return;
+            if changed.is_empty() {
+                is_announced = self.wait_for_change(started.elapsed())?;
+                continue;
+            }
+            self.notifications.pause(DEBOUNCE)?;
+            if !is_announced && !self.notifications.has_changed() {
+                self.notifications.give_up("a change was not announced");
             }
             for (project, digest) in changed {
                 if !self.toolbox.is_over() {
                     self.build(&project, digest);
                 }
             }
+            // A build changes the list of inputs.
+            is_announced = true;
         }
     }
 
+    /// Returns whether a notification has ended the wait. A large tree, for which `poll_time` is long, is read less
+    /// often, so that watching it does not occupy a core.
+    fn wait_for_change(&mut self, poll_time: Duration) -> Result<bool, Stopped> {
+        self.notifications.pause((poll_time * 5).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL))?;
+        let check = (poll_time * 1_000).clamp(CHECK_INTERVAL, MAX_CHECK_INTERVAL);
+        self.notifications.wait(if self.notifications.are_working() { check } else { Duration::ZERO })
+    }
+
+    fn watch_directories(&mut self, discovery: &Discovery) {
+        let mut directories = BTreeSet::from_iter(discovery.directories.iter().cloned());
+        for project in discovery.handlers.iter().filter_map(|(_, project)| project.as_ref().ok()) {
+            // The digest meets the same error, and reports it.
+            directories
+                .extend(sprag_build::watch_directories(project, Some(&self.out), &self.toolbox).into_iter().flatten());
+        }
+        let blamed = self.attempts.values().flat_map(|attempt| &attempt.blamed).filter_map(|(file, _)| file.parent());
+        directories.extend(blamed.chain([self.out.as_path()]).filter_map(|path| fs::canonicalize(path).ok()));
+        self.notifications.watch(directories);
+    }
+
     /// Returns the projects to build, each with the digest of its sources.
-    fn poll(&mut self, notices: &mut BTreeSet<String>) -> Result<Vec<(Project, String)>, Error> {
+    fn poll(&mut self, notices: &mut BTreeSet<String>, is_announced: bool) -> Result<Vec<(Project, String)>, Error> {
         let mut discovery = sprag_build::discover(&self.options.dir)?;
         if !self.options.no_build {
             self.select_projects(&mut discovery, notices)?;
+        }
+        if is_announced && self.notifications.are_working() {
+            self.watch_directories(&discovery);
         }
         let mut changed = Vec::new();
         let mut current = Vec::new();

@@ -6,7 +6,7 @@ import { dirname, relative, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 
 // @ts-expect-error: the package is installed with the build tools, not in this repository.
-import { build, formatMessages } from "esbuild";
+import { build, formatMessages, stop } from "esbuild";
 
 import { ARRAY_LOOP_HELPER, rewriteArrayLoops } from "./array-loops.mjs";
 import fetchExtension from "./fetch/extension.mjs";
@@ -55,8 +55,8 @@ const EXTENSIONS = [
 ];
 
 /**
- * Writes the bundle. Returns its input files, and the table from its lines to the author's.
- * @type {(entry: string, outfile: string, sdk: string) => Promise<[string[], SourceLines]>}
+ * Returns the bundle, its input files, and the table from its lines to the author's.
+ * @type {(entry: string, outfile: string, sdk: string) => Promise<{ code: string, inputs: string[], table: SourceLines }>}
  */
 export async function bundle(entry, outfile, sdk) {
   const directory = dirname(entry);
@@ -83,14 +83,13 @@ export async function bundle(entry, outfile, sdk) {
   const map = new SourceMap(JSON.parse(outputFiles[0].text));
   const mapped = rewriteArrayLoops(outputFiles[1].text, map);
   const table = sourceLines(mapped, map, dirname(outfile), directory);
-  const code = removeNameHelper(mapped);
+  const code = `${removeNameHelper(mapped)}\nfunction spragSourceLines() { return ${JSON.stringify(table)}; }\n`;
   await writeFile(resolve(outfile, "../source-lines.json"), encodeForHost(table, LIBRARY_FILE));
-  await writeFile(outfile, `${code}\nfunction spragSourceLines() { return ${JSON.stringify(table)}; }\n`);
   const files = Object.keys(metafile.inputs).filter((input) => !GENERATED.test(input));
   const inputs = files.map((file) => resolve(directory, file.replace(/(?<=\.wasm)\?\w+$/, "")));
   rejectSecondSdk(inputs);
   inputs.push(...(await checkTsconfig(inputs, warnings, directory)));
-  return [inputs, table];
+  return { code, inputs, table };
 }
 
 /** @type {(entry: string, options: Record<string, any>) => Promise<any>} */
@@ -112,7 +111,11 @@ async function buildWithPolyfills(entry, options) {
 
 /** @type {(failure: any) => Promise<never>} */
 async function explain(failure) {
-  if (!failure.errors) throw failure;
+  if (!failure.errors) {
+    // If esbuild's process has died, the next build must start another.
+    await stop();
+    throw failure;
+  }
   for (const error of failure.errors) {
     if (MISSING_SDK_EXPORT.test(error.text)) {
       error.notes.push({ text: "If a newer SDK has this export, run `sprag build --update-sdk`." });

@@ -1,40 +1,51 @@
-// The two stages of a handler's build, which write into the current directory. The bundle decides which engine it needs.
+// Builds handlers' snapshots. It reads one request per line, as JSON, and ends with its standard input.
 //
-// node driver.mjs bundle ENTRY SDK
-//   Writes bundle.js, inputs.txt, imports.txt and source-table.json. SDK is the directory of the handler's SDK, or empty
-//   if the build does not know it.
-// node driver.mjs snapshot ENGINE
-//   Writes snapshot.wasm and initialization.txt.
+// The results are files in the request's directory: snapshot.wasm, inputs.txt, source-lines.json and initialization.txt.
+// After a build's messages, the standard error gets the line "built DIRECTORY" or "failed DIRECTORY".
 
-import { readFile, writeFile } from "node:fs/promises";
-import { resolve } from "node:path";
+import { writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { createInterface } from "node:readline";
 
+import { resetBuildState } from "./build-state.mjs";
+import { bundle } from "./bundle.mjs";
+import { loadEngine } from "./snapshot.mjs";
 import { findSource } from "./source-lines.mjs";
+import { snapshotHandler } from "./top-level/evaluate.mjs";
 
-/** @type {(entry: string, sdk: string) => Promise<void>} */
-async function writeBundle(entry, sdk) {
-  const { bundle } = await import("./bundle.mjs");
-  const [inputs, table] = await bundle(entry, resolve("bundle.js"), sdk);
-  const needsCompute = (await readFile("bundle.js", "utf8")).includes('"sprag:handler/compute"');
-  await writeFile("inputs.txt", inputs.join("\n"));
-  await writeFile("imports.txt", needsCompute ? "compute" : "");
-  await writeFile("source-table.json", JSON.stringify(table));
-}
+/**
+ * @typedef {object} Request
+ * @property {string} directory
+ * @property {string} entry
+ * @property {string} sdk The directory of the handler's SDK, or empty if the build does not know it.
+ * @property {string} engine The directory that engine.mjs has prepared.
+ * @property {string[]} unusedImports
+ */
 
-/** @type {(engine: string) => Promise<void>} */
-async function writeSnapshot(engine) {
-  const { snapshotHandler } = await import("./top-level/evaluate.mjs");
-  const table = JSON.parse(await readFile("source-table.json", "utf8"));
+/** @type {{ key: string, engine: import("./snapshot.mjs").Engine } | undefined} */
+let loaded;
+
+/** @param {Request} request */
+async function build({ directory, entry, sdk, engine, unusedImports }) {
+  resetBuildState();
+  const { code, inputs, table } = await bundle(entry, join(directory, "bundle.js"), sdk);
+  await writeFile(join(directory, "inputs.txt"), inputs.join("\n"));
+  const key = JSON.stringify([engine, unusedImports]);
+  if (loaded?.key !== key) loaded = { key, engine: await loadEngine(engine, unusedImports) };
   /** @type {(text: string) => string} Replaces positions in the bundle with the author's. */
   const locate = (text) =>
     text.replace(/[./]*bundle\.js:(\d+)(?::\d+)?/g, (position, line) => findSource(table, Number(line)) ?? position);
-  await writeFile("initialization.txt", await snapshotHandler(engine, locate));
+  const { snapshot, needs } = snapshotHandler(code, loaded.engine, locate);
+  await writeFile(join(directory, "snapshot.wasm"), snapshot);
+  await writeFile(join(directory, "initialization.txt"), needs);
 }
 
-const [stage, ...values] = process.argv.slice(2);
-try {
-  await Reflect.apply(stage === "bundle" ? writeBundle : writeSnapshot, undefined, values);
-} catch (/** @type {any} */ error) {
-  console.error(error.message ?? error);
-  process.exit(1);
+for await (const line of createInterface({ input: process.stdin })) {
+  const request = JSON.parse(line);
+  try {
+    await build(request);
+    console.error(`\nbuilt ${request.directory}`);
+  } catch (/** @type {any} */ error) {
+    console.error(`${error.message ?? error}\nfailed ${request.directory}`);
+  }
 }

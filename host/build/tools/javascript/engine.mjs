@@ -2,12 +2,12 @@
 //
 // These are the steps of componentize-js that do not depend on the handler, and they take nearly all of its time.
 
-import { readFile, rm, writeFile } from "node:fs/promises";
+import { readFile, writeFile } from "node:fs/promises";
 
 // @ts-expect-error: the package is installed with the build tools, not in this repository.
 import { componentNew, preview1AdapterReactorPath } from "@bytecodealliance/jco";
 
-import { evaluateBundle } from "./snapshot.mjs";
+const PREVIEW_1 = "wasi_snapshot_preview1";
 
 /** @typedef {{ params: string[], paramptr: boolean, ret?: string, retptr: boolean, retsize: number }} Signature */
 
@@ -34,14 +34,14 @@ function environment(exports, imports) {
 }
 
 /**
- * Renames an import from WASI preview 1. Both names must have the same length.
- * @type {(module: Uint8Array, from: string, to: string) => Uint8Array}
+ * Renames an import of the module `owner`, or else an export. Both names must have the same length.
+ * @type {(module: Uint8Array, from: string, to: string, owner?: string) => Uint8Array}
  */
-function renameImport(module, from, to) {
+function rename(module, from, to, owner = "") {
   const bytes = Buffer.from(module);
-  const prefix = `wasi_snapshot_preview1${String.fromCharCode(from.length)}`;
+  const prefix = owner + String.fromCharCode(from.length);
   const position = bytes.indexOf(prefix + from);
-  if (position < 0) throw new Error(`the engine does not import ${from}`);
+  if (position < 0) throw new Error(`the engine has no ${from}`);
   bytes.write(to, position + prefix.length);
   return bytes;
 }
@@ -77,13 +77,10 @@ await writeFile("engine.wasm", wasm);
 await writeFile("bindings.js", jsBindings);
 await writeFile("environment.json", JSON.stringify(environment(exports, imports)));
 
-// The component's own snapshot is a placeholder: each build replaces it.
-await writeFile("bundle.js", "export function describe() {}\nexport function handle() {}\n");
-const { failure } = await evaluateBundle(".");
-if (failure) throw new Error(failure);
+// Each build gives the component a memory in which the engine has started, so the component must not start it again.
+const started = rename(wasm, "_initialize", "initialized");
 // The engine's OpenSSL calls `random_get` for RSA and ECDSA. componentize-js would replace that import with a trap.
-const snapshot = renameImport(await readFile("snapshot.wasm"), "random_get", "RANDOM_GET");
-const module = renameImport(splicer.stubWasi(snapshot, ...target), "RANDOM_GET", "random_get");
-const adapters = [["wasi_snapshot_preview1", await readFile(preview1AdapterReactorPath())]];
+const stubbed = splicer.stubWasi(rename(started, "random_get", "RANDOM_GET", PREVIEW_1), ...target);
+const module = rename(stubbed, "RANDOM_GET", "random_get", PREVIEW_1);
+const adapters = [[PREVIEW_1, await readFile(preview1AdapterReactorPath())]];
 await writeFile("component.wasm", await componentNew(module, adapters, false));
-await rm("snapshot.wasm");

@@ -4,6 +4,8 @@
 import { readFile } from "node:fs/promises";
 import { dirname, extname } from "node:path";
 
+import { mapPerBuild } from "./build-state.mjs";
+
 const FACTORY_PRAGMA = /@jsx\s/;
 
 /**
@@ -31,7 +33,7 @@ async function usesFactory(build, path) {
 }
 
 /** @type {Map<string, Promise<boolean>>} By directory. */
-const factoryUse = new Map();
+const factoryUse = mapPerBuild();
 
 /** @param {(path: string, source: string) => string} prepare Applies other plugins' edits to a loaded file. */
 export const jsxPlugin = (prepare = (_, source) => source) => ({

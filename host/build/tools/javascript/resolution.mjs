@@ -4,6 +4,8 @@ import { existsSync, readFileSync, realpathSync, statSync } from "node:fs";
 import { createRequire, isBuiltin } from "node:module";
 import { basename, dirname, extname, isAbsolute, join, resolve } from "node:path";
 
+import { mapPerBuild } from "./build-state.mjs";
+
 /** The engine has web APIs and no sockets, so a package's browser build is usually the one that works. */
 export const RESOLUTION = {
   platform: "browser",
@@ -92,7 +94,7 @@ function deferUnknownFileType(file) {
 const MISSING_EXPORT = /^No matching export in "((.*node_modules\/((?:@[^/]+\/)?[^/]+))\/.*)" for import "([\w$]+)"$/;
 
 /** @type {Map<string, Map<string, string[]>>} By file and name, the refusals of missing exports. */
-const missingExports = new Map();
+const missingExports = mapPerBuild();
 
 /** @type {(errorText: string, directory: string) => boolean} Returns whether the error names a new one. */
 function addMissingExport(errorText, directory) {

@@ -2,6 +2,7 @@
 
 import importlib
 import os
+import pkgutil
 import sys
 from collections.abc import Iterator
 from types import ModuleType
@@ -20,14 +21,28 @@ TIME_ZONES, STDLIB = "/3", "/python"
 UNUSED_STDLIB = {"test", "idlelib", "tkinter", "turtledemo", "ensurepip", "pydoc_data", "venv"}
 # Compiling a module takes much longer than the rest of a build, so those that the SDK needs are loaded in advance.
 PRELOADED = "_strptime asyncio base64 dataclasses datetime decimal hashlib json logging pathlib urllib.parse uuid"
+_BINDINGS = "wit_world.imports"
 
 
 def prepare() -> None:
     """Loads and embeds the parts that are the same for every handler."""
     for name in [*PRELOADED.split(), "encodings.utf_8_sig", "componentize_py_async_support"]:
         importlib.import_module(name)
+    bindings = importlib.import_module(_BINDINGS)
+    for module in pkgutil.iter_modules(bindings.__path__):
+        importlib.import_module(f"{_BINDINGS}.{module.name}")
+    # All are loaded, so one that `remove_bindings` drops is not found again.
+    bindings.__path__ = []
     roots = [*(f"{STDLIB}/{name}" for name in sorted(set(os.listdir(STDLIB)) - UNUSED_STDLIB)), "/world", "/bundled"]
     embed([*(path for root in roots for path in walk(root) if path.endswith(".py")), *walk(TIME_ZONES)])
+
+
+def remove_bindings(interfaces: list[str]) -> None:
+    """The interpreter has bindings for every interface, and a handler may import only those of its own world."""
+    for interface in interfaces:
+        name = "wasi_http_types" if interface == "wasi:http/types" else interface.partition("/")[2].replace("-", "_")
+        if sys.modules.pop(f"{_BINDINGS}.{name}", None):
+            delattr(sys.modules[_BINDINGS], name)
 
 
 def load(entry: str) -> ModuleType:

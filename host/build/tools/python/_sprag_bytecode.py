@@ -1,4 +1,4 @@
-"""Keeps compiled modules for the build's later passes, and for top-level code that runs when the handler is loaded."""
+"""Keeps compiled modules for later passes and builds, and for top-level code that runs when the handler is loaded."""
 
 import marshal
 import os
@@ -8,16 +8,21 @@ import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.machinery import SourceFileLoader
+from importlib.util import source_hash
 from types import CodeType
 from typing import Any
 
+# Each file ends with the hash of its source, so that neither an outdated nor a truncated one is used.
 _DIRECTORY = "/build/bytecode"
+# The modules that the passes of this build have imported.
+_INDEX = "/build/compiled.txt"
 # Importing this much source takes about a second.
 _SLOW_IMPORT_BYTES = 500_000
 
 _compile = SourceFileLoader.source_to_code
 _embedded: dict[str, bytes] = {}
 _is_building = False
+_imported: list[str] = []
 # The size of the source that this run has imported. None during top-level code, and after the warning.
 _late_bytes: int | None = None
 
@@ -44,14 +49,18 @@ def _source_to_code(loader: Any, data: Any, path: Any, *arguments: Any, **option
         return _compile(loader, data, path, *arguments, **options)
     cached = f"{_DIRECTORY}{path}"
     # An import hook can pass a syntax tree that it has rewritten, which an earlier pass may not have done.
-    if type(data) is bytes and os.path.exists(cached):
+    digest = source_hash(data) if type(data) is bytes else b""
+    if digest and os.path.exists(cached):
         with open(cached, "rb", buffering=0) as file:
-            return marshal.loads(file.read())
+            if (content := file.read()).endswith(digest):
+                _imported.append(path)
+                return marshal.loads(content)
     code = _compile(loader, data, path, *arguments, **options)
     if not os.path.isdir(directory := os.path.dirname(cached)):
         os.makedirs(directory)
     with open(cached, "wb") as output:
-        output.write(marshal.dumps(code))
+        output.write(marshal.dumps(code) + digest)
+    _imported.append(path)
     return code
 
 
@@ -68,6 +77,9 @@ def caching() -> Iterator[None]:
         yield
     finally:
         _is_building = False
+        with open(_INDEX, "a", encoding="utf-8") as index:
+            index.writelines(f"{path}\n" for path in _imported)
+        _imported.clear()
 
 
 def end_top_level() -> None:
@@ -77,7 +89,8 @@ def end_top_level() -> None:
 
 def embed() -> None:
     """Adds every module that a pass has compiled to the snapshot."""
-    for parent, _, names in os.walk(_DIRECTORY):
-        for cached in (f"{parent}/{name}" for name in names):
-            with open(cached, "rb", buffering=0) as file:
-                _embedded[cached.removeprefix(_DIRECTORY)] = zlib.compress(file.read(), 1)
+    with open(_INDEX, encoding="utf-8") as index:
+        paths = sorted(set(index.read().splitlines()))
+    for path in paths:
+        with open(f"{_DIRECTORY}{path}", "rb", buffering=0) as file:
+            _embedded[path] = zlib.compress(file.read(), 1)

@@ -1,6 +1,6 @@
 """The entry point of the prepared interpreter, which contains the standard library but no handler.
 
-componentize-py imports this module once per world. Each build then resumes the interpreter, calls `describe` to load
+componentize-py imports this module once. Each build then resumes the interpreter, calls `describe` to load
 the handler, and saves the memory as the new component. If top-level code reads the environment, the build saves only
 its files and bytecode. The host then runs it once, with the variables, and keeps the resulting memory.
 """
@@ -106,6 +106,7 @@ class _Program:
         self._warned_in_build: set[tuple[str, int]] = set()
         # Libraries read it when they are imported.
         sys.argv[:] = [f"{self._entry}.py"]
+        _sprag_bundle.remove_bindings(request["unused_imports"])
         _sprag_environment.install()
         _sprag_listed.install(request["unavailable"])
         # Hashing is slower with it, and only a replay needs it.

@@ -27,11 +27,17 @@ pub(crate) fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>> {
 
 /// The contents of a component's section, if it is a custom one of this name.
 pub(crate) fn custom_section<'a>(name: &str, id: u8, section: &'a [u8]) -> Option<&'a [u8]> {
-    if id != ComponentSectionId::CoreCustom as u8 {
-        return None;
-    }
-    let custom = CustomSectionReader::new(BinaryReader::new(section, 0)).ok()?;
-    (custom.name() == name).then(|| custom.data())
+    read_custom(id, section).filter(|custom| custom.name() == name).map(|custom| custom.data())
+}
+
+/// The name of a component's section, if it is a custom one.
+pub(super) fn custom_name(id: u8, section: &[u8]) -> Option<&str> {
+    read_custom(id, section).map(|custom| custom.name())
+}
+
+fn read_custom(id: u8, section: &[u8]) -> Option<CustomSectionReader<'_>> {
+    let is_custom = id == ComponentSectionId::CoreCustom as u8;
+    is_custom.then(|| CustomSectionReader::new(BinaryReader::new(section, 0)).ok()).flatten()
 }
 
 /// The only operator of a constant expression.

@@ -8,6 +8,7 @@ import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from "
 import { basename, dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 
+import { beforeEachBuild } from "../build-state.mjs";
 import { SDK_DIRECTORY } from "../resolution.mjs";
 
 const HERE = dirname(fileURLToPath(import.meta.url));
@@ -122,8 +123,7 @@ function cached(name, read) {
 /** @type {(json: string) => string} */
 const parsed = (json) => `JSON.parse(${JSON.stringify(json)})`;
 
-/** What the previous pass over the bundle found. */
-const found = {
+const NOTHING_FOUND = {
   directory: "",
   locales: ["en-US"],
   hasZones: false,
@@ -131,6 +131,9 @@ const found = {
   rewritesUnicodeLiterals: false,
   properties: [""],
 };
+/** What the previous pass over the bundle found. */
+const found = structuredClone(NOTHING_FOUND);
+beforeEachBuild(() => Object.assign(found, structuredClone(NOTHING_FOUND)));
 
 /**
  * A module that exports a table for each locale. Locales with equal tables share one.

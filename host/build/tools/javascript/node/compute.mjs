@@ -1,4 +1,4 @@
-// The contract's `compute` interface. The build adds it to the world of a bundle that contains this module.
+// The contract's `compute` interface. The build adds it to every world.
 
 const host = /** @type {any} */ (globalThis)[Symbol.for("sprag.host")];
 const functions = host.imports["sprag:handler/compute"];

@@ -6,6 +6,7 @@ import { isBuiltin } from "node:module";
 import { basename, dirname, join, relative } from "node:path";
 import { fileURLToPath } from "node:url";
 
+import { mapPerBuild } from "../build-state.mjs";
 import { isOptional } from "./modules-plugin.mjs";
 
 const HERE = dirname(fileURLToPath(import.meta.url));
@@ -33,7 +34,7 @@ function findPackage(directory, name) {
 }
 
 /** @type {Map<string, boolean>} */
-const addonPackages = new Map();
+const addonPackages = mapPerBuild();
 
 /** @type {(directory: string) => boolean} */
 function hasAddon(directory) {

@@ -1,8 +1,6 @@
 // Takes the handler's snapshot, and decides what to do about top-level code that needs environment variables,
 // entropy, a clock or the host.
 
-import { readFile, writeFile } from "node:fs/promises";
-
 import { SDK_DIRECTORY } from "../resolution.mjs";
 import { checkExports, evaluateBundle } from "../snapshot.mjs";
 import { warmUp } from "../warm-up.mjs";
@@ -12,6 +10,8 @@ import { initializerScript } from "./initialize.mjs";
 import { instrument } from "./instrument.mjs";
 
 /** @typedef {import("./calls.mjs").Call} Call */
+/** @typedef {import("../snapshot.mjs").Engine} Engine */
+/** @typedef {import("../snapshot.mjs").Instance} Instance */
 
 const { toCalls, describe, explainRepetition } = createCallRules(SDK_DIRECTORY);
 
@@ -43,19 +43,18 @@ const explainUncheckedCode = (call) =>
   `${describe(call)}, so the build cannot check the code from there on; \`sprag check\` runs it. ` +
   "Every message sees the values that it computes, including the time.";
 
-/** @typedef {{ calls: Call[], warnings: string[], failure?: string }} Evaluation */
+/** @typedef {{ instance: Instance, calls: Call[], warnings: string[], failure?: string }} Evaluation */
 
-/** @type {(code: string, engine: string, locate: (text: string) => string) => Promise<Evaluation>} */
-async function evaluate(code, engine, locate) {
-  await writeFile("bundle.js", code);
-  const { reports, failure } = await evaluateBundle(engine);
+/** @type {(code: string, engine: Engine, locate: (text: string) => string) => Evaluation} */
+function evaluate(code, engine, locate) {
+  const { instance, reports, failure } = evaluateBundle(engine, code);
   const warnings = reports.filter(({ kind }) => kind === "warning").map(({ api }) => api);
   const calls = reports.filter(({ kind }) => kind !== "warning").flatMap((report) => toCalls(report, locate));
-  return { calls, warnings, failure: failure && locate(failure) };
+  return { instance, calls, warnings, failure: failure && locate(failure) };
 }
 
-/** @type {(evaluation: Evaluation) => Promise<void>} Throws unless the host may be able to load the handler. */
-async function check({ calls, failure }) {
+/** @type {(evaluation: Evaluation) => void} Throws unless the host may be able to load the handler. */
+function check({ instance, calls, failure }) {
   const firstForLoad = calls.findIndex(needsLoad);
   const refused = calls.slice(0, firstForLoad < 0 ? undefined : firstForLoad).filter((call) => call.kind === "host");
   if (refused.length > 0) throw new Error(distinct(refused, explainRefusal).join("\n"));
@@ -63,7 +62,7 @@ async function check({ calls, failure }) {
   if (firstForLoad >= 0) return;
   try {
     if (failure) throw new Error(failure);
-    checkExports(new Uint8Array(await readFile("snapshot.wasm")));
+    checkExports(instance);
   } catch (cause) {
     // Code that waits for a timer or a response never finishes loading.
     const waits = calls.filter((call) => call.kind === "timer" || call.kind === "request");
@@ -72,36 +71,37 @@ async function check({ calls, failure }) {
 }
 
 /**
- * Writes snapshot.wasm for bundle.js. The snapshot ends before the first statement that reads a variable, draws random
- * values, starts a timer or calls `compute`. The host continues from there when it loads the handler. Returns what the
- * load has to add.
- * @type {(engine: string, locate: (text: string) => string) => Promise<"nothing" | "variables" | "code">}
+ * The snapshot ends before the first statement that reads a variable, draws random values, starts a timer or calls
+ * `compute`. The host continues from there when it loads the handler, and `needs` is what that load has to add.
+ * @param {string} bundle
+ * @param {Engine} engine
+ * @param {(text: string) => string} locate
+ * @returns {{ snapshot: Uint8Array, needs: "nothing" | "variables" | "code" }}
  */
-export async function snapshotHandler(engine, locate) {
-  let bundle = await readFile("bundle.js", "utf8");
+export function snapshotHandler(bundle, engine, locate) {
   const hasEnvironment = bundle.includes(".noteEnvironmentRead(");
-  let whole = await evaluate(hasEnvironment ? bundle + initializerScript(bundle, false) : bundle, engine, locate);
+  let whole = evaluate(hasEnvironment ? bundle + initializerScript(bundle, false) : bundle, engine, locate);
   // After a failure, the build does not know what the remaining code needs.
   if (whole.failure || whole.calls.some(needsRepetition)) {
     bundle = instrument(bundle);
     const maySurvive = /node_modules\/|not available in handlers/.test(whole.failure ?? "");
-    if (maySurvive) whole = await evaluate(bundle + initializerScript(bundle, false), engine, locate);
+    if (maySurvive) whole = evaluate(bundle + initializerScript(bundle, false), engine, locate);
   }
-  await check(whole);
+  check(whole);
   for (const warning of listWarnings(whole)) console.error(`warning: ${warning}`);
   let line = Infinity;
+  let { instance } = whole;
   let first = whole.calls.find(needsDeferral);
   while (first) {
     // The outermost frame of a promise callback is not the statement that started it, which may come earlier.
     if (line === 1) throw new Error(explainRefusal(first));
     line = first.statement < line ? first.statement : 1;
-    const part = await evaluate(deferFrom(bundle, line) + initializerScript(bundle, true), engine, locate);
-    await check(part);
+    const part = evaluate(deferFrom(bundle, line) + initializerScript(bundle, true), engine, locate);
+    check(part);
+    instance = part.instance;
     first = part.calls.find(needsDeferral);
   }
-  await writeFile("snapshot.wasm", warmUp(new Uint8Array(await readFile("snapshot.wasm"))));
-  if (line < Infinity) return "code";
-  return hasEnvironment ? "variables" : "nothing";
+  return { snapshot: warmUp(instance), needs: line < Infinity ? "code" : hasEnvironment ? "variables" : "nothing" };
 }
 
 /** @type {(evaluation: Evaluation) => string[]} */

@@ -7,6 +7,7 @@ import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from "
 import { dirname, join, relative } from "node:path";
 import { fileURLToPath } from "node:url";
 
+import { mapPerBuild } from "../build-state.mjs";
 import { wasmImports } from "./imports.mjs";
 import { UnsupportedFeature } from "./reader.mjs";
 import { translate } from "./translate.mjs";
@@ -19,17 +20,19 @@ const NAMESPACE = "sprag-wasm";
 /** A string or data URL that starts with WebAssembly's magic number and version. */
 export const BASE64_MODULE = /(?<=["'`,])AGFzbQEAAA[A-Za-z0-9+/]*=*(?=["'`])/g;
 
-const directories = { project: "", output: "" };
+let projectDirectory = "";
+/** @type {Map<string, Buffer>} By name, the files that the engine can import. */
+export const translations = mapPerBuild();
 /** @type {Map<string, string>} By digest, JavaScript that declares the module's `outcome`. */
-const outcomes = new Map();
+const outcomes = mapPerBuild();
 /** @type {Map<string, string>} By specifier, the polyfill that registers a base64 module. */
-const embedded = new Map();
+const embedded = mapPerBuild();
 
 /** @type {(bytes: Buffer) => string} */
 export const digest = (bytes) => createHash("sha256").update(bytes).digest("hex").slice(0, 32);
 
 /** @type {(bytes: Buffer<ArrayBuffer>, key: string) => string} Returns the main file's specifier. */
-function writeTranslation(bytes, key) {
+function addTranslation(bytes, key) {
   const name = `sprag:wasm-${key}`;
   const cached = join(CACHE, `${key}.json`);
   if (!existsSync(cached)) {
@@ -40,7 +43,7 @@ function writeTranslation(bytes, key) {
     renameSync(`${cached}.${process.pid}`, cached);
   }
   for (const [file, code] of Object.entries(JSON.parse(readFileSync(cached, "utf8")))) {
-    writeFileSync(join(directories.output, file), code);
+    translations.set(file, Buffer.from(code));
   }
   return `${name}.js`;
 }
@@ -48,11 +51,11 @@ function writeTranslation(bytes, key) {
 /** @type {(bytes: Buffer<ArrayBuffer>, key: string, path: string) => string} */
 function declareOutcome(bytes, key, path) {
   try {
-    return `import outcome from "${writeTranslation(bytes, key)}";`;
+    return `import outcome from "${addTranslation(bytes, key)}";`;
   } catch (error) {
     if (!(error instanceof UnsupportedFeature || error instanceof WebAssembly.CompileError)) throw error;
     const problem =
-      `the WebAssembly module in ${relative(directories.project, path)} cannot run in a handler: ${error.message}. ` +
+      `the WebAssembly module in ${relative(projectDirectory, path)} cannot run in a handler: ${error.message}. ` +
       "Use a build for WebAssembly 2.0 without SIMD, or a plain JavaScript package.";
     // The handler may never use it.
     console.error(`warning: ${problem}`);
@@ -80,7 +83,7 @@ function polyfills(bundle) {
     if (file.includes("typeof globalThis.WebAssembly")) continue;
     for (const [text] of file.matchAll(BASE64_MODULE)) {
       const bytes = Buffer.from(text, "base64");
-      const path = join(directories.project, file.slice(0, file.indexOf("\n")));
+      const path = join(projectDirectory, file.slice(0, file.indexOf("\n")));
       embedded.set(`${NAMESPACE}:${digest(bytes)}`, moduleSource(bytes, path, bytes.toString("base64")));
     }
   }
@@ -91,8 +94,7 @@ const plugin = {
   name: "wasm",
   /** @param {any} build */
   setup(build) {
-    directories.project = build.initialOptions.absWorkingDir;
-    directories.output = dirname(build.initialOptions.outfile);
+    projectDirectory = build.initialOptions.absWorkingDir;
     build.onResolve({ filter: /^sprag-wasm:/ }, (/** @type {any} */ { path }) => ({ path, namespace: NAMESPACE }));
     build.onLoad({ filter: /^/, namespace: NAMESPACE }, (/** @type {any} */ { path }) => ({
       contents: embedded.get(path),

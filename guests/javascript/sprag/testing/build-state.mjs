@@ -1,0 +1,1 @@
+../../../../host/build/tools/javascript/build-state.mjs
