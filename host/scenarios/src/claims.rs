@@ -8,7 +8,8 @@ use sprag_core::{
     effect::Effect, ids::SessionId, message::Delivery, run::Outgoing, sql_savepoints::without_rolled_back,
 };
 use sprag_engine::{
-    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance, Written,
+    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, ParkedMessages,
+    Provenance, Written,
 };
 use sprag_macros::async_trait;
 use tokio::sync::{mpsc, oneshot};
@@ -120,6 +121,13 @@ impl Fencing for ProbedClaim {
 }
 
 #[async_trait]
+impl ParkedMessages for ProbedClaim {
+    async fn fetch_parked(&self) -> Result<Parked, Error> {
+        self.inner.fetch_parked().await
+    }
+}
+
+#[async_trait]
 impl Claim for ProbedClaim {
     fn session(&self) -> Option<&SessionId> {
         self.inner.session()
@@ -139,10 +147,6 @@ impl Claim for ProbedClaim {
             return Ok(Vec::new());
         }
         self.inner.fetch(1).await
-    }
-
-    async fn fetch_parked(&self) -> Result<Parked, Error> {
-        self.inner.fetch_parked().await
     }
 
     fn provenance(&self, delivery: &Delivery) -> Provenance {

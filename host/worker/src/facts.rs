@@ -233,6 +233,19 @@ fn evidence(Endpoint { config, recorder, .. }: &Endpoint, arrival: &Arrival, pro
     CrashEvidence { recorded, recorded_alone, deliveries: provenance.counted_deliveries, inherited }
 }
 
+/// Whether a message can be part of a batch, as far as that is known without the store.
+pub(crate) fn may_batch(context: ClaimContext<'_>, incoming: &Incoming, state: &SessionState) -> bool {
+    let (endpoint, arrival) = (context.endpoint, &incoming.arrival);
+    let (config, provenance) = (&endpoint.config, context.claim.provenance(&incoming.delivery));
+    let may_drain_ahead = || machine::may_drain_ahead(arrival, state) && !resubmission::may_apply(config, arrival);
+    (machine::may_run_ahead(arrival, state) || may_drain_ahead())
+        && !machine::copies_former_blocker(arrival, context.former_blockers())
+        && evidence(endpoint, arrival, provenance).is_empty()
+        && !endpoint.store_faults.is_suspect(provenance.key)
+        && nimbus::Request::recognize(config, arrival, state).is_none()
+        && can_run_ahead(endpoint, arrival, state)
+}
+
 fn can_run_ahead(endpoint: &Endpoint, arrival: &Arrival, state: &SessionState) -> bool {
     let resolved = handlers::route(&*endpoint.handlers, &endpoint.config.name, &endpoint.config.formats, arrival);
     matches!(&resolved, Resolved::Handler(handler) if handler.can_run_ahead())
@@ -243,20 +256,14 @@ fn can_run_ahead(endpoint: &Endpoint, arrival: &Arrival, state: &SessionState) -
 pub(crate) async fn gather_batch(context: ClaimContext<'_>, waiting: &[Incoming], state: &SessionState) -> Vec<Facts> {
     let ClaimContext { endpoint, claim, .. } = context;
     let config = &endpoint.config;
-    let is_eligible = |Incoming { delivery, arrival, .. }: &&Incoming| {
-        machine::may_run_ahead(arrival, state)
-            && !machine::copies_former_blocker(arrival, context.former_blockers())
-            && evidence(endpoint, arrival, claim.provenance(delivery)).is_empty()
-            && !endpoint.store_faults.is_suspect(claim.provenance(delivery).key)
-            && nimbus::Request::recognize(config, arrival, state).is_none()
-            && can_run_ahead(endpoint, arrival, state)
-    };
+    let is_eligible = |incoming: &&Incoming| may_batch(context, incoming, state);
     let arrivals: Vec<_> = waiting.iter().take_while(is_eligible).map(|incoming| &incoming.arrival).collect();
     if arrivals.len() < 2 {
         return vec![];
     }
     let queried_at = endpoint.now();
-    let identified = identify::identify_new(config, &endpoint.reservations, &arrivals).await.unwrap_or_else(|error| {
+    let identified = identify::identify_ordinary(config, &endpoint.reservations, &arrivals).await;
+    let identified = identified.unwrap_or_else(|error| {
         // The first message is then processed alone, and waits for the store.
         Counters::add(&endpoint.counters.store_errors);
         endpoint.gate.log(&config.name, &error);

@@ -85,7 +85,7 @@ mod tests {
 
     use bytes::Bytes;
     use sprag_core::{ids::SessionId, message::Delivery};
-    use sprag_engine::{CommitError, Committed, Decided, Fencing, Note, Parked};
+    use sprag_engine::{CommitError, Committed, Decided, Fencing, Note, Parked, ParkedMessages};
 
     use super::*;
 
@@ -103,6 +103,13 @@ mod tests {
         }
 
         async fn note(&self, _: &Delivery, _: Note) -> Result<(), sprag_store::Error> {
+            unreachable!("only its lock is renewed")
+        }
+    }
+
+    #[sprag_macros::async_trait]
+    impl ParkedMessages for Held {
+        async fn fetch_parked(&self) -> Result<Parked, Error> {
             unreachable!("only its lock is renewed")
         }
     }
@@ -127,10 +134,6 @@ mod tests {
         }
 
         async fn fetch(&self, _: usize) -> Result<Vec<Delivery>, Error> {
-            unreachable!("only its lock is renewed")
-        }
-
-        async fn fetch_parked(&self) -> Result<Parked, Error> {
             unreachable!("only its lock is renewed")
         }
 

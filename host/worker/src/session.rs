@@ -1,5 +1,7 @@
 //! The loop of one claim: its messages in order, in batches where possible, and parked ones before anything newer.
 
+mod drain;
+
 use std::{
     sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
@@ -9,10 +11,10 @@ use sprag_core::{
     ids::SessionId,
     limits::header_size,
     machine::{self, Arrival},
-    message::{Delivery, MessageType, Origin, property},
+    message::{Delivery, MessageType, Origin},
     session_state::SessionState,
 };
-use sprag_engine::{Claim, CommitError, Error, Parked};
+use sprag_engine::{Claim, Error};
 use tokio::{
     sync::{OwnedSemaphorePermit, SemaphorePermit},
     time::{Instant, timeout},
@@ -22,10 +24,7 @@ use tracing::{debug, error, warn};
 use crate::{
     admission::budget::{self, Reservation},
     context::{ClaimContext, Incoming, Live, Processed, Step, TURN},
-    deferral::{
-        recount::{EMPTY_WAIT, Recount},
-        repair,
-    },
+    deferral::{recount::Recount, repair},
     delivery::{self, Batch},
     endpoint::Endpoint,
     facts,
@@ -41,12 +40,8 @@ use crate::{
 
 /// The delay before a session is claimed again after one of its parked messages could not be decided.
 const UNDECIDED_DELAY: Duration = Duration::from_secs(30);
-/// The delay before parked messages that another receiver holds are tried again.
-const BUSY_DELAY: Duration = Duration::from_secs(1);
 /// The longest that a message keeps its claim while it waits for a limit. Operators' commands may need the lock.
 const LINE_WAIT: Duration = Duration::from_secs(20);
-/// How often a drain checks whether an operator wants to skip some of it.
-const SKIP_CHECK: Duration = Duration::from_millis(100);
 /// A fetch is sized to take about this much time and memory.
 const FETCH_TIME: Duration = Duration::from_secs(1);
 const FETCH_BYTES: usize = 512 << 10;
@@ -319,6 +314,7 @@ impl Holder<'_> {
             return Batched::NOTHING;
         }
         let (mut batch, mut settled, mut following) = (Batch::new(context), 0, None);
+        let before = self.live.clone();
         for (incoming, facts) in waiting.iter().zip(&group) {
             observer::received(context.endpoint, incoming);
             let processed = delivery::process(context, &mut self.live, incoming, facts, Some(&mut batch), None).await;
@@ -331,6 +327,9 @@ impl Holder<'_> {
             }
         }
         batch.commit().await;
+        if batch.failure.is_some() {
+            self.live = before;
+        }
         match batch.failure {
             None => Batched::Ended { settled, following },
             Some(Step::Repeat) => Batched::Conflict,
@@ -480,83 +479,6 @@ impl Holder<'_> {
         if let Some(error) = error {
             debug!(endpoint = %endpoint.config.name, session = self.session(), %error, "cannot release a message; it is redelivered when its lock expires");
         }
-    }
-
-    /// Processes parked messages in order, until none is left or the session is blocked again or backs off.
-    async fn drain(&mut self) -> Flow {
-        let ClaimContext { endpoint, claim, .. } = self.context;
-        let config = &endpoint.config;
-        let since = Instant::now();
-        let (mut has_waited, mut turn, mut check_skips_at) = (false, None, since);
-        let mut inherited = 0;
-        loop {
-            self.reserve(Origin::Parked).await?;
-            if !self.may_continue() || !has_waited && turn.is_some_and(|turn| self.context.must_yield(since, turn)) {
-                self.save_drain().await?;
-                return Err(Duration::ZERO);
-            }
-            let parked = match claim.fetch_parked().await.map_err(|error| self.lost(&error))? {
-                Parked::Copy(copy) => self.decode(copy),
-                Parked::Busy => return Err(BUSY_DELAY),
-                Parked::Empty { certain } => {
-                    let missing = if certain { 0 } else { self.live.state.parked.saturating_sub(inherited) };
-                    if missing > 0 && !std::mem::replace(&mut has_waited, true) {
-                        endpoint.pause(EMPTY_WAIT).await;
-                        continue;
-                    }
-                    if missing > 0 {
-                        warn!(endpoint = %config.name, session = self.session(), missing, "fewer messages were parked than counted");
-                    }
-                    self.live = Live { state: machine::after_drain(&self.live.state), changed: true };
-                    return Ok(());
-                }
-            };
-            // Starting a drain on a remote broker takes several round trips: that stays a small part of a turn.
-            turn.get_or_insert_with(|| TURN.max(since.elapsed() * 10));
-            if Instant::now() >= check_skips_at {
-                let paused = self.pause_for_skip(&parked).await;
-                if !matches!(paused, Ok(false)) {
-                    self.put_back(&parked.delivery, false, None).await;
-                    return paused.map(drop).map_err(|error| {
-                        endpoint.report_uncommitted(&error);
-                        config.back_off
-                    });
-                }
-                check_skips_at = Instant::now() + SKIP_CHECK;
-            }
-            if !self.settle(&parked, Step::Repeat.into()).await? || self.live.state.block.is_some() {
-                return Ok(());
-            }
-            // A recount includes the copies that NimBus has parked, which have no signature.
-            let is_numbered = parked.delivery.message.property(property::DEFERRAL_SEQUENCE).is_some();
-            if config.nimbus.has_topology && is_numbered && parked.arrival.parked_as.is_none() {
-                inherited += 1;
-            }
-            // An empty receive before this message was wrong, so it proves nothing about the next.
-            has_waited = false;
-        }
-    }
-
-    /// Stores how far an interrupted drain has come.
-    async fn save_drain(&self) -> Flow {
-        // A count of zero would end the drain before it has seen that nothing is left.
-        if !self.live.changed || self.live.state.parked == 0 {
-            return Ok(());
-        }
-        let saved = self.context.claim.set_state(self.live.state.to_bytes().map(Into::into)).await;
-        saved.map_err(|error| self.lost(&error))
-    }
-
-    /// A skip's control message is queued behind the delivery that started the drain, so the drain has to pause for it.
-    async fn pause_for_skip(&mut self, next: &Incoming) -> Result<bool, CommitError> {
-        let ClaimContext { endpoint, claim, .. } = self.context;
-        if !endpoint.has_queued_skip(claim.session()).await? {
-            return Ok(false);
-        }
-        let (commit, state) = machine::pause_drain(&endpoint.rules, &next.arrival, &self.live.state, endpoint.now());
-        self.context.commit_one(&next.delivery, &next.arrival, commit).await?;
-        self.live = Live { state, changed: false };
-        Ok(true)
     }
 
     /// Overlapping steps get to commit during a pause or a shutdown, as any run does that has begun.

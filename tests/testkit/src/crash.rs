@@ -17,7 +17,8 @@ use sprag_core::{
     run::Version,
 };
 use sprag_engine::{
-    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance,
+    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, ParkedMessages,
+    Provenance,
 };
 use sprag_macros::async_trait;
 
@@ -122,6 +123,17 @@ impl Fencing for CrashingClaim {
 }
 
 #[async_trait]
+impl ParkedMessages for CrashingClaim {
+    async fn fetch_parked(&self) -> Result<Parked, Error> {
+        self.inner.fetch_parked().await
+    }
+
+    async fn fetch_more_parked(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        self.inner.fetch_more_parked(limit).await
+    }
+}
+
+#[async_trait]
 impl Claim for CrashingClaim {
     fn session(&self) -> Option<&SessionId> {
         self.inner.session()
@@ -141,10 +153,6 @@ impl Claim for CrashingClaim {
 
     fn finish_prefetch(&self) -> bool {
         self.inner.finish_prefetch()
-    }
-
-    async fn fetch_parked(&self) -> Result<Parked, Error> {
-        self.inner.fetch_parked().await
     }
 
     fn provenance(&self, delivery: &Delivery) -> Provenance {

@@ -26,7 +26,9 @@ const CYCLES: &[(&str, Exception, &str)] = &[
         Grammar(&[
             "sql::typed",
             "sql::typed::defaults",
+            "sql::typed::execution",
             "sql::typed::expression",
+            "sql::typed::plans",
             "sql::typed::query",
             "sql::typed::rows",
             "sql::typed::scope",
@@ -162,8 +164,8 @@ fn a_storage_trait_has_at_most_twelve_methods() {
                 }
             }
             traits += 1;
-            // Six of the fifteen methods of `Claim` are optional hints.
-            let limit = if item[0] == "Claim" { 15 } else { 12 };
+            // Six of the fourteen methods of `Claim` are optional hints.
+            let limit = if item[0] == "Claim" { 14 } else { 12 };
             problems.extend((methods > limit).then(|| format!("{}: {} has {methods}", named(&path), item[0])));
         }
     }

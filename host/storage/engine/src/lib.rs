@@ -63,10 +63,25 @@ pub trait Engine: Send + Sync + 'static {
     }
 }
 
+/// Reads the parked messages of a claim's session.
+#[async_trait]
+pub trait ParkedMessages: Send + Sync {
+    /// The session's oldest parked message. Fetched messages may be unsettled meanwhile.
+    async fn fetch_parked(&self) -> Result<Parked, Error>;
+
+    /// Up to `limit` parked messages that follow the one from [`Self::fetch_parked`], which is still unsettled. They
+    /// have at most [`SMALL_FETCH`] bytes. The worker commits or puts back each of them before it fetches again.
+    ///
+    /// An engine that cannot commit several parked messages together returns none.
+    async fn fetch_more_parked(&self, _limit: usize) -> Result<Vec<Delivery>, Error> {
+        Ok(Vec::new())
+    }
+}
+
 /// The exclusive right to one session, or to one message of a source without sessions. One lock covers all fetched
 /// messages. A claim that is dropped without [`Claim::release`] lasts until that lock expires at the latest.
 #[async_trait]
-pub trait Claim: Fencing {
+pub trait Claim: Fencing + ParkedMessages {
     fn session(&self) -> Option<&SessionId>;
 
     /// The session's stored state. The worker reads it once per session claim, before the first fetch.
@@ -87,10 +102,7 @@ pub trait Claim: Fencing {
         false
     }
 
-    /// The session's oldest parked message. Fetched messages may be unsettled meanwhile.
-    async fn fetch_parked(&self) -> Result<Parked, Error>;
-
-    /// The most bytes that the next [`Claim::fetch`] or [`Claim::fetch_parked`] reads, or 0 if that is unknown.
+    /// The most bytes that the next [`Claim::fetch`] or [`ParkedMessages::fetch_parked`] reads, or 0 if unknown.
     ///
     /// That call then reads no more than this or [`SMALL_FETCH`], whatever has arrived or expired meanwhile. If the
     /// first message no longer fits, it returns none, or [`Parked::Busy`].
@@ -106,9 +118,9 @@ pub trait Claim: Fencing {
     /// Extends the lock and returns its remaining time. Runs concurrently with the other calls.
     async fn renew(&self) -> Result<Duration, Error>;
 
-    /// Commits the decisions on the oldest unsettled messages, or on one parked message. It runs to its end even if
-    /// the caller stops waiting. It fails with [`CommitError::LockLost`] if another host has taken the claim over,
-    /// or the messages have been erased.
+    /// Commits the decisions on the oldest unsettled messages, which are all parked or all active. It runs to its
+    /// end even if the caller stops waiting. It fails with [`CommitError::LockLost`] if another host has taken the claim
+    /// over, or the messages have been erased.
     ///
     /// In a batch of several, each commit is one store write followed by `Complete`, without SQL, lease or action. Ids
     /// are distinct, and all state reads and writes are in the first. The store writes all or none: if one would be
@@ -130,7 +142,7 @@ pub trait Claim: Fencing {
         delay
     }
 
-    /// Returns the oldest unsettled message, or the parked one, to its place. Except after a parked message, the next
+    /// Returns the oldest unsettled message, or a parked one, to its place. Except after a parked message, the next
     /// call is [`Claim::release`].
     async fn put_back(&self, delivery: &Delivery, counts_as_delivery: bool) -> Result<(), Error>;
 

@@ -10,7 +10,7 @@ use sprag_core::{
     limits::header_size,
     message::{Delivery, Origin},
 };
-use sprag_engine::{Claim, CommitError, Committed, Decided, Error, Fencing, Note, Parked, Provenance};
+use sprag_engine::{Claim, CommitError, Committed, Decided, Error, Fencing, Note, Parked, ParkedMessages, Provenance};
 use sprag_macros::async_trait;
 use sprag_transport::Settlement;
 use tokio::{
@@ -108,6 +108,13 @@ impl Fencing for SplitClaim {
 }
 
 #[async_trait]
+impl ParkedMessages for SplitClaim {
+    async fn fetch_parked(&self) -> Result<Parked, Error> {
+        self.pipeline.session()?.receive_parked().await
+    }
+}
+
+#[async_trait]
 impl Claim for SplitClaim {
     fn session(&self) -> Option<&SessionId> {
         match &self.pipeline.lock {
@@ -166,10 +173,6 @@ impl Claim for SplitClaim {
         let elapsed = window.finishing_since.get_or_insert_with(Instant::now).elapsed();
         window.is_finishing = window.requested > 0 && elapsed < FINISH_TIME;
         window.is_finishing
-    }
-
-    async fn fetch_parked(&self) -> Result<Parked, Error> {
-        self.pipeline.session()?.receive_parked().await
     }
 
     async fn next_fetch_size(&self, origin: Origin) -> Result<u64, Error> {

@@ -58,6 +58,7 @@ pub(super) async fn commit(
     if let (Some(batch), Some(verdict)) = (context.batch.take(), verdict) {
         let staged = Staged { observer: context.observer.take(), verdict, call: context.facts.call.as_deref() };
         batch.push(decided(context.delivery, arrival, prepared.answered.take().unwrap_or(prepared.commit)), staged);
+        *context.live = prepared.after;
         return Ok(Step::Staged);
     }
     if output.is_some_and(|output| output.end == End::Done) {

@@ -9,7 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use sprag_core::{
     ids::{EventId, EventType, MessageId, SessionId},
-    machine::{Answer, Arrival, Difference, EventOwner, Ownership},
+    machine::{self, Answer, Arrival, Difference, EventOwner, Ownership},
     message::{MessageType, Origin},
     outcome::Outcome,
     session_state::Block,
@@ -160,13 +160,16 @@ pub(crate) async fn identify(
     }
 }
 
-/// The leading messages that are new to the store and share no id with each other or with a message in flight.
-pub(crate) async fn identify_new(
+/// The leading messages that are new to the store or have only been parked, and share no id with each other or with a
+/// message in flight.
+pub(crate) async fn identify_ordinary(
     config: &EndpointConfig,
     reservations: &Arc<Reservations>,
     arrivals: &[&Arrival],
 ) -> Result<Vec<Identified>, Error> {
-    let undecoded = |arrival: &&Arrival| (arrival.wire_id != arrival.message_id).then(|| arrival.undecoded()).flatten();
+    // A parked message has its own row, so its transport id cannot stand for another.
+    let may_be_known = |arrival: &Arrival| arrival.origin == Origin::Main && arrival.wire_id != arrival.message_id;
+    let undecoded = |arrival: &&Arrival| may_be_known(arrival).then(|| arrival.undecoded()).flatten();
     let undecoded: Vec<_> = arrivals.iter().map(undecoded).collect();
     let (mut taken, mut asked, mut candidates) = (HashSet::with_capacity(arrivals.len()), vec![], vec![]);
     for (&arrival, undecoded) in arrivals.iter().zip(&undecoded) {
@@ -177,16 +180,21 @@ pub(crate) async fn identify_new(
         }
         let Some(reservation) = reservations.try_reserve(arrival) else { break };
         taken.extend(ids);
+        let first = asked.len();
         asked.extend([arrival].into_iter().chain(undecoded).map(|arrival| (arrival, arrival.decision_id())));
-        candidates.push((arrival, reservation, asked.len()));
+        candidates.push((arrival, reservation, first..asked.len()));
     }
     let questions = asked.iter().map(|(arrival, id)| question(config, arrival, id.as_ref())).collect();
     let answers = config.store.check_all(questions).await?;
-    let unknown = answers.iter().take_while(|answer| **answer == Answer::default()).count();
-    let new = candidates.into_iter().take_while(|(.., asked)| *asked <= unknown).map(|(arrival, reservation, _)| {
-        Identified { arrival: arrival.clone(), answer: Answer::default(), _reservation: Some(reservation) }
+    let is_ordinary = |arrival: &Arrival, answer: &Answer| match arrival.origin {
+        Origin::Main => *answer == Answer::default(),
+        Origin::Parked => machine::has_only_waited(arrival, answer) && !reuse::is_suspected(config, arrival, answer),
+    };
+    let identified = candidates.into_iter().map_while(|(arrival, reservation, asked)| {
+        let answers = answers.get(asked).filter(|answers| answers.iter().all(|it| is_ordinary(arrival, it)))?;
+        Some(Identified { arrival: arrival.clone(), answer: answers[0].clone(), _reservation: Some(reservation) })
     });
-    Ok(new.collect())
+    Ok(identified.collect())
 }
 
 /// A message keeps its suffix when the first owner of its id has been purged since.

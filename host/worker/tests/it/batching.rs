@@ -34,6 +34,8 @@ mod transports {
     on_every_bench! {
         a_failure_commits_its_predecessors_and_parks_its_successors
         an_external_call_waits_for_the_commit_of_its_predecessor
+        a_drain_keeps_its_order_and_stops_at_a_message_that_blocks_again
+        a_conflict_repeats_a_drained_batch_without_losing_an_update
     }
 }
 
@@ -154,6 +156,74 @@ async fn a_conflict_repeats_the_batch_without_losing_an_update(bench: Bench) {
     world.until_idle().await;
     assert_eq!(log(&world).await, format!("!{}", names(count).concat()));
     assert_eq!((world.count(|it| &it.received), world.count(|it| &it.completed)), (count as u64, count as u64));
+    world.end().await;
+}
+
+/// Parks `E1` and its successors behind `E0`.
+async fn park_behind_first(world: &World, events: &[String]) {
+    start(world, events).await;
+    world.until_outcome(events.last().expect("there are events"), Outcome::Deferred).await;
+    world.until_idle_but_blocked("s").await;
+}
+
+async fn a_drain_keeps_its_order_and_stops_at_a_message_that_blocks_again(bench: Bench) {
+    let speculative = Arc::new(AtomicUsize::new(0));
+    let (counted, is_fixed) = (Arc::clone(&speculative), Arc::new(AtomicBool::new(false)));
+    let fixed = Arc::clone(&is_fixed);
+    let world = World::build(bench, setup(), move |input, number| {
+        counted.fetch_add(input.is_speculative().into(), SeqCst);
+        let is_fixed = fixed.load(SeqCst);
+        async move {
+            match (input.event_id.as_str(), number) {
+                ("E0", 1) => (fails("no"), UnitOfWork::default()),
+                ("E13", _) if !is_fixed => (fails("no"), UnitOfWork::default()),
+                _ => (End::Done, append(&input).await),
+            }
+        }
+    })
+    .await;
+    let mut events = names(20);
+    // The copy is parked too, in the same batch as its original.
+    events.insert(6, "E4".into());
+    park_behind_first(&world, &events).await;
+    world.act_and_wait(ActionKind::Resubmit, "E0").await;
+    world.until_outcome("E13", Outcome::Failed).await;
+    world.until_idle_but_blocked("s").await;
+    assert_eq!(log(&world).await, names(13).concat());
+    assert!(!world.script.ended().contains(&"E14".to_owned()));
+    // The blocking message was itself parked, and counts until the drain ends.
+    assert_eq!(world.state("s").await.parked, 7);
+    is_fixed.store(true, SeqCst);
+    world.act_and_wait(ActionKind::Resubmit, "E13").await;
+    world.until_completed(20).await;
+    world.until_idle().await;
+    assert_eq!((log(&world).await, world.count(|it| &it.duplicates)), (names(20).concat(), 1));
+    assert_eq!(speculative.load(SeqCst) > 0, matches!(bench, Bench::Embedded | Bench::PostgresEngine));
+    world.end().await;
+}
+
+async fn a_conflict_repeats_a_drained_batch_without_losing_an_update(bench: Bench) {
+    let store = Arc::new(OnceLock::<Arc<dyn sprag_store::Store>>::new());
+    let shared = Arc::clone(&store);
+    let world = World::build(bench, setup(), move |input, number| {
+        let store = shared.get().filter(|_| input.event_id.as_str() == "E4").cloned();
+        async move {
+            if (input.event_id.as_str(), number) == ("E0", 1) {
+                return (fails("no"), UnitOfWork::default());
+            }
+            if let Some(store) = store {
+                mark_log(&*store).await;
+            }
+            (End::Done, append(&input).await)
+        }
+    })
+    .await;
+    store.get_or_init(|| Arc::clone(&world.store));
+    park_behind_first(&world, &names(12)).await;
+    world.act_and_wait(ActionKind::Resubmit, "E0").await;
+    world.until_completed(12).await;
+    world.until_idle().await;
+    assert_eq!(log(&world).await, format!("!{}", names(12).concat()));
     world.end().await;
 }
 

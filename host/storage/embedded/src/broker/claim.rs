@@ -8,7 +8,9 @@ use sprag_core::{
     ids::{EndpointName, EntityName, SessionId},
     message::{Delivery, LockToken, Origin},
 };
-use sprag_engine::{Claim, CommitError, Committed, Decided, EntitySettings, Error, Fencing, Note, Parked};
+use sprag_engine::{
+    Claim, CommitError, Committed, Decided, EntitySettings, Error, Fencing, Note, Parked, ParkedMessages,
+};
 use sprag_macros::async_trait;
 use sprag_transport::{EntityMonitor as _, MessageReceiver as _, Session as _, SessionChecks as _, Settlement};
 
@@ -108,6 +110,19 @@ impl Fencing for LocalClaim {
 }
 
 #[async_trait]
+impl ParkedMessages for LocalClaim {
+    async fn fetch_parked(&self) -> Result<Parked, Error> {
+        let Held::Session(session) = &self.held else { return Ok(Parked::Empty { certain: true }) };
+        session.receive_parked().await
+    }
+
+    async fn fetch_more_parked(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        let Held::Session(session) = &self.held else { return Ok(Vec::new()) };
+        session.receive_more_parked(limit).await
+    }
+}
+
+#[async_trait]
 impl Claim for LocalClaim {
     fn session(&self) -> Option<&SessionId> {
         self.receiver().scope.session_id()
@@ -139,11 +154,6 @@ impl Claim for LocalClaim {
             Held::Session(session) => session.next_fetch_size(origin).await?,
             Held::Message { unread, .. } => unread.lock().map_or(0, |locked| locked.slot.size.into()),
         })
-    }
-
-    async fn fetch_parked(&self) -> Result<Parked, Error> {
-        let Held::Session(session) = &self.held else { return Ok(Parked::Empty { certain: true }) };
-        session.receive_parked().await
     }
 
     async fn renew(&self) -> Result<Duration, Error> {

@@ -104,6 +104,10 @@ impl WorkerSession {
     pub(super) fn lock(&self) -> LockToken {
         self.0.session().1
     }
+
+    pub(super) async fn receive_more_parked(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        receive(&self.0, Demand::MoreParked(limit), Duration::ZERO).await
+    }
 }
 
 #[async_trait]

@@ -47,9 +47,11 @@ const FETCH: &str = concat!(
 const FETCH_PARKED: &str = concat!(
     "SELECT ",
     delivery_columns!(),
-    ", q.n FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[])) WITH ORDINALITY AS q(lane, max_bytes, n), \
-     LATERAL (SELECT * FROM sprag_message WHERE lane = q.lane AND part = 2 ORDER BY parked_as, seq LIMIT 1) m \
-     WHERE size <= q.max_bytes"
+    ", q.n FROM unnest((SELECT $1::bytea[]), (SELECT $2::bigint[]), (SELECT $3::bigint[])) \
+     WITH ORDINALITY AS q(lane, most, max_bytes, n), \
+     LATERAL (SELECT *, sum(size::int) OVER (ORDER BY parked_as, seq ROWS UNBOUNDED PRECEDING) AS through \
+     FROM sprag_message WHERE lane = q.lane AND part = 2 ORDER BY parked_as, seq LIMIT q.most) m \
+     WHERE through <= q.max_bytes"
 );
 
 /// The most bytes that [`FETCH`] reads from each lane. With a constant limit, the planner may read and sort the whole
@@ -91,9 +93,10 @@ impl Call for Fetch {
     }
 }
 
-/// Reads a lane's oldest parked message. After a group's repair, many sessions do that at once.
+/// Reads a lane's oldest parked messages. After a group's repair, many sessions do that at once.
 pub(super) struct FetchParked {
     pub(super) lane: Lane,
+    pub(super) limit: usize,
     pub(super) max_bytes: i64,
 }
 
@@ -108,7 +111,8 @@ impl Call for FetchParked {
 
     async fn run(lease: &mut Lease, calls: &[Self]) -> Results<Vec<Row>> {
         let calls = Vec::from_iter(calls);
-        let values = [column(&calls, |it| &it.lane.0), column(&calls, |it| it.max_bytes)];
+        let limit = |it: &Self| i64::try_from(it.limit).unwrap_or(i64::MAX);
+        let values = [column(&calls, |it| &it.lane.0), column(&calls, limit), column(&calls, |it| it.max_bytes)];
         split_by_call(lease.connection().rows(FETCH_PARKED, &borrowed(&values)).await?, calls.len())
     }
 }

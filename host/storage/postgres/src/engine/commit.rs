@@ -19,8 +19,8 @@ use sprag_core::{
     workflow,
 };
 use sprag_engine::{
-    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance,
-    Rejection, Written,
+    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, ParkedMessages,
+    Provenance, Rejection, Written,
 };
 use sprag_macros::async_trait;
 use sprag_sql::common::write::{Prepared, message_key};
@@ -146,6 +146,17 @@ impl Fencing for LaneClaim {
 }
 
 #[async_trait]
+impl ParkedMessages for LaneClaim {
+    async fn fetch_parked(&self) -> Result<Parked, Error> {
+        self.lease.fetch_parked().await
+    }
+
+    async fn fetch_more_parked(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        self.lease.fetch_more_parked(limit).await
+    }
+}
+
+#[async_trait]
 impl Claim for LaneClaim {
     fn session(&self) -> Option<&SessionId> {
         self.lease.session.as_ref()
@@ -161,10 +172,6 @@ impl Claim for LaneClaim {
 
     async fn fetch(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
         self.lease.fetch(limit).await
-    }
-
-    async fn fetch_parked(&self) -> Result<Parked, Error> {
-        self.lease.fetch_parked().await
     }
 
     async fn next_fetch_size(&self, origin: sprag_core::message::Origin) -> Result<u64, Error> {

@@ -220,6 +220,25 @@ impl Lease {
         Ok(oldest.map_or(Parked::Empty { certain: true }, Parked::Copy))
     }
 
+    /// The parked messages after the unsettled one. None after an expired lease, which one of them may have caused.
+    pub(super) async fn fetch_more_parked(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        let first = self.held()?.unsettled.iter().find(|it| it.origin == Origin::Parked).map(|it| it.sequence);
+        let Some(first) = first.filter(|first| first.0 > self.single_until) else { return Ok(Vec::new()) };
+        let rows = self.rows(Origin::Parked, limit.saturating_add(1), SMALL_FETCH.cast_signed()).await;
+        let mut rows = rows.map_err(transport_error)?;
+        rows.sort_by_key(|row| (row.get::<_, Option<i64>>(3), row.get::<_, i64>(0)));
+        // A message that must be disposed of ends the batch. The next `fetch_parked` then finds it.
+        let deliverable = |row: &Row| match self.delivery(Origin::Parked, row) {
+            Ok((delivery, None)) => Some(delivery),
+            Ok((_, Some(_))) | Err(_) => None,
+        };
+        let more = Vec::from_iter(
+            rows.iter().skip_while(|row| row.get::<_, i64>(0) != first.0).skip(1).map_while(deliverable),
+        );
+        self.held()?.unsettled.extend_from_slice(&more);
+        Ok(more)
+    }
+
     /// The most bytes that the next [`Self::fetch`] or [`Self::fetch_parked`] reads.
     pub(super) async fn next_fetch_size(&self, origin: Origin) -> Result<u64, Error> {
         let (inner, lane) = (&self.queues.0, self.lane.clone());
@@ -273,7 +292,8 @@ impl Lease {
     async fn rows(&self, origin: Origin, limit: usize, max_bytes: i64) -> Result<Vec<Row>, sprag_store::Error> {
         let lane = self.lane.clone();
         if origin == Origin::Parked {
-            return FetchParked { lane, max_bytes }.submit(&self.queues.0.parked_fetches, &self.queues.0.pool).await;
+            let fetch = FetchParked { lane, limit, max_bytes };
+            return fetch.submit(&self.queues.0.parked_fetches, &self.queues.0.pool).await;
         }
         let limit = if self.held.lock().last_fetched < self.single_until { 1 } else { limit };
         Fetch { lane, head: self.head(), limit, max_bytes }.submit(&self.queues.0.fetches, &self.queues.0.pool).await

@@ -8,7 +8,8 @@ use sprag_core::{
     message::{Delivery, Origin},
 };
 use sprag_engine::{
-    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, Provenance,
+    Claim, CommitError, Committed, Decided, Engine, EntitySettings, Error, Fencing, Note, Parked, ParkedMessages,
+    Provenance,
 };
 use sprag_macros::async_trait;
 use sprag_testkit::faulty_store::{Call, Interceptor};
@@ -69,6 +70,17 @@ impl Fencing for FaultyClaim {
 }
 
 #[async_trait]
+impl ParkedMessages for FaultyClaim {
+    async fn fetch_parked(&self) -> Result<Parked, Error> {
+        self.inner.fetch_parked().await
+    }
+
+    async fn fetch_more_parked(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
+        self.inner.fetch_more_parked(limit).await
+    }
+}
+
+#[async_trait]
 impl Claim for FaultyClaim {
     fn session(&self) -> Option<&SessionId> {
         self.inner.session()
@@ -84,10 +96,6 @@ impl Claim for FaultyClaim {
 
     async fn fetch(&self, limit: usize) -> Result<Vec<Delivery>, Error> {
         self.inner.fetch(limit).await
-    }
-
-    async fn fetch_parked(&self) -> Result<Parked, Error> {
-        self.inner.fetch_parked().await
     }
 
     async fn next_fetch_size(&self, origin: Origin) -> Result<u64, Error> {
