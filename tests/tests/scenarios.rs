@@ -40,9 +40,7 @@ fn run(config: &str, scenarios: &[String]) -> (Ended, Place) {
 }
 
 fn sample(name: &str, options: &[&str]) -> Ended {
-    // See `build_test_shop` in tests/scripts/build.sh.
-    let parent = if name == "shop" { "../.work" } else { "../samples" };
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(parent).join(name);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../samples").join(name);
     let mut command = Place::of(&directory).command(&[&["test", "--no-build"], options].concat());
     let config = fs::read_to_string(directory.join("sprag.toml")).expect("a configuration");
     for handler in config.lines().filter_map(|line| line.strip_prefix("[handler.")?.strip_suffix(']')) {

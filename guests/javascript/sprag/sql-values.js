@@ -57,3 +57,14 @@ function fromScalar({ tag, val }) {
 
 /** @type {(value: Variant) => any} */
 export const fromTyped = ({ tag, val }) => (tag === "array" ? val.map(fromScalar) : fromScalar(val));
+
+/** @type {Record<string, (element: any) => unknown>} The other cases of a JSON column need no conversion. */
+const FROM_JSON = { timestamp: (micros) => new Date(Math.floor(micros / 1000)), json: parseJson };
+
+/** @type {(column: Variant) => unknown[]} */
+export function fromColumn({ tag, val }) {
+  if (tag === "typed") return val.map(fromTyped);
+  const elements = JSON.parse(val[1]);
+  const convert = FROM_JSON[val[0]];
+  return convert ? elements.map((/** @type {unknown} */ it) => (it === null ? null : convert(it))) : elements;
+}

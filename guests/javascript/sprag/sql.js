@@ -12,20 +12,24 @@ import * as check from './arguments.js';
 import { JsonNumber } from './exact-json.js';
 import { answered, failed } from './index.js';
 import { currentSqlScope } from './sql-scope.js';
-import { Json, fromTyped, toTyped } from './sql-values.js';
+import { Json, fromColumn, toTyped } from './sql-values.js';
 
 // The granted store of this name. Its values are the same on the embedded engine and on PostgreSQL.
 export function database(name, ...extra) {
   check.noMoreArguments('sql.database(name)', extra);
   const run = (...call) => {
-    const { columns, rows, affected } = runTyped(name, ...call);
-    return { columns, rows: toObjects(columns, rows, fromTyped), affected: Number(affected) };
+    const { names, values, rowCount, affected } = runTyped(name, ...call);
+    return { columns: names, rows: toObjects(names, values.map(fromColumn), rowCount), affected: Number(affected) };
+  };
+  const arrays = (...call) => {
+    const { names, values, rowCount } = runTyped(name, ...call);
+    return fillRows(createRows(rowCount, () => []), [...names.keys()], values.map(fromColumn));
   };
   return {
     run,
     query: (...call) => run(...call).rows,
     one: (...call) => run(...call).rows[0],
-    arrays: (...call) => runTyped(name, ...call).rows.map((row) => row.map(fromTyped)),
+    arrays,
     execute: (...call) => Number(runTyped(name, ...call).affected),
   };
 }
@@ -45,9 +49,28 @@ function callHost(hostFunction, call) {
   return answered('sql', () => driver.queryNow(call[1], () => hostFunction(...call)));
 }
 
-/** @type {(columns: string[], rows: any[][], convert: (value: any) => unknown) => Record<string, unknown>[]} */
-function toObjects(columns, rows, convert) {
-  const objects = rows.map((row) => Object.fromEntries(row.map((value, i) => [columns[i], convert(value)])));
+/** @type {(count: number, create: () => any) => any[]} */
+function createRows(count, create) {
+  const rows = [];
+  while (rows.length < count) rows.push(create());
+  return rows;
+}
+
+/** @type {(rows: any[], keys: (string | number)[], values: unknown[][]) => any[]} `values` has a list for each key. */
+function fillRows(rows, keys, values) {
+  const count = rows.length;
+  keys.forEach((key, column) => {
+    const cells = values[column];
+    for (let index = 0; index < count; index++) rows[index][key] = cells[index];
+  });
+  return rows;
+}
+
+/** @type {(columns: string[], values: unknown[][], count: number) => Record<string, unknown>[]} */
+function toObjects(columns, values, count) {
+  // Assigning to `__proto__` sets the prototype, unless the object has a property of that name.
+  const create = columns.includes('__proto__') ? () => Object.fromEntries(columns.map((name) => [name])) : () => ({});
+  const objects = fillRows(createRows(count, create), columns, values);
   if (objects.length > 0 && Object.keys(objects[0]).length < columns.length) {
     for (const name of new Set(columns.filter((name, i) => columns.indexOf(name) < i))) {
       const property = ambiguousProperty(name);
@@ -78,7 +101,7 @@ function runTyped(name, statement, parameters = [], ...extra) {
   const values = Array.from(parameters, (value, index) => toTyped(`parameters[${index}]`, value));
   const call = [check.toText('database', name), check.toText('statement', statement), values];
   try {
-    return callHost(sql.queryTyped, call);
+    return callHost(sql.queryColumns, call);
   } catch (error) {
     if (error.cause?.tag !== 'failed') throw error;
     throw Object.assign(error, { code: error.cause.val.code, constraint: error.cause.val.constraint });
@@ -89,7 +112,7 @@ function runTyped(name, statement, parameters = [], ...extra) {
 export function query(database, statement, parameters = [], ...extra) {
   check.noMoreArguments('sql.query(database, statement, parameters)', extra);
   const { columns, rows } = callHost(sql.query, toArguments(database, statement, parameters));
-  return toObjects(columns, rows, fromValue);
+  return toObjects(columns, columns.map((_, index) => rows.map((row) => fromValue(row[index]))), rows.length);
 }
 
 // Returns the number of affected rows.

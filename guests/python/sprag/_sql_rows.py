@@ -1,6 +1,6 @@
 """Turns a result's rows into dictionaries."""
 
-from collections.abc import Callable, ItemsView, Iterator, ValuesView
+from collections.abc import ItemsView, Iterable, Iterator, ValuesView
 from typing import Any
 
 from . import failed
@@ -42,9 +42,9 @@ class _AmbiguousRow(dict[str, Any]):
         return ValuesView(self)
 
 
-def to_dictionaries(result: Any, convert: Callable[[Any], Any]) -> list[dict[str, Any]]:
-    columns = result.columns
-    rows = [dict(zip(columns, map(convert, row), strict=False)) for row in result.rows]
+def to_dictionaries(columns: list[str], values: Iterable[Iterable[Any]]) -> list[dict[str, Any]]:
+    # A keyword argument would make each call of `zip` much slower.
+    rows = [dict(zip(columns, row)) for row in values]  # noqa: B905
     if not rows or len(rows[0]) == len(columns):
         return rows
     ambiguous = {name: _Ambiguous() for name in columns if columns.count(name) > 1}

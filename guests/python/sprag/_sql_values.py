@@ -1,5 +1,7 @@
 """Converts between Python values and the values of typed SQL statements."""
 
+import json
+from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -82,3 +84,26 @@ def from_typed(value: Any) -> Any:
     if isinstance(value, sql.TypedValue_Array):
         return [_from_scalar(element) for element in value.value]
     return _from_scalar(value.value)
+
+
+_FROM_JSON: dict[Any, Callable[[Any], object]] = {
+    sql.JsonCase.DECIMAL: Decimal,
+    sql.JsonCase.TIMESTAMP: lambda micros: _EPOCH + micros * _MICROSECOND,
+    sql.JsonCase.UUID: UUID,
+    sql.JsonCase.JSON: loads,
+    sql.JsonCase.DATE: date.fromisoformat,
+}
+
+
+def _from_column(column: Any) -> list[Any]:
+    if isinstance(column, sql.ColumnValues_Typed):
+        return list(map(from_typed, column.value))
+    case, text = column.value
+    elements: list[Any] = json.loads(text)
+    convert = _FROM_JSON.get(case)
+    return [None if element is None else convert(element) for element in elements] if convert else elements
+
+
+def to_tuples(result: Any) -> list[tuple[Any, ...]]:
+    """The rows of a result of `query-columns`."""
+    return list(zip(*map(_from_column, result.values), strict=True)) if result.values else [()] * result.row_count

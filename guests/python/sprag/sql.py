@@ -24,7 +24,7 @@ from . import _arguments as _check
 from ._net import traffic
 from ._sql_rows import to_dictionaries as _to_dictionaries
 from ._sql_values import Json as Json
-from ._sql_values import from_typed, to_typed
+from ._sql_values import to_tuples, to_typed
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
@@ -79,11 +79,12 @@ class Database:
 
     def query(self, statement: str, parameters: Iterable[Any] = ()) -> list[dict[str, Any]]:
         """Returns a dictionary for each row. Reading a name that several columns have fails as `sql-column`."""
-        return _to_dictionaries(self._run(statement, parameters), from_typed)
+        result = self._run(statement, parameters)
+        return _to_dictionaries(result.names, to_tuples(result))
 
     def tuples(self, statement: str, parameters: Iterable[Any] = ()) -> list[tuple[Any, ...]]:
         """Returns each row's values by position, so that columns can have the same name."""
-        return [tuple(map(from_typed, row)) for row in self._run(statement, parameters).rows]
+        return to_tuples(self._run(statement, parameters))
 
     def one(self, statement: str, parameters: Iterable[Any] = ()) -> Optional[dict[str, Any]]:
         """Returns the first row, if there is one."""
@@ -93,8 +94,8 @@ class Database:
         """Returns the number of affected rows."""
         return self._run(statement, parameters).affected
 
-    def _run(self, statement: str, parameters: Iterable[Any]) -> sql.TypedRows:
-        return _call(sql.query_typed, *_to_arguments(self.name, statement, parameters, to_typed))
+    def _run(self, statement: str, parameters: Iterable[Any]) -> sql.TypedColumns:
+        return _call(sql.query_columns, *_to_arguments(self.name, statement, parameters, to_typed))
 
 
 def database(name: str) -> Database:
@@ -107,7 +108,7 @@ def query(database: str, statement: str, parameters: list[Any] = []) -> list[dic
 
     There are no arrays, and dates and JSON are returned as text. Prefer `database`."""
     found = _call(sql.query, *_to_arguments(database, statement, parameters, _to_value))
-    return _to_dictionaries(found, _from_value)
+    return _to_dictionaries(found.columns, (map(_from_value, row) for row in found.rows))
 
 
 def execute(database: str, statement: str, parameters: list[Any] = []) -> int:

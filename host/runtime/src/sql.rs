@@ -2,6 +2,7 @@
 //!
 //! Nothing is carried out here; what a statement may be is for the database that carries it out to say (P37).
 
+mod columns;
 mod draws;
 mod drivers;
 
@@ -100,6 +101,17 @@ impl Host for RunState {
             let rows = rows.into_iter().map(|row| row.into_iter().map(to_typed).collect()).collect();
             sql::TypedRows { columns, rows, affected }
         }))
+    }
+
+    async fn query_columns(
+        &mut self,
+        database: String,
+        statement: String,
+        parameters: Vec<TypedValue>,
+    ) -> Answer<sql::TypedColumns> {
+        let parameters = parameters.into_iter().map(from_typed).collect();
+        let result = self.execute_outside_levels(&database, statement, parameters, Mode::Typed).await?;
+        Ok(result.map_err(to_guest_error).map(|rows| columns::transpose(rows, to_typed)))
     }
 
     async fn query_text(

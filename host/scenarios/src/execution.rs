@@ -38,15 +38,15 @@ pub(crate) fn execute(
     let clock = VirtualClock::stopped(scenario.start()?, 0);
     let _injected = clock.clone().inject();
     let directory = tempfile::Builder::new().prefix("sprag-test-").tempdir().map_err(Problem::error)?;
-    let options = Options { simulated: true, emulate: project.tier(), ..Options::new(directory.path()) };
-    let broker = Engine::open(options).map_err(Problem::error)?;
+    // With a runtime of its own, no task outlives the execution.
+    let runtime = clock.runtime().build().map_err(Problem::error)?;
+    let options = Options { simulated: true, inline: true, emulate: project.tier(), ..Options::new(directory.path()) };
+    let broker = runtime.block_on(async { Engine::open(options) }).map_err(Problem::error)?;
     let stubs = scenario.http.iter().map(|stub| stub.get_ref().clone()).collect();
     let http = FakeServer { stubs, ..Default::default() };
     let stubs = scenario.services.iter().map(|stub| stub.get_ref().clone()).collect();
     let services = FakeServices { stubs, unmatched: None };
     let journal = Journal { start: sprag_clock::now(), http, services, ..Default::default() };
-    // With a runtime of its own, no task outlives the execution.
-    let runtime = clock.runtime().build().map_err(Problem::error)?;
     let postgres = runtime.block_on(project.postgres()).map_err(Problem::error)?.map(Postgres::new);
     let serials = Some(Serials::new(&broker));
     let probe = Arc::new(Probe { schedule, journal: journal.into(), crashed: Default::default(), postgres, serials });
@@ -160,7 +160,8 @@ async fn destination(simulator: &Simulator<'_>, scenario: &Scenario, input: &Inp
     }
     let mut sources = simulator.endpoints.iter().filter_map(|endpoint| endpoint.source.as_str().split('/').next());
     let only = sources.next().filter(|first| sources.all(|source| source == *first));
-    only.map(str::to_owned).ok_or_else(|| Problem::error(format!("`send` needs `to`, one of: {}", known.join(", "))))
+    only.map(str::to_owned)
+        .ok_or_else(|| Problem::error(format!("the message needs `to`, one of: {}", known.join(", "))))
 }
 
 async fn send(simulator: &Simulator<'_>, verb: &str, outgoing: Outgoing) -> Result<(), Problem> {

@@ -99,7 +99,7 @@ class Project:
         self.is_python = self.settings["language"] == "python"
         self.is_ci = is_ci
         self.has_jobs = any(suite.glob("jobs.*"))
-        # With HTTP, the build would have to prepare another interpreter, for which CI has no time.
+        # CI runs the jobs only on PostgreSQL, and without their requests.
         self.jobs_send_requests = self.has_jobs and not is_ci
         self.has_http = self.settings.get("http") or self.jobs_send_requests
         inherited = {name: os.environ[name] for name in ("SPRAG_SEED", "SPRAG_SOAK") if name in os.environ}

@@ -78,6 +78,12 @@ export function queryTyped(/** @type {SqlArguments} */ ...call) {
   return callStub(call, fromTyped, (name, value) => toTyped(name, value, toInputJson));
 }
 
+export function queryColumns(/** @type {SqlArguments} */ ...call) {
+  const { columns, rows, affected } = queryTyped(...call);
+  const values = columns.map((_, index) => ({ tag: "typed", val: rows.map((row) => row[index]) }));
+  return { names: columns, values, rowCount: rows.length, affected };
+}
+
 /** @type {(run: Run) => string} */
 function requireDatabase(run) {
   return run.options.database ?? run.failTest(textError("refused", "pg needs the test host's `database` option"));

@@ -175,3 +175,9 @@ def query_typed(database: str, text: str, parameters: list[sql.TypedValue]) -> s
     columns = list(rows[0]) if rows else []
     with current().calling_stub():
         return sql.TypedRows(columns, [[to_typed(name, row[name]) for name in columns] for row in rows], len(rows))
+
+
+def query_columns(database: str, text: str, parameters: list[sql.TypedValue]) -> sql.TypedColumns:
+    result = query_typed(database, text, parameters)
+    values = [sql.ColumnValues_Typed([row[index] for row in result.rows]) for index in range(len(result.columns))]
+    return sql.TypedColumns(result.columns, values, len(result.rows), result.affected)

@@ -208,14 +208,15 @@ fn scan_floor(connection: &Connection, filter: &EventFilter, cursor: Option<i64>
     Ok(floor.map(Timestamp))
 }
 
-pub(crate) fn find_events(connection: &Connection, id: &str) -> Read<Vec<EventRow>> {
+/// With `limit` events or more, the result may be incomplete.
+pub(crate) fn find_events(connection: &Connection, id: &str, limit: usize) -> Read<Vec<EventRow>> {
     let (mut found, all) = (Vec::new(), &EventFilter::default());
     for (endpoint, name) in endpoints(connection)? {
         let query = ("e.hash = ?1 AND e.endpoint = ?2 AND e.event_id = ?3", (id_hash(&name, id), endpoint, id));
-        each_event(connection, query, all, usize::MAX, |row| found.push(row))?;
+        each_event(connection, query, all, limit, |row| found.push(row))?;
     }
     for clause in ["e.message_id = ?1", "e.source_id = ?1"] {
-        each_event(connection, (clause, [id]), all, usize::MAX, |row| found.push(row))?;
+        each_event(connection, (clause, [id]), all, limit, |row| found.push(row))?;
     }
     found.sort_by_key(|row| row.ordinal);
     found.dedup_by_key(|row| row.ordinal);

@@ -29,7 +29,7 @@ pub struct Options {
     pub queue: usize,
     /// Pages in the write-ahead log after which the writer moves them into the file. Default 8,192 (32 MiB).
     pub checkpoint_pages: u32,
-    /// Connections that are kept for reading. Default 4.
+    /// Connections that are kept for short reads, and as many for handlers' SQL. Default 4.
     pub readers: usize,
     /// How long a connection waits for a lock on the file that somebody else holds (a backup, a person with a shell). Default 5 s.
     pub busy_timeout: Duration,

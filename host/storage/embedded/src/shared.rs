@@ -3,7 +3,7 @@
 use std::{collections::HashMap, ops::Deref, path::PathBuf, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::{Connection, OpenFlags, config::DbConfig};
 use sprag_clock::Instant;
 use sprag_core::ids::EndpointName;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -21,6 +21,8 @@ use crate::{
 
 /// Each query's snapshot can occupy a connection and a blocking thread, also after the query has been cancelled.
 const MAX_SNAPSHOTS: usize = 64;
+/// Further reads on blocking threads wait, because opening a connection costs far more than a usual read.
+const MAX_LONG_READS: usize = 8;
 
 /// [`Memory`], and what a command must not use because it already runs in the writer.
 pub(crate) struct Shared {
@@ -34,6 +36,7 @@ pub(crate) struct Shared {
     pub(crate) snapshots: Arc<Semaphore>,
     pub(crate) sql_clock: Clock,
     readers: Mutex<Vec<Connection>>,
+    long_reads: Arc<Semaphore>,
     next_tick: Mutex<Option<Instant>>,
     next_tick_changed: Notify,
 }
@@ -50,7 +53,21 @@ impl Shared {
     pub(crate) fn new(memory: Memory, file: PathBuf, wal: Wal) -> Self {
         let (queue, snapshots) = (Queue::new(memory.options.queue.max(1)), Arc::new(Semaphore::new(MAX_SNAPSHOTS)));
         let (stats, endpoints, sql_clock, readers, next_tick, next_tick_changed) = Default::default();
-        Self { memory, file, wal, queue, stats, endpoints, snapshots, sql_clock, readers, next_tick, next_tick_changed }
+        let long_reads = Arc::new(Semaphore::new(MAX_LONG_READS));
+        Self {
+            memory,
+            file,
+            wal,
+            queue,
+            stats,
+            endpoints,
+            snapshots,
+            sql_clock,
+            readers,
+            long_reads,
+            next_tick,
+            next_tick_changed,
+        }
     }
 
     /// Gives the index the current time and runs `work`. Then plans the next tick and queues the index's maintenance.
@@ -168,8 +185,14 @@ impl Shared {
             tokio::task::yield_now().await;
             return self.read(work);
         }
+        let permit = Arc::clone(&self.long_reads).acquire_owned().await.expect("the semaphore is never closed");
         let shared = Arc::clone(self);
-        tokio::task::spawn_blocking(move || shared.read(work))
+        // The read continues if its caller is cancelled, and so keeps the permit.
+        let read = move || {
+            let _permit = permit;
+            shared.read(work)
+        };
+        tokio::task::spawn_blocking(read)
             .await
             .unwrap_or_else(|error| Err(ReadFailure::Broken(format!("a read has panicked: {error}"))))
     }
@@ -178,18 +201,23 @@ impl Shared {
         Snapshot { shared: self, connection: None }
     }
 
-    pub(crate) fn take_reader(&self) -> Result<Connection, ReadFailure> {
+    fn take_reader(&self) -> Result<Connection, ReadFailure> {
         let pooled = self.readers.lock().pop();
-        pooled.map_or_else(|| self.open_reader(), Ok)
+        if let Some(connection) = pooled {
+            return Ok(connection);
+        }
+        let connection = self.open_reader()?;
+        // SQLite would prepare most statements again for each value, in case that value matches a partial index. The
+        // host's statements repeat the conditions of the indexes that they need.
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+        Ok(connection)
     }
 
     /// Ends the connection's read transaction, if it has one, and keeps it if the pool has room.
-    pub(crate) fn return_reader(&self, connection: Connection) {
-        // If the commit fails, closing the connection ends the transaction.
-        let commit = || connection.prepare_cached("COMMIT").and_then(|mut commit| commit.execute([]));
-        if (connection.is_autocommit() || commit().is_ok())
+    fn return_reader(&self, connection: Connection) {
+        if end_read(&connection)
             && let mut readers = self.readers.lock()
-            && readers.len() < self.options.readers.max(1)
+            && readers.len() < self.options.readers + MAX_LONG_READS
         {
             readers.push(connection);
         }
@@ -198,7 +226,7 @@ impl Shared {
     pub(crate) fn open_reader(&self) -> Result<Connection, ReadFailure> {
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = Connection::open_with_flags(&self.file, flags)?;
-        connection.set_prepared_statement_cache_capacity(64);
+        connection.set_prepared_statement_cache_capacity(128);
         connection.busy_timeout(self.options.busy_timeout)?;
         connection.execute_batch("PRAGMA cache_size = -2048; PRAGMA mmap_size = 0; PRAGMA query_only = true")?;
         Ok(connection)
@@ -207,6 +235,11 @@ impl Shared {
     pub(crate) fn drop_readers(&self) {
         self.readers.lock().clear();
     }
+}
+
+/// Ends the connection's read transaction, if it has one. If that fails, closing the connection ends it.
+pub(crate) fn end_read(connection: &Connection) -> bool {
+    connection.is_autocommit() || connection.prepare_cached("COMMIT").and_then(|mut it| it.execute([])).is_ok()
 }
 
 /// One read transaction for a batch of lookups, begun at the first that needs the file. Each transaction takes a file

@@ -185,7 +185,7 @@ impl Records for Engine {
     }
 
     async fn snapshot(&self, endpoint: &EndpointName, deadline: Instant) -> Result<Option<Box<dyn Snapshot>>, Error> {
-        crate::sql::snapshot::ReadSnapshot::open(&self.shared, endpoint, deadline).await
+        crate::sql::snapshot::ReadSnapshot::open(&self.inner.transactions.readers, endpoint, deadline).await
     }
 
     fn leases(&self) -> Option<&dyn Leases> {
@@ -351,7 +351,14 @@ implement! { Events(shared)
         let list = if filter.uses_group_index() { failures::group_events } else { listings::events };
         shared.read_long(move |db| list(db, &filter, &page)).await
     };
-    find_events(id: &str) -> Vec<EventRow> = shared.read_long(move |db| listings::find_events(db, &id)).await;
+    find_events(id: &str) -> Vec<EventRow> = {
+        // Nearly every id has one event per endpoint, but a sender can use it in any number of sessions.
+        const FEW: usize = 16;
+        match shared.read(|db| listings::find_events(db, &id, FEW))? {
+            found if found.len() < FEW => return Ok(found),
+            _ => shared.read_long(move |db| listings::find_events(db, &id, usize::MAX)).await,
+        }
+    };
     history(endpoint: &EndpointName, event_id: &EventId) -> Vec<HistoryLine> =
         shared.read(|db| listings::history(db, &endpoint, &event_id));
     kept_message(endpoint: &EndpointName, event_id: &EventId) -> Option<Message> =

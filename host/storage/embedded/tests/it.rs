@@ -16,6 +16,7 @@ mod idle;
 mod inline;
 mod sql_access;
 mod sql_conformance;
+mod sql_plans;
 mod store_conformance;
 mod transport_conformance;
 mod watermark;

@@ -121,7 +121,7 @@ _add_variant(_state, "StateError", "Invalid", empty="Unavailable")
 _sql = _add_interface(
     "sql",
     "_sql",
-    "query execute query_typed query_text connect query_driver query_in_transaction roll_back_to",
+    "query execute query_typed query_columns query_text connect query_driver query_in_transaction roll_back_to",
     Server="settings catalog",
     Catalog="version default_schema hstore has_deferrable_constraints immediate_constraints setters setting_names",
     Address="host port database",
@@ -132,9 +132,13 @@ _sql = _add_interface(
     TextError="error fields",
     Rows="columns rows",
     TypedRows="columns rows affected",
+    TypedColumns="names values row_count affected",
     Failure="code constraint text",
 )
 _add_variant(_sql, "Scalar", "Boolean Integer Float Text Bytes Decimal Timestamp Uuid Json Date", empty="Null")
+JsonCase = Enum("JsonCase", "PLAIN DECIMAL TIMESTAMP UUID JSON DATE", start=0)
+_sql.JsonCase = JsonCase
+_add_variant(_sql, "ColumnValues", "Json Typed")
 _add_variant(_sql, "DriverValue", "Text Binary", empty="Null")
 _add_variant(_sql, "TypedValue", "Scalar Array")
 _add_variant(_sql, "Value", "Boolean Integer Float Text Bytes Decimal Timestamp Uuid Json", empty="Null")

@@ -69,7 +69,7 @@ fn remove(connection: &Connection, event: i64) -> rusqlite::Result<()> {
 
 fn add(connection: &Connection, event: i64) -> rusqlite::Result<()> {
     let current = "SELECT e.endpoint, e.outcome, p.name, e.event_type, e.session, e.error_kind, e.error_text \
-         FROM event e JOIN endpoint p ON p.id = e.endpoint WHERE e.id = ?1 AND e.outcome IN (2, 5, 6, 7)";
+         FROM event e JOIN endpoint p ON p.id = e.endpoint WHERE e.id = +?1 AND e.outcome IN (2, 5, 6, 7)";
     let Some(entry) = connection.prepare_cached(current)?.query_row([event], classify).optional()? else {
         return Ok(());
     };

@@ -30,8 +30,10 @@ pub(crate) enum Demand {
     Next,
     /// A worker's batch from a session.
     Prefetch(usize),
-    /// A session's oldest parked message. A drain takes one at a time.
+    /// A session's oldest parked message.
     Parked,
+    /// The parked messages that follow it, for a batch.
+    MoreParked(usize),
     /// Up to this many, each of which counts as delivered.
     Credit(usize),
     /// The same for a worker, which takes callers' messages first.
@@ -181,7 +183,7 @@ impl Index {
     pub(crate) fn lock_next(&mut self, scope: &Scope, demand: Demand) -> Result<Vec<Locked>, Error> {
         let (max, mut bytes_left, counted) = match demand {
             Demand::Next | Demand::Parked => (1, u64::MAX, Counted::Oldest),
-            Demand::Prefetch(max) => (max, PREFETCH_BYTES, Counted::Oldest),
+            Demand::Prefetch(max) | Demand::MoreParked(max) => (max, PREFETCH_BYTES, Counted::Oldest),
             Demand::Credit(max) | Demand::Claims(max, _) => (max.max(1), PAGE_BYTES as u64, Counted::All),
         };
         let mut room = u64::MAX;
@@ -195,6 +197,7 @@ impl Index {
                     return Err(Error::Refused(format!("a parked message of session {id} is still unsettled")));
                 }
                 Demand::Parked => {}
+                Demand::MoreParked(_) => room = PREFETCH_BYTES,
                 _ => holder.counted = counted,
             }
         }
@@ -206,7 +209,7 @@ impl Index {
                     self.pop_message(scope.at, selection).map(|slot| (Place::waiting(scope.at.part), slot))
                 }
                 (None, _) => self.queue(scope.at).available.pop_first().map(|it| (Place::waiting(scope.at.part), it.1)),
-                (_, Demand::Parked) => {
+                (_, Demand::Parked | Demand::MoreParked(_)) => {
                     self.held(scope)?.parked.pop_front_if(|it| fits(&it.1)).map(|it| (Place::Parked(it.0), it.1))
                 }
                 _ => self.held(scope)?.active.pop_front_if(|it| fits(it)).map(|slot| (Place::Active, slot)),

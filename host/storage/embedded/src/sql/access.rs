@@ -1,6 +1,6 @@
 //! Finds the tables of a handler's statement, and whether it only draws a value, from the reports of SQLite's authorizer.
 //!
-//! The authorizer reports only while a statement is prepared, so handlers' statements must not come from a cache.
+//! The authorizer reports only while a statement is prepared, so a cached plan keeps the reports for its statement.
 
 use std::cell::RefCell;
 
@@ -27,8 +27,8 @@ const DRAWING_FUNCTIONS: [&str; 12] = [
 /// SQLite's functions whose results depend on the connection's earlier writes.
 const STATE_FUNCTIONS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
 
-#[derive(Default)]
-struct Access {
+#[derive(Clone, Default)]
+pub(super) struct Access {
     /// The names are in lower case, because SQLite ignores their case. They include views, CTEs and table functions.
     read: Vec<String>,
     written: Vec<String>,
@@ -79,6 +79,16 @@ fn add(names: &mut Vec<String>, name: &str) {
 /// Forgets the reports of this thread's earlier statements.
 pub(super) fn begin() {
     RUNNING.take();
+}
+
+/// The reports so far for the statement that this thread is executing.
+pub(super) fn save() -> Access {
+    RUNNING.with_borrow(Access::clone)
+}
+
+/// For a statement that is executed again without being prepared.
+pub(super) fn restore(access: &Access) {
+    RUNNING.set(access.clone());
 }
 
 /// Sets [`Rows::tables`] and [`Rows::is_drawn`] for the statement that this thread has just executed.

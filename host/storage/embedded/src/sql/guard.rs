@@ -21,6 +21,7 @@ use super::{
     access,
     program::{self, RootPages},
     results::{REFUSED, failed},
+    typed::Plans,
 };
 use crate::schema;
 
@@ -32,6 +33,8 @@ const STEPS: std::ffi::c_int = 10_000;
 pub(crate) struct Guard {
     watches: Arc<AtomicBool>,
     until: Arc<Mutex<Option<Instant>>>,
+    /// The typed statements that it has let pass.
+    plans: Arc<Plans>,
 }
 
 impl Guard {
@@ -84,6 +87,12 @@ impl Guard {
             access::note_read(table);
         }
         Ok(())
+    }
+
+    /// The plans, without those for an earlier schema.
+    pub(super) fn current_plans(&self, connection: &Connection) -> Result<&Plans, StatementError> {
+        self.as_host(|| self.plans.follow_schema(connection)).map_err(failed)?;
+        Ok(&self.plans)
     }
 
     /// Lets the host read its own tables in the middle of a handler's statement.

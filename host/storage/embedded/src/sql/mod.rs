@@ -9,6 +9,7 @@ mod migration_hint;
 mod migrations;
 mod program;
 mod read_set;
+pub(crate) mod readers;
 mod results;
 mod serial_snapshots;
 pub(crate) mod snapshot;

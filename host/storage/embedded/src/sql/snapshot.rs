@@ -15,15 +15,14 @@ use sprag_macros::async_trait;
 use sprag_store::{Error, Versioned, snapshot::Snapshot};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{guard::Guard, timeout};
+use super::readers::{Reader, Readers};
 use crate::{error::ReadFailure, shared::Shared, state, tracking};
 
 pub(crate) struct ReadSnapshot(Arc<Mutex<ReadTransaction>>);
 
 struct ReadTransaction {
     shared: Arc<Shared>,
-    /// `None` only while it is dropped.
-    connection: Option<Connection>,
+    reader: Reader,
     /// `None`: nothing has been written for the endpoint.
     endpoint: Option<i64>,
     now: Timestamp,
@@ -36,61 +35,40 @@ struct ReadTransaction {
 
 impl ReadSnapshot {
     pub(crate) async fn open(
-        shared: &Arc<Shared>,
+        readers: &Arc<Readers>,
         endpoint: &EndpointName,
         deadline: Instant,
     ) -> Result<Option<Box<dyn Snapshot>>, Error> {
-        let permit = Arc::clone(&shared.snapshots).acquire_owned();
+        let permit = Arc::clone(&readers.shared.snapshots).acquire_owned();
         let Ok(Ok(permit)) = tokio::time::timeout_at(deadline.into(), permit).await else { return Ok(None) };
-        Ok(Some(Box::new(Self(Arc::new(Mutex::new(ReadTransaction::begin(shared, endpoint, permit)?))))))
+        Ok(Some(Box::new(Self(Arc::new(Mutex::new(ReadTransaction::begin(readers, endpoint, permit)?))))))
     }
 }
 
 impl ReadTransaction {
-    fn begin(shared: &Arc<Shared>, name: &EndpointName, permit: OwnedSemaphorePermit) -> Result<Self, ReadFailure> {
-        let connection = shared.take_reader()?;
-        connection.prepare_cached("BEGIN")?.execute([])?;
+    fn begin(readers: &Arc<Readers>, name: &EndpointName, permit: OwnedSemaphorePermit) -> Result<Self, ReadFailure> {
+        let (shared, reader) = (&readers.shared, readers.begin()?);
         // This first read fixes the snapshot.
-        let endpoint = tracking::endpoint_id(&connection, name)?;
+        let endpoint = tracking::endpoint_id(&reader, name)?;
         let start = shared.sql_clock.start_statement(None).transaction;
         let (shared, now) = (Arc::clone(shared), sprag_clock::now());
-        Ok(Self {
-            shared,
-            connection: Some(connection),
-            endpoint,
-            now,
-            start,
-            savepoints: Savepoints::default(),
-            _permit: permit,
-        })
+        Ok(Self { shared, reader, endpoint, now, start, savepoints: Savepoints::default(), _permit: permit })
     }
 
     fn read_state<T: Default>(
         &self,
         read: impl FnOnce(&Connection, i64, Timestamp) -> rusqlite::Result<T>,
     ) -> Result<T, Error> {
-        let (Some(connection), Some(endpoint)) = (&self.connection, self.endpoint) else { return Ok(T::default()) };
-        Ok(read(connection, endpoint, self.now).map_err(ReadFailure::from)?)
+        let Some(endpoint) = self.endpoint else { return Ok(T::default()) };
+        Ok(read(&self.reader, endpoint, self.now).map_err(ReadFailure::from)?)
     }
 
     fn execute(&mut self, statement: &Statement) -> Result<Option<Rows>, StatementError> {
         if let Some(command) = Command::of(statement) {
             return self.savepoints.apply(command).map(|_| Some(Rows::default()));
         }
-        let connection = self.connection.as_mut().expect("the transaction has not been dropped");
-        // The guard stays on the pooled connection, where it is inactive outside `during`.
-        let guard = Guard::default();
-        guard.watch(connection).map_err(|error| StatementError::Unavailable(error.to_string()))?;
         let times = self.shared.sql_clock.start_statement(Some(self.start));
-        times.during(|| timeout::read(&guard, connection, statement, statement.time)).transpose()
-    }
-}
-
-impl Drop for ReadTransaction {
-    fn drop(&mut self) {
-        if let Some(connection) = self.connection.take() {
-            self.shared.return_reader(connection);
-        }
+        self.reader.read(statement, &times).transpose()
     }
 }
 

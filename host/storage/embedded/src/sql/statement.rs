@@ -18,8 +18,13 @@ type Answer = Result<Rows, StatementError>;
 
 /// Carries out a statement that only reads. None: it writes, and was not carried out.
 pub(super) fn read(connection: &Connection, guard: &Guard, statement: &Statement) -> Option<Answer> {
+    // This also makes a kept connection read a changed schema, before an untyped statement is prepared for the old one.
+    let plans = match guard.current_plans(connection) {
+        Ok(plans) => plans,
+        Err(error) => return Some(Err(error)),
+    };
     if statement.mode != Mode::Untyped {
-        return typed::read(connection, statement);
+        return typed::read(connection, plans, statement).transpose();
     }
     match connection.prepare(&statement.text) {
         Ok(prepared) if prepared.readonly() => Some(run(connection, guard, prepared, statement)),
@@ -53,7 +58,7 @@ fn write_typed(tx: &mut Tx<'_>, guard: &Guard, statement: &Statement) -> Answer 
         guard.as_host(|| column.last_value(connection)).map(|saved| saved.max(unsaved.get(column)))
     };
     let draws = Draws::new(&last_value);
-    let result = typed::write(connection, statement, &draws);
+    let result = typed::write(connection, guard.current_plans(connection)?, statement, &draws);
     for (column, highest) in draws.finish() {
         tx.local.serials.raise(column, highest);
     }

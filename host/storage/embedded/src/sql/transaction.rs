@@ -39,6 +39,7 @@ use super::{
     access,
     guard::Guard,
     read_set::{self, ReadSet},
+    readers::{Reader, Readers},
     statement, timeout,
 };
 use crate::{
@@ -54,6 +55,7 @@ type Finish = Box<dyn FnOnce(&mut Tx<'_>) -> Result<Committed, Stop> + Send>;
 
 pub(crate) struct Transactions {
     shared: Arc<Shared>,
+    pub(crate) readers: Arc<Readers>,
     writer_guard: Guard,
     next: AtomicU64,
     open: Mutex<HashMap<TransactionId, Arc<tokio::sync::Mutex<Transaction>>>>,
@@ -75,17 +77,12 @@ struct Transaction {
 }
 
 enum Stage {
-    /// The connection is opened for the first statement.
+    /// The first statement takes a connection.
     Reading(Option<Reader>),
     /// With the value of [`Transactions::writers`] at which its reads were valid.
     Suspended(u64),
     Writing(Writing),
     Over(StatementError),
-}
-
-struct Reader {
-    connection: Connection,
-    guard: Guard,
 }
 
 /// The caller's end of a [`Turn`].
@@ -119,8 +116,8 @@ impl Transactions {
     pub(crate) fn new(shared: Arc<Shared>, writer: &mut Connection) -> rusqlite::Result<Self> {
         let writer_guard = Guard::default();
         writer_guard.watch(writer)?;
-        let room = Arc::new(Semaphore::new(1));
-        Ok(Self { shared, writer_guard, next: 1.into(), open: Mutex::default(), room, writers: 0.into() })
+        let (readers, room) = (Readers::new(Arc::clone(&shared)), Arc::new(Semaphore::new(1)));
+        Ok(Self { shared, readers, writer_guard, next: 1.into(), open: Mutex::default(), room, writers: 0.into() })
     }
 
     pub(super) async fn begin(&self, endpoint: &EndpointName) -> Result<TransactionId, StatementError> {
@@ -171,10 +168,10 @@ impl Transactions {
             transaction.stage = Stage::Reading(None);
             return;
         }
-        let shared = Arc::clone(&self.shared);
+        let readers = Arc::clone(&self.readers);
         let reads = std::mem::take(&mut transaction.reads);
         let validation = tokio::task::spawn_blocking(move || {
-            let reader = Reader::begin(&shared)?;
+            let reader = readers.begin().map_err(unavailable)?;
             read_set::validate(&reads, |statement, times| reader.read(statement, times))?;
             Ok((reader, reads))
         });
@@ -198,6 +195,7 @@ impl Transactions {
 
     pub(crate) fn roll_back_all(&self) {
         self.open.lock().clear();
+        self.readers.close_idle();
     }
 
     pub(super) async fn execute(
@@ -216,6 +214,9 @@ impl Transactions {
             return transaction.savepoints.apply(command).map(|_| Rows::default());
         }
         self.wait_for_room(&mut transaction).await;
+        if let Some(rows) = self.read_if_short(&mut transaction, &statement)? {
+            return Ok(rows);
+        }
         // A task, so that cancelling the caller cannot leave the transaction between two stages.
         let task = tokio::spawn(async move {
             use StatementError as E;
@@ -226,6 +227,26 @@ impl Transactions {
             result
         });
         task.await.map_err(aborted)?
+    }
+
+    fn read_if_short(
+        &self,
+        transaction: &mut Transaction,
+        statement: &Statement,
+    ) -> Result<Option<Rows>, StatementError> {
+        let Stage::Reading(reader) = &mut transaction.stage else { return Ok(None) };
+        let reader = match reader.take().map_or_else(|| self.readers.begin(), Ok) {
+            Ok(begun) => reader.insert(begun),
+            Err(error) => {
+                transaction.stage = Stage::Over(unavailable(&error));
+                return Err(unavailable(error));
+            }
+        };
+        let times = self.shared.sql_clock.start_statement(transaction.start);
+        let Some(rows) = reader.read_if_short(statement, &times) else { return Ok(None) };
+        transaction.start = Some(times.transaction);
+        transaction.reads.add(statement, times, Ok(&rows));
+        Ok(Some(rows))
     }
 
     async fn advance(&self, transaction: &mut Transaction, statement: Statement) -> Result<Rows, StatementError> {
@@ -257,9 +278,9 @@ impl Transactions {
                     return result.await.unwrap_or_else(|_| Err(StatementError::Over(too_long(time))));
                 }
             };
-            let (shared, copy, copied_times) = (Arc::clone(&self.shared), statement.clone(), times.clone());
+            let (readers, copy, copied_times) = (Arc::clone(&self.readers), statement.clone(), times.clone());
             let read = tokio::task::spawn_blocking(move || {
-                let reader = reader.map_or_else(|| Reader::begin(&shared), Ok)?;
+                let reader = reader.map_or_else(|| readers.begin(), Ok).map_err(unavailable)?;
                 let result = reader.read(&copy, &copied_times);
                 // No result means that the statement writes.
                 Ok::<_, StatementError>(result.map(|result| (reader, result)))
@@ -334,18 +355,6 @@ impl Transactions {
         };
         pin.iter().for_each(|pin| shared.with_index(|index| index.unpin(pin)));
         result
-    }
-}
-
-impl Reader {
-    fn begin(shared: &Shared) -> Result<Self, StatementError> {
-        let (mut connection, guard) = (shared.open_reader().map_err(unavailable)?, Guard::default());
-        guard.watch(&mut connection).and_then(|()| connection.execute_batch("BEGIN")).map_err(unavailable)?;
-        Ok(Self { connection, guard })
-    }
-
-    fn read(&self, statement: &Statement, times: &Times) -> Option<Result<Rows, StatementError>> {
-        times.during(|| timeout::read(&self.guard, &self.connection, statement, statement.time))
     }
 }
 

@@ -5,6 +5,7 @@ use sqlparser::ast::{
 };
 
 use super::{
+    binding::Binding,
     error::{Result, failure, unsupported},
     expression::require_order,
     rows::plain_arguments,
@@ -301,11 +302,11 @@ impl Translator<'_> {
             }
 
             ("now" | "current_timestamp" | "transaction_timestamp", []) => {
-                self.current_time(sql_clock::transaction_start(), TimestampTz)?
+                self.current_time(sql_clock::transaction_start, TimestampTz)?
             }
-            ("localtimestamp", []) => self.current_time(sql_clock::transaction_start(), Timestamp)?,
-            ("current_date", []) => self.current_time(sql_clock::transaction_start(), Date)?,
-            ("statement_timestamp", []) => self.current_time(sql_clock::statement_start(), TimestampTz)?,
+            ("localtimestamp", []) => self.current_time(sql_clock::transaction_start, Timestamp)?,
+            ("current_date", []) => self.current_time(sql_clock::transaction_start, Date)?,
+            ("statement_timestamp", []) => self.current_time(sql_clock::statement_start, TimestampTz)?,
             ("clock_timestamp", []) => {
                 access::note_time();
                 Operand::new("sprag_clock()".to_owned(), TimestampTz)
@@ -374,9 +375,9 @@ impl Translator<'_> {
         })
     }
 
-    fn current_time(&mut self, micros: i64, kind: Kind) -> Result<Operand> {
+    fn current_time(&mut self, read: fn() -> i64, kind: Kind) -> Result<Operand> {
         access::note_time();
-        Ok(self.bind(time::to_value(micros, kind)?, kind))
+        Ok(self.bind_variable(Binding::Time(read, kind), time::to_value(read(), kind)?, kind))
     }
 
     fn resolve_all(&mut self, arguments: Vec<Operand>) -> Result<Vec<Operand>> {

@@ -1,6 +1,6 @@
 //! Numbers the rows of an `INSERT`, and records the highest number that the statement has used.
 //!
-//! The translation computes the numbers from a constant, so the query that explains a violation gets the same ones.
+//! The translation computes the numbers from a parameter, so the query that explains a violation gets the same ones.
 
 use std::cell::RefCell;
 

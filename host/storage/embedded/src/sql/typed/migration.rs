@@ -14,6 +14,8 @@ use super::{
     division::{Search, Truncation, word},
     draws::Draws,
     error::{Result, from_sqlite, refusal},
+    execution::execute,
+    plans::Plans,
     tokens::{is_keyword, tokenize},
     translator::{Translator, quote},
 };
@@ -86,7 +88,7 @@ impl<'a> Division<'a> {
             return Ok(false);
         }
         let result = super::with_tree(&self.statement, |tree| match super::write::is_write(tree) {
-            true => super::execute(self.connection, &self.statement, tree, Some(draws)).map(|_| true),
+            true => execute(self.connection, &Plans::default(), &self.statement, tree, Some(draws)).map(|_| true),
             false => Ok(false),
         });
         match result {

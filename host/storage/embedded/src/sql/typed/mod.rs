@@ -6,6 +6,7 @@
 //! it through could give another result than PostgreSQL's.
 
 mod binary;
+mod binding;
 mod calls;
 mod changes;
 mod constraints;
@@ -15,11 +16,13 @@ mod defaults;
 mod division;
 mod draws;
 mod error;
+mod execution;
 mod expression;
 mod functions;
 mod json;
 mod literal;
 pub(super) mod migration;
+mod plans;
 mod query;
 mod rows;
 mod scope;
@@ -31,7 +34,7 @@ mod violation;
 mod write;
 
 use rusqlite::Connection;
-use sprag_core::sql::{Mode, Rows, Statement, StatementError};
+use sprag_core::sql::{Rows, Statement, StatementError};
 use sqlparser::{
     ast,
     dialect::PostgreSqlDialect,
@@ -44,14 +47,15 @@ pub(crate) use self::{
     changes::stored_text,
     literal::{ConvertError, Converter},
 };
-pub(super) use self::{draws::Draws, functions::register};
-use self::{
-    error::{Result, failure, from_sqlite, refusal, unsupported},
-    translator::Translator,
-    types::Kind,
-    violation::Diagnosis,
+pub(super) use self::{
+    draws::Draws,
+    functions::register,
+    plans::{Plans, SHORT_QUERY},
 };
-use super::results;
+use self::{
+    error::{Result, failure, refusal, unsupported},
+    execution::{execute, repeat},
+};
 
 /// Bounds the depth of the syntax tree, which is dropped recursively. Lists of values do not count.
 const MAX_WORDS_AND_OPERATORS: usize = 10_000;
@@ -59,16 +63,22 @@ const MAX_WORDS_AND_OPERATORS: usize = 10_000;
 const STACK: usize = 8 << 20;
 
 /// Executes a statement that only reads. `None`: it writes, and was not executed.
-pub(super) fn read(connection: &Connection, statement: &Statement) -> Option<Result<Rows>> {
-    with_tree(statement, |tree| match write::is_write(tree) {
-        true => Ok(None),
-        false => execute(connection, statement, tree, None).map(Some),
-    })
-    .transpose()
+pub(super) fn read(connection: &Connection, plans: &Plans, statement: &Statement) -> Result<Option<Rows>> {
+    match plans.get(statement) {
+        Some(plan) if plan.is_write => Ok(None),
+        Some(plan) => repeat(connection, statement, &plan, None).map(Some),
+        None => with_tree(statement, |tree| match write::is_write(tree) {
+            true => Ok(None),
+            false => execute(connection, plans, statement, tree, None).map(Some),
+        }),
+    }
 }
 
-pub(super) fn write(connection: &Connection, statement: &Statement, draws: &Draws<'_>) -> Result<Rows> {
-    with_tree(statement, |tree| execute(connection, statement, tree, Some(draws)))
+pub(super) fn write(connection: &Connection, plans: &Plans, statement: &Statement, draws: &Draws<'_>) -> Result<Rows> {
+    match plans.get(statement) {
+        Some(plan) => repeat(connection, statement, &plan, Some(draws)),
+        None => with_tree(statement, |tree| execute(connection, plans, statement, tree, Some(draws))),
+    }
 }
 
 fn with_tree<T>(statement: &Statement, work: impl FnOnce(&ast::Statement) -> Result<T>) -> Result<T> {
@@ -135,46 +145,4 @@ fn split_negative_indexes(tokens: &mut Vec<TokenWithSpan>) {
         };
         tokens.insert(index + 1, TokenWithSpan::wrap(Token::Minus));
     }
-}
-
-fn execute(
-    connection: &Connection,
-    statement: &Statement,
-    tree: &ast::Statement,
-    draws: Option<&Draws<'_>>,
-) -> Result<Rows> {
-    let mut translator = Translator::new(connection, &statement.parameters);
-    translator.draws = draws;
-    if let Mode::Text { parameter_types } = &statement.mode {
-        translator.declare_parameters(parameter_types)?;
-        translator.keeps_attempt = true;
-        translator.has_binary_parameters = true;
-    }
-    let translated = translator.statement(tree)?;
-    let attempt = translator.attempt.take();
-    let bound = translator.finish()?;
-    if translated.columns.iter().any(|column| column.ty.kind == Kind::Interval) {
-        return Err(unsupported("an interval as a result"));
-    }
-    let mut prepared = connection.prepare(&translated.sql).map_err(from_sqlite)?;
-    for (index, value) in bound.iter().enumerate().take(prepared.parameter_count()) {
-        prepared.raw_bind_parameter(index + 1, value).map_err(from_sqlite)?;
-    }
-    let names = translated.columns.iter().map(|column| column.name.clone()).collect();
-    let to_value = if statement.mode.is_text() { convert::to_text_result } else { convert::to_result };
-    let convert = |index: usize, stored: rusqlite::types::ValueRef<'_>| to_value(stored, translated.columns[index].ty);
-    let collect = || results::collect(&mut prepared, statement, names, convert, from_sqlite);
-    let collected = match draws {
-        Some(draws) => draws.record(collect),
-        None => collect(),
-    };
-    let mut rows = match (collected, &attempt) {
-        (Err(error), Some(attempt)) => return Err(Diagnosis { connection, attempt, bound: &bound }.explain(error)),
-        (result, _) => result?,
-    };
-    if statement.mode.is_text() {
-        rows.column_types = translated.columns.iter().map(|column| column.ty.describe()).collect();
-    }
-    // Unlike the connection's total, this count leaves out the rows that foreign keys changed.
-    Ok(if prepared.readonly() { rows } else { Rows { affected: connection.changes(), is_write: true, ..rows } })
 }

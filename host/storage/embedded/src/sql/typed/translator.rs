@@ -5,6 +5,7 @@ use sprag_core::sql::{StatementError, Value};
 use sqlparser::ast::Ident;
 
 use super::{
+    binding::{self, Binding},
     convert,
     draws::Draws,
     error::{Result, failure, refusal, unsupported},
@@ -29,7 +30,7 @@ pub(super) struct Translator<'a> {
     parameter_types: Vec<Option<Type>>,
     highest_parameter: usize,
     /// The values of `?1`, `?2` and so on in the translation.
-    bound: Vec<Stored>,
+    bound: Vec<(Binding, Stored)>,
     /// The tables of the enclosing queries, innermost last.
     pub(super) scopes: Vec<Scope>,
     pub(super) common_tables: Vec<Relation>,
@@ -137,8 +138,8 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// Returns the values to bind.
-    pub(super) fn finish(self) -> Result<Vec<Stored>> {
+    /// Returns the values to bind, each with its source.
+    pub(super) fn finish(self) -> Result<Vec<(Binding, Stored)>> {
         if self.highest_parameter == self.parameters.len() { Ok(self.bound) } else { Err(self.wrong_count()) }
     }
 
@@ -191,43 +192,28 @@ impl<'a> Translator<'a> {
         }
     }
 
+    /// For a value that is the same in every execution.
     pub(super) fn bind(&mut self, value: Value, ty: impl Into<Type>) -> Operand {
-        self.bound.push(convert::dump(value));
+        self.bind_variable(Binding::Constant(convert::dump(value.clone())), value, ty)
+    }
+
+    pub(super) fn bind_variable(&mut self, source: Binding, value: Value, ty: impl Into<Type>) -> Operand {
+        self.bound.push((source, convert::dump(value)));
         Operand::new(format!("?{}", self.bound.len()), ty)
     }
 
-    /// Gives a type to an operand that has none. PostgreSQL receives parameters as text, so they are read as text here.
+    /// Gives a type to an operand that has none.
     pub(super) fn resolve(&mut self, operand: Operand, ty: impl Into<Type>) -> Result<Operand> {
         let ty = ty.into().base();
         let Some((value, parameter)) = operand.pending else { return Ok(operand) };
         if let Some(index) = parameter {
             self.parameter_types[index].get_or_insert(ty);
         }
-        let value = match value {
-            Value::Bytes(bytes) if self.has_binary_parameters => super::binary::decode(bytes, ty)?,
-            value => value,
-        };
-        let mismatch = match value {
-            Value::Array(_) if !ty.is_array => Some(format!(
-                "an array is given where the statement needs {ty}; use = ANY($1) for a list, or pass JSON"
-            )),
-            Value::Bytes(_) if ty != Kind::Bytes.into() => {
-                Some(format!("bytes are given where the statement needs {ty}"))
-            }
-            _ => None,
-        };
-        if let Some(text) = mismatch {
-            return Err(StatementError::Refused(text));
-        }
-        let value = match &value {
-            Value::Bytes(_) => value,
-            _ => match value.to_literal() {
-                Some(text) if text.contains('\0') => return Err(failure("22021", "text cannot contain a zero byte")),
-                Some(text) => convert::constrain(convert::parse(&text, ty)?, ty, false)?,
-                None => Value::Null,
-            },
-        };
-        Ok(self.bind(value, ty))
+        let value = binding::read_as(value, ty, self.has_binary_parameters)?;
+        Ok(match parameter {
+            Some(index) => self.bind_variable(Binding::Parameter(index, ty), value, ty),
+            None => self.bind(value, ty),
+        })
     }
 
     /// An operand in a place that accepts any type. A literal is text there, and a parameter needs a cast.

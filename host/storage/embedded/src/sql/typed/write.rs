@@ -2,13 +2,14 @@
 
 use std::fmt::Display;
 
-use sprag_core::sql::StatementError;
+use sprag_core::sql::{StatementError, Value};
 use sqlparser::ast::{
     self, AssignmentTarget, ConflictTarget, Expr, FromTable, OnConflictAction, OnInsert, SelectItem, SetExpr,
     Statement, TableFactor, TableObject, UpdateTableFromKind,
 };
 
 use super::{
+    binding::Binding,
     constraints,
     defaults::Defaults,
     error::{Result, failure, from_sqlite, refusal, unsupported},
@@ -90,7 +91,8 @@ struct Sequence {
     name: String,
     kind: Kind,
     slot: usize,
-    last: i64,
+    /// The SQL for the number after which the statement continues.
+    last: String,
 }
 
 impl Sequence {
@@ -395,10 +397,12 @@ impl Translator<'_> {
 
     /// `None` if an insert does not number the column. SQLite itself would leave a `SERIAL` null, and would give an
     /// `INTEGER PRIMARY KEY` the id of a deleted row.
-    fn sequence(&self, target: &Target, defaults: &Defaults, column: &Column) -> Result<Option<Sequence>> {
+    fn sequence(&mut self, target: &Target, defaults: &Defaults, column: &Column) -> Result<Option<Sequence>> {
         let is_numbered = column.is_serial() || !defaults.has(column) && self.is_row_id(target, column)?;
         let Some(draws) = self.draws.filter(|_| is_numbered) else { return Ok(None) };
-        let (slot, last) = draws.begin(SerialColumn::new(&target.name, &column.name)).map_err(from_sqlite)?;
+        let serial = SerialColumn::new(&target.name, &column.name);
+        let (slot, last) = draws.begin(serial.clone()).map_err(from_sqlite)?;
+        let last = self.bind_variable(Binding::LastSerial(serial), Value::Integer(last), Kind::BigInt).sql;
         let kind = if column.is_serial() { column.known_type()?.kind } else { Kind::BigInt };
         Ok(Some(Sequence { name: format!("{}_{}_seq", target.name, column.name), kind, slot, last }))
     }
