@@ -10,9 +10,9 @@ import { LISTENERS, startServer, storefrontEnvironment } from "./samples.mjs";
 const shop = join(process.env.SPRAG_REPOSITORY, "samples/shop");
 
 // `project` is a built shop, relative to the repository. `edit` changes its configuration.
-export function shopHost(project = "samples/shop", edit = (config) => config) {
-  const handlers = ["orders", "payments", "shipping"].map((name) => [name, `${project}/handlers/${name}.wasm`]);
-  const config = edit(readFileSync(join(process.env.SPRAG_REPOSITORY, project, "sprag.toml"), "utf8"));
+export function shopHost(edit = (config) => config) {
+  const handlers = ["orders", "payments", "shipping"].map((name) => [name, `samples/shop/handlers/${name}.wasm`]);
+  const config = edit(readFileSync(join(shop, "sprag.toml"), "utf8"));
   const host = new Host(LISTENERS + config, Object.fromEntries(handlers));
   copyFileSync(join(shop, "webhook-secret.txt"), join(host.folder, "webhook-secret.txt"));
   return host;
@@ -21,7 +21,7 @@ export function shopHost(project = "samples/shop", edit = (config) => config) {
 export function storefront(world) {
   test("storefront: an order is placed, paid and counted in the daily total", async (t) => {
     // No timeout can decline the payment, and the day ends every second.
-    const host = shopHost(".work/shop", (config) =>
+    const host = shopHost((config) =>
       config.replace("timeout_seconds = 30", "timeout_seconds = 3600").replace("59 23 * * *", "* * * * * *"),
     );
     t.after(() => host.stop());

@@ -174,6 +174,31 @@ fn send_waits_for_every_subscriber_that_gets_the_message() {
 }
 
 #[test]
+fn send_reports_each_message_of_a_large_file_in_order() {
+    let place = Place::new(&format!("{WORK}{GRANTS}"), &GUEST);
+    let mut host = start(&place, "sprag dev --no-build");
+    host.ready();
+    let line = |id: &str, session: usize, body: Value| {
+        json!({ "type": "Conformance", "id": id, "session": format!("s{session}"), "body": body }).to_string()
+    };
+    // Each of the last two would be the abbreviation of this id.
+    let long_id = "abcdef0123456789abcdef0123456789";
+    paste(&place, &format!("sprag send work --type Conformance --session s --id {long_id} --body {{}} --wait"), 0);
+    paste(&place, "sprag send work --type Conformance --session s3 --id m3 --body {} --wait", 0);
+    paste(&place, "sprag send work --type Conformance --session s0 --id m7 --body '{\"other\": 1}' --wait", 0);
+    let ids = Vec::from_iter((0..120).map(|n| format!("m{n}")).chain([8, 9].map(|end| long_id[..end].to_owned())));
+    let lines = Vec::from_iter(ids.iter().enumerate().map(|(n, id)| line(id, n % 7, json!({}))));
+    fs::write(place.path().join("messages.jsonl"), lines.join("\n")).unwrap();
+    let reports = paste(&place, "sprag send work --file messages.jsonl --wait --json", 1).stdout;
+    let summarize = |line| {
+        let report = serde_json::from_str::<Value>(line).unwrap();
+        json!([report["message_id"], report["events"][0]["outcome"], report["events"][0]["duplicate"]])
+    };
+    let expected = ids.iter().map(|id| json!([id, if id == "m7" { "dead-lettered" } else { "completed" }, id == "m3"]));
+    assert_eq!(Vec::from_iter(reports.lines().map(summarize)), Vec::from_iter(expected));
+}
+
+#[test]
 fn an_unknown_type_lists_the_known_ones_to_tokens_that_may_read_them() {
     let other = "[[queue]]\nname = 'other'\nrequires_session = false\n[[endpoint]]\nname = 'other'\n\
                  source = { queue = 'other' }\nhandlers = ['guest']\ninbox = false\n";

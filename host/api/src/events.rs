@@ -29,10 +29,24 @@ pub trait Events {
     async fn events(&self, filter: EventFilter, page: Page) -> Result<Listing<Event>>;
     /// One event with its history, by event id or message id.
     async fn event(&self, id: &str, endpoint: Option<&EndpointName>) -> Result<EventDetail>;
+    /// Like [`Self::event`], but it completes no abbreviated id. `None`: the endpoint has no such event.
+    async fn lookup(&self, id: &str, endpoint: &EndpointName) -> Result<Option<EventDetail>>;
     /// The tree of messages that an event belongs to. With `only`, nothing is read from other endpoints.
     async fn flow(&self, id: &str, endpoint: Option<&EndpointName>, only: Option<&EndpointName>) -> Result<Flow>;
     /// Failures grouped by cause, largest group first.
     async fn groups(&self, filter: EventFilter, page: Page) -> Result<Listing<Group>>;
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EventLookup {
+    pub endpoint: EndpointName,
+    /// Whole event ids or message ids. At most 100.
+    pub ids: Vec<String>,
+}
+
+impl EventLookup {
+    pub const MAX_IDS: usize = 100;
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema, Args)]

@@ -10,7 +10,7 @@ use super::{
     sessions::wait_for_labels,
 };
 
-/// Fields may be added, and the explanations in `why_…` fields may be reworded.
+/// Fields may be added, and the explanations in `why_…` fields may be reworded. A suggested command may gain `--yes`.
 pub(super) fn assert_includes(current: &Value, recorded: &Value, path: &str) {
     match (current, recorded) {
         (Value::Object(current), Value::Object(recorded)) => {
@@ -25,6 +25,9 @@ pub(super) fn assert_includes(current: &Value, recorded: &Value, path: &str) {
             for (index, (current, recorded)) in current.iter().zip(recorded).enumerate() {
                 assert_includes(current, recorded, &format!("{path}[{index}]"));
             }
+        }
+        (Value::String(current), Value::String(recorded)) if path.ends_with(".command") => {
+            assert_eq!(current.replace(" --yes", ""), recorded.replace(" --yes", ""), "{path}");
         }
         _ => assert_eq!(current, recorded, "{path}"),
     }

@@ -43,7 +43,7 @@ use crate::{
     session_state::SessionState,
 };
 pub use arrival::{Arrival, Difference, mark_next_try_request, set_kind};
-pub use batch::{may_run_ahead, may_share_commit};
+pub use batch::{has_only_waited, may_drain_ahead, may_run_ahead, may_share_commit};
 pub use build::{DUPLICATE, kept, without_delivery_fields};
 pub use calls::{call_id, holds_event, is_other_request, reserve_call, rival_call_id};
 pub use end::keeps_completed;

@@ -47,7 +47,8 @@ impl UpgradeHold {
     pub(super) fn failure(&self) -> Failure {
         let text = format!(
             "the upgrade has held this workflow: {}. Check that the deployed build continues it correctly, and run \
-             `sprag workflows retry`; or end it with `sprag workflows cancel --force`",
+             `sprag workflows retry --session ID --yes`; or end it with `sprag workflows cancel --session ID --force \
+             --reason TEXT --yes`",
             self.reason
         );
         Failure::new(kind::UNAVAILABLE, clip(&text))

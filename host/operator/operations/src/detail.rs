@@ -5,7 +5,7 @@ use std::time::Duration;
 use sprag_api::{Cancellation, Error, Result, mask::workflows::is_answer, view};
 use sprag_core::{
     effect::HistoryLine,
-    ids::{ActionId, EndpointName, MessageId},
+    ids::{ActionId, MessageId},
     message::{Message, property},
     outcome::Outcome,
     seal::Seal,
@@ -14,7 +14,7 @@ use sprag_core::{
 use sprag_endpoints::{DataMask, EndpointDirectory, MaskBudget, MessageMasking, caller_of};
 use sprag_store::query::{EventRow, FailureGroup};
 
-use crate::{event_letters::EventLetters, listings, record, recorded, signal_repair};
+use crate::{event_letters::EventLetters, record, recorded, signal_repair};
 
 /// The most messages whose events one response looks up. The `events` of the others are null.
 const MAX_LOOKUPS: usize = 200;
@@ -27,10 +27,8 @@ pub(super) async fn event(
     directory: &EndpointDirectory,
     masking: &MessageMasking,
     seal: &Seal,
-    id: &str,
-    endpoint: Option<&EndpointName>,
+    (index, row): (usize, EventRow),
 ) -> Result<view::EventDetail> {
-    let (index, row) = listings::find(directory, id, endpoint).await?;
     let store = &directory.stores()[index];
     let event_id = row.outcome.event_id.clone();
     let history = store.history(&row.endpoint, &event_id).await?;

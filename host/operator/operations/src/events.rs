@@ -8,7 +8,7 @@ use sprag_store::query;
 
 use crate::{
     convert, detail, flow,
-    listings::{across, invalid_cursor},
+    listings::{self, across, invalid_cursor},
 };
 
 /// Starts the cursors of a search whose first page had the exact matches of the id. Later pages omit them.
@@ -55,7 +55,16 @@ impl Events for EventService {
     }
 
     async fn event(&self, id: &str, endpoint: Option<&EndpointName>) -> Result<view::EventDetail> {
-        detail::event(&self.directory, &self.masking, &self.seal, id, endpoint).await
+        let found = listings::find(&self.directory, id, endpoint).await?;
+        detail::event(&self.directory, &self.masking, &self.seal, found).await
+    }
+
+    async fn lookup(&self, id: &str, endpoint: &EndpointName) -> Result<Option<view::EventDetail>> {
+        let found = listings::find_by_whole_id(&self.directory, id, Some(endpoint)).await?;
+        if found.is_empty() {
+            return Ok(None);
+        }
+        detail::event(&self.directory, &self.masking, &self.seal, listings::select_only(id, found)?).await.map(Some)
     }
 
     async fn flow(&self, id: &str, endpoint: Option<&EndpointName>, only: Option<&EndpointName>) -> Result<view::Flow> {

@@ -57,8 +57,8 @@ macro_rules! across {
 }
 pub(super) use across;
 
-/// Finds at least one event: by event id, or else by message id, or else by a prefix of the event id.
-pub(super) async fn find_all(
+/// Finds the events with this event id, or else those with this message id.
+pub(super) async fn find_by_whole_id(
     directory: &EndpointDirectory,
     id: &str,
     endpoint: Option<&EndpointName>,
@@ -71,6 +71,16 @@ pub(super) async fn find_all(
     if found.iter().any(|(_, row)| row.outcome.event_id.as_str() == id) {
         found.retain(|(_, row)| row.outcome.event_id.as_str() == id);
     }
+    Ok(found)
+}
+
+/// Finds at least one event: by event id, or else by message id, or else by a prefix of the event id.
+pub(super) async fn find_all(
+    directory: &EndpointDirectory,
+    id: &str,
+    endpoint: Option<&EndpointName>,
+) -> Result<Vec<(usize, query::EventRow)>> {
+    let mut found = find_by_whole_id(directory, id, endpoint).await?;
     if found.is_empty() {
         found = find_by_prefix(directory, id, endpoint).await?;
     }
@@ -129,7 +139,11 @@ pub(super) async fn find(
     id: &str,
     endpoint: Option<&EndpointName>,
 ) -> Result<(usize, query::EventRow)> {
-    let mut found = find_all(directory, id, endpoint).await?;
+    select_only(id, find_all(directory, id, endpoint).await?)
+}
+
+/// `found` has at least one event for `id`.
+pub(super) fn select_only(id: &str, mut found: Vec<(usize, query::EventRow)>) -> Result<(usize, query::EventRow)> {
     if found.len() > 1 {
         let mut choices: Vec<String> = found.iter().map(|(_, row)| row.endpoint.to_string()).collect();
         choices.sort();

@@ -50,7 +50,7 @@ pub(crate) async fn draft(
     if is_corrected && (request.body.is_none() || !request.headers.is_empty() || request.original || request.again) {
         return Err(Error::Conflict(format!(
             "event {:?} is a signal of a failed workflow, and only its body can be changed; correct it with --body \
-             alone, drop it with `sprag skip`, or run `sprag workflows retry`",
+             alone, drop it with `sprag skip`, or run `sprag workflows retry --session ID --yes`",
             event_id.as_str()
         )));
     }

@@ -1,5 +1,6 @@
 //! `sprag send`: one message from arguments, or many from a file.
 
+mod lookup;
 pub(super) mod wait;
 
 use std::{
@@ -25,7 +26,10 @@ use sprag_server::wire::{
     reader::{MessageReader, Position, Record},
 };
 
-use self::wait::{Tracked, UNMATCHED_HELP, Waiter};
+use self::{
+    lookup::Tracked,
+    wait::{UNMATCHED_HELP, Waiter},
+};
 use crate::{args::SendArgs, client::Client, output};
 
 /// A batch is sent when it has this many messages or bytes.
@@ -62,7 +66,7 @@ pub(crate) fn send(args: SendArgs) -> Outcome {
     message.clone().into_message().map_err(Failure::usage)?;
     let client = Client::connect(&args.host)?;
     let waiter = args.wait.then(|| Waiter::new(&client, &args)).transpose()?;
-    let tracked = waiter.as_ref().map(|waiter| waiter.track(&message)).transpose()?;
+    let tracked = waiter.as_ref().map(|waiter| waiter.track(&[&message])).transpose()?.and_then(|mut it| it.pop());
     let input = SendRequest { entity: &args.entity, messages: vec![&message], reason: args.reason.as_deref() };
     let sent = client.post::<AllSent>("send", &input).map_err(|failure| {
         if failure.text.contains("has no session id") { failure.help("add --session ID") } else { failure }
@@ -210,8 +214,7 @@ impl Sender<'_> {
 
     fn post(&mut self, batch: &[Pending]) -> Result<(), Failure> {
         let messages: Vec<&NewMessage> = batch.iter().map(|pending| &pending.message).collect();
-        let tracked = self.waiter.iter().flat_map(|waiter| messages.iter().map(|message| waiter.track(message)));
-        let tracked: Vec<Tracked> = tracked.collect::<Result<_, _>>()?;
+        let tracked = self.waiter.as_ref().map_or(Ok(Vec::new()), |waiter| waiter.track(&messages))?;
         let input = SendRequest { entity: &self.args.entity, messages, reason: self.args.reason.as_deref() };
         let AllSent { messages: sent, audit_error } = self.client.post("send", &input)?;
         self.progress.bar.suspend(|| output::unaudited(audit_error.as_deref()));

@@ -153,7 +153,7 @@ fn print_result(result: &WorkflowActionResult) -> Result<(), Failure> {
         ("ENDPOINT", |it| id_cell(&it.id.endpoint)),
         ("TYPE", |it| id_cell(&it.id.event_type)),
         ("STATUS", |it| status_cell(it.status)),
-        ("EFFECT", |it| match it.refused {
+        (if result.applied { "EFFECT" } else { "EFFECT WOULD BE" }, |it| match it.refused {
             true => Cell(format!("none: {}", it.text), BAD),
             false => Cell(it.text.clone(), PLAIN),
         }),

@@ -15,7 +15,8 @@ use crate::{
     },
 };
 
-const REMEDY: &str = "then run `sprag workflows retry`. A retry without restoring them accepts the change";
+const REMEDY: &str = "then run `sprag workflows retry --session ID --yes`. A retry without restoring them accepts the \
+                     change";
 
 impl TurnRun {
     /// Precedes the first replay. Only a resubmission of the failure that has shown the hold's reason passes it.
@@ -68,7 +69,8 @@ impl TurnRun {
         {
             let text = format!(
                 "`{name}` repeats after a use without `args`, and the build that followed the upgrade may iterate over \
-                 sets in another order. If its loop is not over a set, run `sprag workflows retry`; otherwise first \
+                 sets in another order. If its loop is not over a set, run `sprag workflows retry --session ID \
+                 --yes`; otherwise first \
                  deploy a build that keeps the earlier order"
             );
             return Err(FunctionError::unconfirmed(Confirmation::SetOrder, kind::NONDETERMINISTIC, text));

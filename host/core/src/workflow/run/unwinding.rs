@@ -37,7 +37,8 @@ impl TurnRun {
         let text = format!(
             "the function does not stop at its cancellation: after {limit} cancelled operations in a row, it opened \
              `{name}` in a cancelled scope. Deploy a version whose loop lets `Cancelled` pass, and run \
-             `sprag workflows retry`, or cancel the workflow with `--force`. If the loop ends by itself, a retry lets \
+             `sprag workflows retry --session ID --yes`, or cancel the workflow with `--force`. If the loop ends by \
+             itself, a retry lets \
              it finish"
         );
         Err(FunctionError::unconfirmed(Confirmation::FiniteLoop, kind::LIMIT, text))

@@ -2,8 +2,8 @@
 
 use axum::{Json, http::Method};
 use sprag_api::{
-    AuditFilter, EventFilter, HandlerFilter, InboxFilter, OutboxFilter, Page, PeekFilter, PlaceFilter, Scope,
-    SessionFilter,
+    AuditFilter, EventFilter, EventLookup, HandlerFilter, InboxFilter, OutboxFilter, Page, PeekFilter, PlaceFilter,
+    Scope, SessionFilter,
     mask::HIDDEN,
     view::{
         AuditLine, BlockedSessions, DeadLetter, Endpoint, Event, EventDetail, Flow, Group, Handler, Health, InboxLine,
@@ -12,7 +12,9 @@ use sprag_api::{
 };
 use sprag_server::{
     access::{Access, Role},
-    extract::{PathParams, QueryParams},
+    extract::{JsonBody, PathParams, QueryParams, invalid_body},
+    idempotency::KeyPolicy,
+    problem::Problem,
     route,
 };
 
@@ -25,6 +27,10 @@ pub(super) fn routes() -> Vec<ConsoleRoute> {
             .doc("listEvents", "List events, most recently changed first"),
         route(Method::GET, "/events/{id}", Role::Reader, event)
             .doc("getEvent", "Get an event with its history and message"),
+        route(Method::POST, "/event-lookups", Role::Reader, look_up_events).key_policy(KeyPolicy::Ignore).doc(
+            "lookUpEvents",
+            "Get several events of one endpoint, in the order of their ids; null for an unknown id",
+        ),
         route(Method::GET, "/events/{id}/flow", Role::Reader, flow)
             .doc("getFlow", "Get the tree of messages that an event belongs to"),
         route(Method::GET, "/groups", Role::Reader, groups).doc("listGroups", "List failures grouped by cause"),
@@ -90,8 +96,33 @@ async fn event(
 ) -> JsonResult<EventDetail> {
     let endpoint = context.access.scope_endpoint(which.endpoint)?;
     let mut event = context.operations.events.event(&id, endpoint.as_ref()).await?;
+    restrict(&context, &mut event).await?;
+    Ok(Json(event))
+}
+
+async fn look_up_events(
+    context: Context,
+    JsonBody(EventLookup { endpoint, ids }): JsonBody<EventLookup>,
+) -> JsonResult<Listing<Option<EventDetail>>> {
+    if ids.len() > EventLookup::MAX_IDS {
+        return Err(invalid_body(format!("send at most {} ids at a time", EventLookup::MAX_IDS)));
+    }
+    context.access.scope_endpoint(Some(endpoint.clone()))?;
+    let mut items = Vec::with_capacity(ids.len());
+    for id in &ids {
+        let mut event = context.operations.events.lookup(id, &endpoint).await?;
+        if let Some(event) = &mut event {
+            restrict(&context, event).await?;
+        }
+        items.push(event);
+    }
+    Ok(Json(Listing::whole(items)))
+}
+
+/// Removes what the caller may not see.
+async fn restrict(context: &Context, event: &mut EventDetail) -> Result<(), Problem> {
     if context.masks_errors() {
-        context.operations.error_masks.mask_detail(&mut event).await?;
+        context.operations.error_masks.mask_detail(event).await?;
     }
     if !context.sees_values() {
         event.history.iter_mut().for_each(|entry| entry.withhold_log("it requires the operator role"));
@@ -106,7 +137,7 @@ async fn event(
     for events in related.chain(published).flatten().chain([&mut event.elsewhere]) {
         events.retain(|other| context.access.can_see(Some(&other.endpoint)));
     }
-    Ok(Json(event))
+    Ok(())
 }
 
 async fn flow(

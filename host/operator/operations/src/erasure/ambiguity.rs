@@ -250,7 +250,8 @@ pub(super) fn refuse_unfinished(workflows: &[UnfinishedWorkflow]) -> Result<()> 
     let others = if workflows.len() > 1 { format!(", and so are {} more", workflows.len() - 1) } else { String::new() };
     Err(Error::Conflict(format!(
         "the workflow {event_type} of session {:?} at {endpoint} is still running{others}. An erased workflow cannot \
-         compensate. Let it end, or cancel it with `sprag workflows cancel`, or erase it as it is with --force",
+         compensate. Let it end, or cancel it with `sprag workflows cancel --session ID --reason TEXT --yes`, or \
+         erase it as it is with --force",
         session.as_str()
     )))
 }

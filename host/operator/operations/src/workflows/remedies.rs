@@ -20,11 +20,11 @@ pub(super) fn list(endpoint: &EndpointName, workflow: &Workflow, has_repaired_ca
     let selection =
         format!("--session {} --type {}", quote(workflow.session.as_str()), quote(workflow.event_type.as_str()));
     let retry = if has_repaired_call { "Continue after the repair" } else { "Retry after a fix" };
-    add(retry, format!("workflows retry {selection}"));
+    add(retry, format!("workflows retry {selection} --yes"));
     if workflow.can_be_interrupted() && workflow.upgrade_hold().is_none() {
-        add("Cancel with compensation", format!("workflows cancel {selection} --reason TEXT"));
+        add("Cancel with compensation", format!("workflows cancel {selection} --reason TEXT --yes"));
     } else {
-        add("End without compensation", format!("workflows cancel {selection} --force --reason TEXT"));
+        add("End without compensation", format!("workflows cancel {selection} --force --reason TEXT --yes"));
     }
     remedies
 }

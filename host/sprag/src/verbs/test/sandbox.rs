@@ -88,7 +88,7 @@ fn build(directory: &Path, out: &Path, should_build: bool) -> Result<(), sprag_b
             terminal::warn(&format!("cannot check whether the components are up to date: {error}"));
             return Ok(());
         }
-        toolbox => toolbox?,
+        toolbox => toolbox?.with_quick_builds(),
     };
     let mut discovery = sprag_build::discover(directory)?;
     let mut components = Components::new(out, &toolbox);

@@ -15,7 +15,8 @@ pub(super) const WORKFLOWS: Group = Group {
         Kind {
             name: "gave-up",
             meaning: "A step was still failing at the end of its `giveUpAfter`, or at the last of its `maxAttempts`.",
-            advice: "Catch the error in the workflow's function, or fix the cause and run `sprag workflows retry`.",
+            advice: "Catch the error in the workflow's function, or fix the cause and run `sprag workflows retry \
+                     --session ID --yes`.",
         },
         Kind {
             name: "cancelled",
@@ -25,12 +26,14 @@ pub(super) const WORKFLOWS: Group = Group {
         Kind {
             name: "needs-step",
             meaning: "The workflow's function used state, SQL, HTTP, random bytes or another effect outside a step.",
-            advice: "Move that code into a step and deploy the handler, then run `sprag workflows retry`.",
+            advice: "Move that code into a step and deploy the handler, then run `sprag workflows retry --session ID \
+                     --yes`.",
         },
         Kind {
             name: "timed-out",
             meaning: "A scope's timeout cancelled its body, and the workflow's function did not catch `TimedOut`.",
-            advice: "Catch `TimedOut` around the scope and deploy the handler, then run `sprag workflows retry`.",
+            advice: "Catch `TimedOut` around the scope and deploy the handler, then run `sprag workflows retry \
+                     --session ID --yes`.",
         },
         Kind {
             name: "nested-operation",
@@ -41,7 +44,8 @@ pub(super) const WORKFLOWS: Group = Group {
             name: "nondeterministic",
             meaning: "The workflow's function did not repeat the operations in its journal. The error shows the first \
                       difference.",
-            advice: "Restore the code or the values that produced the journal, then run `sprag workflows retry`. If \
+            advice: "Restore the code or the values that produced the journal, then run `sprag workflows retry \
+                     --session ID --yes`. If \
                      only `args` differ, a retry without restoring them accepts the change. Otherwise, cancel the \
                      workflow with `--force`.",
         },
@@ -50,14 +54,16 @@ pub(super) const WORKFLOWS: Group = Group {
             meaning: "A value in `env` or `config` has changed since the workflow's function read it outside a step, \
                       and the workflow repeats a step or a call without `args`. If that value selects the loop's work, \
                       the workflow could repeat or skip work.",
-            advice: "Restore the previous values, then run `sprag workflows retry`. If the change does not affect the \
+            advice: "Restore the previous values, then run `sprag workflows retry --session ID --yes`. If the change \
+                     does not affect the \
                      finished steps, retry without restoring them, which accepts the new values.",
         },
         Kind {
             name: "unexpected-outcome",
             meaning: "In Rust, an operation's recorded outcome does not fit the current code. For example, a new \
                       version has removed a timeout that had already expired.",
-            advice: "Deploy a version that handles the recorded outcome, then run `sprag workflows retry`.",
+            advice: "Deploy a version that handles the recorded outcome, then run `sprag workflows retry --session ID \
+                     --yes`.",
         },
         Kind {
             name: "workflow-invalid",
@@ -109,7 +115,8 @@ pub(super) const WORKFLOWS: Group = Group {
             name: "call-refused",
             meaning: "A workflow's call cannot be sent. It has no destination or several, no endpoint reads its queue, \
                       its session belongs to another Kafka cell, or calls are nested too deeply.",
-            advice: "Correct the call's destination or the topology, then run `sprag workflows retry`.",
+            advice: "Correct the call's destination or the topology, then run `sprag workflows retry --session ID \
+                     --yes`.",
         },
         Kind {
             name: "call-removed",
