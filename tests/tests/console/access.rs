@@ -48,7 +48,7 @@ fn every_route_requires_a_token_and_its_documented_role() {
     let (readers, owners) = (with_role("reader"), with_role("owner"));
     assert_eq!(
         Vec::from_iter(readers.iter().filter(|it| !it.starts_with("GET"))),
-        ["POST /api/outcomes", "POST /api/session/end"]
+        ["POST /api/event-lookups", "POST /api/outcomes", "POST /api/session/end"]
     );
     for route in ["GET /api/events", "GET /api/me", "GET /api/parked/{id}/check"] {
         assert!(readers.iter().any(|it| it == route), "{route}");
